@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use lock_protocol::{LockSetError, NameError, ValueError};
+use lock_protocol::{LockSetError, NameError, Ticket, TicketError, ValueError};
 use wire::EndpointError;
 
 use crate::fork;
@@ -167,6 +167,45 @@ pub enum PublishError {
     /// The request failed. If the primary did not answer, it may have published the value.
     #[error(transparent)]
     Query(#[from] QueryError),
+}
+
+/// Why a transfer returned no ticket. No message contains a ticket.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransferError {
+    /// The time is out of range. Or the lock is shared, or belongs to a set or a recovery group.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// The lock was lost before the transfer.
+    #[error("the lock was lost before its transfer{}", fork::hint())]
+    NotHeld,
+    /// The cluster does not allow transfers, for example because it has an older version.
+    #[error("{0}")]
+    Denied(String),
+    /// A quota or a limit of the cluster is reached.
+    #[error("a limit is reached: {0}")]
+    Limit(String),
+    /// The client could not send the request in time.
+    #[error("the lock was not transferred, because no primary was reached or the revoke hook did not succeed in time")]
+    Unsent,
+    /// The request got no answer. If the lock is parked, this ticket claims it.
+    #[error("no primary answered the transfer, so the lock may be parked; this error carries the ticket")]
+    Unknown(Ticket),
+}
+
+/// Why a claim did not get the lock.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClaimError {
+    /// The ticket is damaged, or belongs to another cluster.
+    #[error(transparent)]
+    Ticket(#[from] TicketError),
+    /// The lock is not parked under this ticket.
+    #[error("the ticket was already used, has expired, or was ended by an operator")]
+    Spent,
+    /// The claim failed like an acquire. After a limit or a denial, the ticket stays valid.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
 }
 
 /// Why a session was not closed cleanly.

@@ -193,7 +193,8 @@ pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::error::{
-    AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError, Tried,
+    AcquireError, ClaimError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError,
+    RecoveryError, TransferError, Tried,
 };
 pub use crate::shell::connection::cluster::ClusterIdentity;
 pub use crate::shell::hooks::releaser::Revocation;
@@ -201,7 +202,6 @@ pub use crate::shell::locks::acquire::TRY_WAIT;
 pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use crate::shell::state::{SessionState, StateChange};
 pub use crate::shell::validity::Loss;
-pub use lock_protocol::Level;
 pub use lock_protocol::{
     About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
     PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,
@@ -217,6 +217,7 @@ pub use lock_protocol::{
     Amounts, DeletedMarks, Evicted, IdentityUse, Job, Nesting, OwnedSession, Page, Quota, ResourceUse, RunOutcome,
     SCHEDULE_MAX_BYTES, Schedule, TIME_ZONE_MAX_BYTES, Usage,
 };
+pub use lock_protocol::{Level, ParkedLock, TRANSFER_MAX, Ticket, TicketError};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
 #[doc(hidden)]
 pub use wire::{Listener, input};

@@ -21,12 +21,14 @@ mod semaphores;
 use std::borrow::Borrow;
 use std::time::Duration;
 
-use lock_protocol::{LockName, MemberStatus, Mode, SessionId};
+use lock_protocol::{LockName, MemberStatus, Mode, SessionId, Ticket};
 
 use crate::api::connect::Builder;
 use crate::core::cache::uses::CacheMode;
 use crate::core::watch::WatchEvent;
-use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError};
+use crate::error::{
+    AcquireError, ClaimError, CloseError, ConnectError, FlushError, PublishError, QueryError, TransferError,
+};
 use crate::shell::hooks::releaser::Revocation;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
 use crate::shell::state::SessionState;
@@ -151,6 +153,22 @@ impl LockClient {
         block_on(self.client.try_acquire_all(locks))
     }
 
+    /// See [`crate::LockClient::claim`].
+    ///
+    /// # Errors
+    /// See [`ClaimError`].
+    pub fn claim(&self, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
+        block_on(self.client.claim(ticket))
+    }
+
+    /// See [`crate::LockClient::claim_timeout`].
+    ///
+    /// # Errors
+    /// See [`ClaimError`].
+    pub fn claim_timeout(&self, ticket: &Ticket, timeout: Duration) -> Result<LockGuard, ClaimError> {
+        block_on(self.client.claim_timeout(ticket, timeout))
+    }
+
     /// Sets the revoke hook; see [`crate::LockClient::on_revoke`].
     ///
     /// The hook may block. Hooks then run one at a time on one thread, so a hook must not acquire
@@ -272,6 +290,14 @@ pub fn publish(guard: &LockGuard, value: impl AsRef<str>) -> Result<(), PublishE
     block_on(guard.publish(value))
 }
 
+/// See [`LockGuard::transfer`].
+///
+/// # Errors
+/// See [`TransferError`].
+pub fn transfer(guard: LockGuard, within: Duration) -> Result<Ticket, TransferError> {
+    block_on(guard.transfer(within))
+}
+
 /// See [`LockGuard::upgrade`].
 ///
 /// # Errors
@@ -383,6 +409,7 @@ mod tests {
     fn the_blocking_client_has_every_function_of_the_async_client() {
         let here = concat!(include_str!("blocking.rs"), include_str!("blocking/semaphores.rs"));
         let parts = [
+            include_str!("claim.rs"),
             include_str!("hooks.rs"),
             include_str!("operator/of_client.rs"),
             include_str!("sets.rs"),
@@ -398,7 +425,8 @@ mod tests {
             expected.remove("operator");
             assert_eq!(methods(here, of), expected);
         }
-        let of_guards = declared(include_str!("../shell/locks/guard.rs").lines(), "    pub async fn ");
+        let guard = concat!(include_str!("../shell/locks/guard.rs"), include_str!("../shell/locks/transfer.rs"));
+        let of_guards = declared(guard.lines(), "    pub async fn ");
         assert_eq!(declared(here.lines(), "pub fn "), of_guards);
     }
 }

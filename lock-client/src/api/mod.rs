@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 pub mod blocking;
+mod claim;
 pub(crate) mod client;
 pub(crate) mod connect;
 pub(crate) mod fenced;

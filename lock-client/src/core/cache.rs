@@ -6,6 +6,7 @@
 //!   waits.
 //! - **Gathering**: The lock waits until the other locks of its set can be requested, too.
 //! - **Asking**: The server has not granted the lock yet. A grant leads to Held.
+//! - **Claiming**: The server has not answered the claim of a parked lock. A grant leads to Held.
 //! - **Cancelling**: No user waits for the requested lock, so the client cancels the request.
 //! - **Held**: The lock is cached, or in use by one exclusive user or by any number of shared ones.
 //!   After a revoke it *yields*: it serves only some of the users that waited before.
@@ -61,7 +62,9 @@ mod promise;
 mod questions;
 pub(crate) mod reuse;
 mod sets;
+mod transfer;
 pub(crate) mod uses;
+mod waiter;
 
 use std::collections::VecDeque;
 
@@ -74,7 +77,9 @@ pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
 use promise::StaleUsers;
 use reuse::Reuse;
 pub(crate) use sets::SetId;
+use transfer::Claim;
 use uses::Uses;
+use waiter::{LocalWaiter, Upgrader, Want};
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would
 /// delay those sessions. With a smaller number, the lock would move between sessions more often.
@@ -111,6 +116,7 @@ enum State {
     Unknown,
     Gathering { set: SetId },
     Asking { number: RequestNumber, mode: Mode, queued: bool },
+    Claiming(Claim),
     Cancelling { acquire: Option<RequestNumber>, cancel: Option<RequestNumber> },
     Held { grant: Grant, yielding: Option<Yielding> },
     Flushing { grant: Grant, to: Option<Mode>, revoked: bool },
@@ -119,27 +125,6 @@ enum State {
     Upgrading { number: RequestNumber, grant: Grant, revoked: bool },
     Forced { token: FencingToken, hook: Option<FencingToken>, valid_until_ns: Option<u64> },
     Ending { hook: Option<FencingToken> },
-}
-
-#[derive(Debug)]
-struct Upgrader<W> {
-    id: WaiterId,
-    /// Shared guard before the upgrade.
-    guard: GuardKey,
-    waiter: W,
-}
-
-#[derive(Debug)]
-struct LocalWaiter<W> {
-    id: WaiterId,
-    mode: Mode,
-    /// The lock set that it waits for, if it wants more than this lock.
-    set: Option<SetId>,
-    /// It must not get a grant whose token the program has read.
-    needs_unread_token: bool,
-    /// Boot time at which it began to wait, ns.
-    since_ns: u64,
-    waiter: W,
 }
 
 /// A lock in the client's cache. `W` identifies a waiter for the shell.
@@ -247,12 +232,12 @@ impl<W> CachedLock<W> {
 
     /// A local user wants the lock. An effect of this step or of a later one answers it.
     pub fn wait(&mut self, mode: Mode, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        self.enqueue(mode, None, waiter, step)
+        self.enqueue(mode, Want::Any, waiter, step)
     }
 
-    fn enqueue(&mut self, mode: Mode, set: Option<SetId>, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
+    fn enqueue(&mut self, mode: Mode, want: Want, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
         let (id, needs_unread_token) = (self.next_id(), self.uses.is_transient);
-        self.waiters.push_back(LocalWaiter { id, mode, set, needs_unread_token, since_ns: step.now_ns, waiter });
+        self.waiters.push_back(LocalWaiter { id, mode, want, needs_unread_token, since_ns: step.now_ns, waiter });
         self.settle(step);
         id
     }
@@ -305,6 +290,7 @@ impl<W> CachedLock<W> {
         self.expire_promise(step.now_ns);
         self.end_assembly(step);
         self.serve(step);
+        self.advance_claims(step);
         match &self.state {
             State::Unknown => self.ask(step),
             State::Gathering { set } if self.front_set() != Some(*set) => {
@@ -316,7 +302,7 @@ impl<W> CachedLock<W> {
             // release the lock and ask for it again.
             State::Releasing { number, token, requeue: None } if self.wanted_mode().is_some() => {
                 let token = *token;
-                if step.outbox.withdraw(*number) {
+                if !step.outbox.tickets.uses.contains_key(number) && step.outbox.withdraw(*number) {
                     self.release(token, self.wanted_mode(), step);
                 }
             }
@@ -374,6 +360,9 @@ impl<W> CachedLock<W> {
         if let Some(set) = self.front_set() {
             return self.gather(set, step);
         }
+        if let Some(LocalWaiter { want: Want::Claim(secret), .. }) = self.waiters.front() {
+            return self.send_claim(**secret, step);
+        }
         let Some(mode) = self.wanted_mode() else { return };
         let number = step.outbox.send(Command::Acquire { name: self.name.clone(), mode });
         self.state = State::Asking { number, mode, queued: false };
@@ -385,12 +374,17 @@ impl<W> CachedLock<W> {
         {
             let free = self.is_free_for(front.mode);
             let State::Held { grant, yielding } = &mut self.state else { return };
-            let is_meant = front.set.is_none() || front.set == self.assembling;
+            let is_meant = match front.want {
+                Want::Any | Want::Claimed => true,
+                Want::Set(set) => Some(set) == self.assembling,
+                Want::Claim(_) => false,
+            };
             let is_spent = front.needs_unread_token && self.users == 0 && grant.token.0 <= self.uses.read;
             if !free || !grant.mode.covers(front.mode) || !is_meant || is_spent {
                 return;
             }
             if let Some(yielding) = yielding
+                && front.want != Want::Claimed
                 && !mutant::is(Mutant::AdmitsForEver)
             {
                 let in_time = yielding.starts_left > 0 && step.now_ns < yielding.starts_until_ns;

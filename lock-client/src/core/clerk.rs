@@ -115,7 +115,7 @@ impl<L: SharedSession> Clerk<L> {
     pub(crate) fn submit_now(&mut self, now_ns: u64, session: SessionId) -> Option<(BatchId, Submission)> {
         let connection = self.connection.as_mut().filter(|connection| connection.is_free())?;
         let entry = self.sessions.get(session).filter(|entry| entry.locks.stage() == Stage::Open)?;
-        let (batch, submission) = entry.exchange.as_mut()?.next_submission(&*entry.locks, now_ns)?;
+        let (batch, submission) = entry.exchange.as_mut()?.next_submission(&mut entry.locks.outbox(), now_ns, false)?;
         connection.on_sent(session, CallKey::Submission(batch), now_ns);
         let wake_ns = entry.wake_ns.unwrap_or(u64::MAX).min(now_ns.saturating_add(nanoseconds(SUBMIT_TIMEOUT)));
         self.sessions.plan(session, Some(wake_ns));

@@ -12,12 +12,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits, Submission};
+use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits, Submission, TRANSFER_REVISION};
 
 use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
-use crate::core::outbox::{Batch, BatchId};
+use crate::core::outbox::{Batch, BatchId, Outbox};
 use crate::core::session::{Session, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
@@ -37,6 +37,8 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 const NOTICE_GRACE: Duration = Duration::from_millis(200);
 /// Shortest interval between two searches of a cache that is too large.
 const SWEEP_FULL: Duration = Duration::from_millis(500);
+/// The answer to a transfer or claim if the server does not know these requests.
+const NO_TICKETS: &str = "passing a lock needs servers of version 0.1.4 or later";
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +70,8 @@ impl From<Refusal> for Departure {
 #[derive(Debug)]
 pub(crate) struct Exchange {
     session: SessionId,
+    /// Whether the server knows transfers and claims.
+    knows_tickets: bool,
     /// Each unanswered submission, with the boot time at which it was sent, ns.
     submissions: BTreeMap<BatchId, (u64, Vec<Request>)>,
     pub(crate) wait_check: WaitCheck,
@@ -95,6 +99,7 @@ impl Exchange {
         let wait_check = WaitCheck::new(revision, round_ns, &mut locks.outbox().queued);
         Exchange {
             session,
+            knows_tickets: revision >= TRANSFER_REVISION,
             submissions: BTreeMap::new(),
             wait_check,
             sweep_ns: next_turn_ns(connection, now_ns, locks.table().sweep_interval()),
@@ -119,6 +124,12 @@ impl Exchange {
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         self.check_timeouts(&locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
+        let deny = || locks.outbox().deny_unsent_ticket(NO_TICKETS);
+        while !self.knows_tickets
+            && let Some((request, outcome)) = deny()
+        {
+            session_events::on_outcomes(locks, vec![request], vec![outcome]);
+        }
         if self.wait_check.round_ns.is_some_and(|round_ns| now_ns >= round_ns) {
             self.wait_check.round_ns = Some(next_turn_ns(connection, now_ns, ROUND_INTERVAL));
             locks.outbox().queued.repeat_some();
@@ -186,16 +197,30 @@ impl Exchange {
         if now_ns >= self.hold_until_ns && self.wait_check.asks() {
             return Some((CallKey::Waits, ClerkEffect::ListWaits(session)));
         }
-        if let Some((batch, submission)) = self.next_submission(locks, now_ns) {
-            return Some((CallKey::Submission(batch), ClerkEffect::Submit { batch, submission }));
+        let mut outbox = locks.outbox();
+        if let Some((batch, submission)) = self.next_submission(&mut outbox, now_ns, self.knows_tickets) {
+            let effect = match outbox.tickets.of(&submission.requests) {
+                tickets if tickets.is_empty() => ClerkEffect::Submit { batch, submission },
+                tickets => ClerkEffect::SubmitTickets { batch, submission, tickets },
+            };
+            return Some((CallKey::Submission(batch), effect));
         }
+        drop(outbox);
         self.close_ns.take_if(|close_ns| now_ns >= *close_ns && locks.stage() == Stage::Leaving)?;
         Some((CallKey::Close, ClerkEffect::Close(session, locks.close_message())))
     }
 
-    pub(crate) fn next_submission(&mut self, locks: &impl SharedSession, now_ns: u64) -> Option<(BatchId, Submission)> {
-        let may_send = self.submissions.len() < SUBMISSIONS_IN_FLIGHT && now_ns >= self.hold_until_ns;
-        let Batch { id, floor, requests } = may_send.then(|| locks.outbox().take())??;
+    /// Without `with_tickets`, there is no submission while a transfer or claim has to be sent.
+    pub(crate) fn next_submission(
+        &mut self,
+        outbox: &mut Outbox,
+        now_ns: u64,
+        with_tickets: bool,
+    ) -> Option<(BatchId, Submission)> {
+        let may_send = self.submissions.len() < SUBMISSIONS_IN_FLIGHT
+            && now_ns >= self.hold_until_ns
+            && (with_tickets || outbox.unsent_ticket().is_none());
+        let Batch { id, floor, requests } = may_send.then(|| outbox.take())??;
         self.submissions.insert(id, (now_ns, requests.clone()));
         Some((id, Submission { session: self.session, floor, requests }))
     }

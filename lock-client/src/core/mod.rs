@@ -17,6 +17,7 @@ pub(crate) mod recovery;
 pub(crate) mod session;
 pub(crate) mod session_events;
 pub(crate) mod shared_session;
+pub(crate) mod tickets;
 pub(crate) mod view_check;
 pub(crate) mod wait_check;
 pub(crate) mod wait_graph;

@@ -27,6 +27,7 @@ use lock_protocol::{
 };
 
 use crate::core::queued::QueuedAcquires;
+use crate::core::tickets::{GrantKey, Tickets, Transfer};
 use crate::mutant::{self, Mutant};
 
 /// Number of unsent requests from which acquires leave gaps.
@@ -72,6 +73,7 @@ pub struct Outbox {
     names_in_flight: BTreeSet<LockName>,
     /// Queued acquires. Their numbers may be below the floor.
     pub(crate) queued: QueuedAcquires,
+    pub(crate) tickets: Tickets,
 }
 
 impl Default for Outbox {
@@ -95,6 +97,7 @@ impl Outbox {
             batches: BTreeMap::new(),
             names_in_flight: BTreeSet::new(),
             queued: QueuedAcquires::default(),
+            tickets: Tickets::default(),
         }
     }
 
@@ -135,8 +138,36 @@ impl Outbox {
         let is_fresh = !self.doubtful.contains(&number) && self.unsent.remove(&number);
         if is_fresh {
             self.unanswered.remove(&number);
+            self.tickets.uses.remove(&number);
         }
         is_fresh
+    }
+
+    /// The caller of a transfer stops waiting. A transfer that was never sent becomes a plain release, and the
+    /// result is [`Transfer::Planned`].
+    pub(crate) fn end_transfer(&mut self, grant: &GrantKey) -> Option<Transfer> {
+        match self.tickets.transfers.remove(grant)? {
+            Transfer::Requested(number) if self.unsent.contains(&number) && !self.doubtful.contains(&number) => {
+                self.tickets.uses.remove(&number).map(Transfer::Planned)
+            }
+            transfer => Some(transfer),
+        }
+    }
+
+    /// The first transfer or claim that is in no batch.
+    pub(super) fn unsent_ticket(&self) -> Option<RequestNumber> {
+        self.tickets.uses.keys().copied().find(|number| self.unsent.contains(number))
+    }
+
+    /// Answers that request in place of a server, and returns it.
+    pub(super) fn deny_unsent_ticket(&mut self, reason: &str) -> Option<(Request, Outcome)> {
+        let number = self.unsent_ticket()?;
+        self.unsent.remove(&number);
+        self.doubtful.remove(&number);
+        let request = Request { number, command: self.unanswered.remove(&number)? };
+        let outcome = Outcome::Denied { reason: reason.to_owned() };
+        self.tickets.on_outcome(&request, &outcome);
+        Some((request, outcome))
     }
 
     /// Repeats a queued acquire. The server does not execute it again, but reports its state.
@@ -237,7 +268,10 @@ impl Outbox {
         outcomes: Vec<Outcome>,
     ) -> (Vec<Request>, Vec<Outcome>) {
         self.on_answered(id);
-        let is_final = |(Request { number, command }, outcome): &(Request, Outcome)| {
+        let is_final = |(request @ Request { number, command }, outcome): &(Request, Outcome)| {
+            if self.tickets.on_outcome(request, outcome) {
+                return true;
+            }
             let only_frees = frees(command) && !matches!(command, Command::Release { requeue: Some(_), .. });
             let is_early = only_frees && matches!(outcome, Outcome::LimitReached { .. });
             if is_early {

@@ -158,6 +158,8 @@ impl SessionParts {
     /// Ends the session of a client without handles as soon as its last guard is dropped.
     pub(crate) async fn close_when_unused(&self) {
         self.unused().await;
+        let is_done = || self.shared.is_over() || !self.shared.outbox.lock().tickets.is_transferring();
+        until(&self.locks.context.stepped, is_done).await;
         // Without a hook there is nothing to flush, and the program may be about to exit.
         let closed = if self.locks.context.has_revoke_hook() { self.close().await } else { self.end_flushed().await };
         if let Err(error) = closed {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use lock_protocol::{FencingToken, LockName, LockSet, Mode, PermitSize, RecoveryGroup, RecoveryToken, SessionId};
+use lock_protocol::{
+    FencingToken, LockName, LockSet, Mode, PermitSize, RecoveryGroup, RecoveryToken, SessionId, Ticket, TicketSecret,
+};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use wire::Endpoint;
@@ -22,7 +24,7 @@ use crate::core::recovery::RecoveryEffect;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::core::shared_session::SharedSession;
-use crate::error::{AcquireError, CloseError};
+use crate::error::{AcquireError, ClaimError, CloseError, TransferError};
 use crate::shell::clock::Clock;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::{Job, Releaser};
@@ -30,7 +32,7 @@ use crate::shell::inbox::Inbox;
 use crate::shell::locks::acquire::{Acquire, Wanted};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::{Flush, Reply};
-use crate::shell::locks::sets;
+use crate::shell::locks::{sets, transfer};
 use crate::shell::parts::SessionParts;
 use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::shared::{ClerkContext, Shared};
@@ -260,6 +262,21 @@ impl SimulatedClient {
             sets::acquire_all(&parts.locks, locks, cache_mode).await
         };
         acquire.boxed()
+    }
+
+    /// As [`LockGuard::transfer`], with a given secret and without a timeout.
+    pub fn transfer(
+        guard: LockGuard,
+        secret: TicketSecret,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Ticket, TransferError>> {
+        guard.transfer_with(secret, within).boxed()
+    }
+
+    /// As [`crate::LockClient::claim`].
+    pub fn claim(&self, ticket: &Ticket) -> BoxFuture<'static, Result<LockGuard, ClaimError>> {
+        let (parts, ticket, cache_mode) = (Arc::clone(&self.parts), ticket.clone(), self.cache_mode);
+        async move { transfer::claim(&parts.locks, &ticket, cache_mode).await }.boxed()
     }
 
     /// As [`crate::Semaphore::acquire`], or as [`crate::Semaphore::try_acquire`] without a timeout.

@@ -29,6 +29,7 @@ impl<W> CachedLock<W> {
     pub fn on_outcome(&mut self, answered: RequestNumber, outcome: Outcome, step: &mut Step<'_, W>) {
         match self.state.clone() {
             State::Asking { number, mode, .. } if number == answered => self.on_acquire(number, mode, outcome, step),
+            State::Claiming(claim) if claim.number == answered => self.on_claim(claim, outcome, step),
             State::Cancelling { acquire, .. }
                 if acquire == Some(answered)
                     && matches!(outcome, Outcome::Granted { .. })
@@ -114,6 +115,10 @@ impl<W> CachedLock<W> {
             (Outcome::Released { requeued: Some(Requeued::Granted { token, others_waiting }) }, Some(mode)) => {
                 self.granted(token, mode, others_waiting, step);
             }
+            // The server has refused a transfer, so the session still has the grant.
+            (Outcome::LimitReached { .. } | Outcome::Denied { .. }, None) => {
+                self.release(token, self.wanted_mode(), step)
+            }
             (Outcome::LimitReached { limit }, _) => {
                 self.refuse(&AcquireRefusal::Limit(limit), step);
                 self.release(token, None, step);
@@ -131,9 +136,10 @@ impl<W> CachedLock<W> {
 
     fn refuse(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
         // The refused request of a set also asked for other locks, so it says nothing about the
-        // later waiters.
-        let refused = if self.assembling.is_some() { 1 } else { self.waiters.len() };
-        for LocalWaiter { waiter, .. } in self.waiters.drain(..refused.min(self.waiters.len())) {
+        // later waiters. Each claimer gets an answer of its own.
+        let first = self.claimers();
+        let refused = if self.assembling.is_some() { 1.max(first) } else { self.waiters.len() };
+        for LocalWaiter { waiter, .. } in self.waiters.drain(first..refused.min(self.waiters.len())) {
             step.effects.push(Effect::Refuse { waiter, refusal: refusal.clone() });
         }
     }

@@ -23,6 +23,7 @@ impl<W> CachedLock<W> {
     /// frees it.
     pub fn close(&mut self, term: u64, flushes: bool, step: &mut Step<'_, W>) {
         self.end_waiters(step);
+        self.advance_claims(step);
         self.suspend(term);
         self.wait_for_stale_users(false);
         self.lost_block = None;

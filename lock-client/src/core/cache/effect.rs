@@ -72,6 +72,11 @@ pub enum Effect<W> {
         /// The waiter.
         waiter: W,
     },
+    /// Tell the claimer that its ticket cannot get the lock.
+    Spent {
+        /// The claimer.
+        waiter: W,
+    },
     /// Tell the waiter that the session has ended or is being closed.
     End {
         /// The waiter.

@@ -44,7 +44,10 @@ impl<W> CachedLock<W> {
 
     pub(super) fn release(&mut self, token: FencingToken, requeue: Option<Mode>, step: &mut Step<'_, W>) {
         debug_assert!(!self.has_users() || mutant::is_any(), "a user relies on {} (L28)", self.name);
-        let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue });
+        let (number, requeue) = match self.send_transfer(token, step) {
+            Some(number) => (number, None),
+            None => (step.outbox.send(Command::Release { name: self.name.clone(), token, requeue }), requeue),
+        };
         self.state = State::Releasing { number, token, requeue };
         self.reuse.end_trial(false);
         self.forget_unused_promise();

@@ -43,6 +43,7 @@ impl<W> CachedLock<W> {
                 }
                 self.remember(token, target)
             }
+            State::Claiming(_) => self.remember(token, target),
             State::Releasing { token: released, .. } if *released < token => self.remember(token, target),
             State::Upgrading { grant, .. } if grant.token <= token => self.remember(token, target),
             // The client has not requested the set yet, so this release cannot end a grant of the

@@ -12,7 +12,7 @@
 
 use lock_protocol::{Mode, RequestNumber};
 
-use super::{CachedLock, Effect, LocalWaiter, State, Step, WaiterId};
+use super::{CachedLock, Effect, LocalWaiter, State, Step, WaiterId, Want};
 
 /// A lock set that a local user waits for, numbered in the order in which the sets joined their
 /// queues.
@@ -23,7 +23,7 @@ impl<W> CachedLock<W> {
     /// A local user wants the lock as part of a set. The caller adds the user to the queues of all
     /// locks of the set before it does anything else with these locks.
     pub fn join(&mut self, set: SetId, mode: Mode, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        self.enqueue(mode, Some(set), waiter, step)
+        self.enqueue(mode, Want::Set(set), waiter, step)
     }
 
     /// Whether the lock is ready for the request of the set: the set is first in the queue, and the
@@ -46,14 +46,14 @@ impl<W> CachedLock<W> {
         step.effects.push(Effect::Ready { set });
     }
 
-    /// The mode that the first waiter wants. `None` for a set, which asks for all of its locks at
-    /// once.
+    /// The mode that the first waiter wants. `None` for a set or a claimer, which needs a request of
+    /// its own.
     pub(super) fn wanted_mode(&self) -> Option<Mode> {
-        self.waiters.front().filter(|waiter| waiter.set.is_none()).map(|waiter| waiter.mode)
+        self.waiters.front().filter(|waiter| waiter.want == Want::Any).map(|waiter| waiter.mode)
     }
 
     pub(super) fn front_set(&self) -> Option<SetId> {
-        self.waiters.front().and_then(|waiter| waiter.set)
+        if let Want::Set(set) = self.waiters.front()?.want { Some(set) } else { None }
     }
 
     /// Whether the set that asked for the lock has stopped waiting for it.

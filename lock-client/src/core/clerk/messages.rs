@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_protocol::{
     KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, RenewedWaits, RequestNumber,
-    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, ViewSummary,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
 };
 use wire::Endpoint;
 
@@ -123,6 +123,15 @@ pub enum ClerkEffect {
         batch: BatchId,
         /// The message.
         submission: Submission,
+    },
+    /// Like `Submit`, for requests of which some are transfers or claims.
+    SubmitTickets {
+        /// Identifies the answer among those of its session.
+        batch: BatchId,
+        /// The message.
+        submission: Submission,
+        /// The transfers and claims.
+        tickets: Vec<(RequestNumber, TicketUse)>,
     },
     /// Send these keep-alives in one message.
     Renew(Vec<KeepAlive>),

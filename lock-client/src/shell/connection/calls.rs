@@ -32,6 +32,8 @@ const KEEP_ALIVES_MAX: usize = 24;
 /// What the calls on one connection share.
 #[derive(Debug)]
 pub(crate) struct Calls {
+    /// Id of the last server's cluster. It is 0 for a simulated session.
+    pub(super) cluster_id: Mutex<u128>,
     /// The primary, while the client is connected to it.
     pub(crate) server: watch::Sender<Option<Server>>,
     /// The clerk has left a server, and has no new primary yet. Unlike `server`, it is false while the
@@ -50,6 +52,7 @@ pub(crate) struct Calls {
 impl Calls {
     pub(crate) fn new() -> Self {
         Calls {
+            cluster_id: Mutex::new(0),
             server: watch::Sender::new(None),
             is_disconnected: AtomicBool::new(false),
             questions: Semaphore::new(QUESTIONS_MAX),
@@ -62,6 +65,10 @@ impl Calls {
     pub(crate) fn set_server(&self, server: Option<Server>) {
         self.is_disconnected.store(server.is_none(), Ordering::Relaxed);
         self.server.send_replace(server);
+    }
+
+    pub(crate) fn cluster_id(&self) -> u128 {
+        *self.cluster_id.lock()
     }
 
     /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use futures::{SinkExt, StreamExt};
+use lock_protocol::{AddedAnswer, AddedCall, Extended, TicketUse};
 use lock_protocol::{Command, LockServiceClient, LockServiceRequest, LockServiceResponse};
 use lock_protocol::{Refusal, RequestNumber, SessionId, Submission};
 use tarpc::client::RpcError;
@@ -39,8 +40,11 @@ impl<R, F: Future<Output = Result<Result<R, Refusal>, RpcError>>> Answer<R> for 
 #[derive(Clone)]
 pub(crate) struct Line(Arc<Mutex<Option<Open>>>);
 
+type AnyRequest = Extended<LockServiceRequest, AddedCall>;
+type AnyResponse = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
+
 struct Open {
-    transport: wire::Transport<Response<LockServiceResponse>, ClientMessage<LockServiceRequest>>,
+    transport: wire::Transport<Response<AnyResponse>, ClientMessage<AnyRequest>>,
     reader: Waker,
     /// Submissions belong to no trace, because they carry the requests of many users.
     untraced: CallContext,
@@ -66,14 +70,23 @@ impl Line {
 
     /// Adds a submission to the write buffer. Its answer is an event.
     pub(crate) fn submit(&self, batch: BatchId, submission: Submission) {
+        self.submit_with(batch, submission, Vec::new());
+    }
+
+    /// Like [`Line::submit`]. `tickets` turns requests into transfers and claims.
+    pub(super) fn submit_with(&self, batch: BatchId, submission: Submission, tickets: Vec<(RequestNumber, TicketUse)>) {
         self.with_open(|open| {
             let (session, requests) = (submission.session, submission.requests.iter());
             let releases =
                 requests.filter(|it| matches!(it.command, Command::Release { .. } | Command::ReleasePermit { .. }));
             open.unwritten.extend(releases.map(|release| (session, release.number)));
             open.untraced.deadline = Instant::now() + CALL_DEADLINE;
+            let request = match tickets.is_empty() {
+                true => Extended::Base(LockServiceRequest::Submit { submission }),
+                false => Extended::Added(AddedCall::Submit(submission, tickets)),
+            };
             // Only a frame that is too large fails, and the outbox limits each batch.
-            drop(open.start(open.untraced, LockServiceRequest::Submit { submission }, Caller::Clerk(session, batch)));
+            drop(open.start(open.untraced, request, Caller::Clerk(session, batch)));
         });
     }
 
@@ -104,6 +117,14 @@ impl Line {
         let Response { request_id, message } = read.ok_or(io::ErrorKind::UnexpectedEof)??;
         let caller = open.calls.remove(&request_id);
         drop(line);
+        let message = match message {
+            Ok(Extended::Base(response)) => Ok(response),
+            // A submission is the only added call on a line.
+            Ok(Extended::Added(Ok(AddedAnswer::Outcomes(outcomes)))) => Ok(LockServiceResponse::Submit(Ok(outcomes))),
+            Ok(Extended::Added(Err(refusal))) => Ok(LockServiceResponse::Submit(Err(refusal))),
+            Ok(Extended::Added(Ok(_))) => return Poll::Ready(Err(io::ErrorKind::InvalidData.into())),
+            Err(error) => Err(error),
+        };
         match (caller, message) {
             (Some(Caller::Clerk(session, batch)), Ok(LockServiceResponse::Submit(answer))) => {
                 return Poll::Ready(Ok(ClerkEvent::Submitted { session, batch, answer }));
@@ -129,7 +150,7 @@ impl Line {
 }
 
 impl Open {
-    fn start(&mut self, context: CallContext, message: LockServiceRequest, caller: Caller) -> io::Result<u64> {
+    fn start(&mut self, context: CallContext, message: AnyRequest, caller: Caller) -> io::Result<u64> {
         let id = self.next_id;
         self.next_id += 1;
         self.transport.start_send_unpin(ClientMessage::Request(Request { context, id, message }))?;
@@ -148,7 +169,7 @@ impl Stub for Line {
     type Resp = LockServiceResponse;
 
     async fn call(&self, context: CallContext, request: Self::Req) -> Result<Self::Resp, RpcError> {
-        let (future, answer) = oneshot::channel();
+        let ((future, answer), request) = (oneshot::channel(), Extended::Base(request));
         let started = self
             .with_open(|open| open.start(context, request, Caller::Future(future)).map(|id| (id, open.reader.clone())));
         let (id, reader) = started.ok_or(RpcError::Shutdown)?.map_err(|error| RpcError::Send(error.into()))?;

@@ -168,6 +168,11 @@ impl Connection {
                     line.submit(batch, submission);
                 }
             }
+            ClerkEffect::SubmitTickets { batch, submission, tickets } => {
+                if let Some(line) = self.line() {
+                    line.submit_with(batch, submission, tickets);
+                }
+            }
             ClerkEffect::Renew(keep_alives) if self.callbacks.is_some() => {
                 let (member, program) = ((self.endpoint.clone(), Arc::clone(&self.cluster)), Arc::clone(&self.program));
                 self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
@@ -207,6 +212,7 @@ impl Connection {
 
     fn on_connected(&mut self, mut connected: Connected) {
         connected.reader = None;
+        *self.program.cluster_id.lock() = connected.cluster;
         self.callbacks = (connected.server.revision < ATTACH_REVISION).then(Callbacks::new);
         self.server = Some(connected);
     }

@@ -35,12 +35,21 @@ pub struct LockGuard {
     /// Whether dropping this guard ends a user of the lock. False after a release, and during an
     /// upgrade, whose waiter counts as the user instead.
     counts: bool,
+    /// It was acquired together with other locks.
+    pub(super) is_in_set: bool,
 }
 
 impl LockGuard {
     #[inline]
     fn new(local: &Arc<LocalLock>, key: GuardKey, cache_mode: CacheMode) -> Self {
-        LockGuard { local: Arc::clone(local), key, cache_mode, validity: Validity::new(), counts: true }
+        LockGuard {
+            local: Arc::clone(local),
+            key,
+            cache_mode,
+            validity: Validity::new(),
+            counts: true,
+            is_in_set: false,
+        }
     }
 
     /// A guard, if the lock is cached and free.
@@ -70,6 +79,12 @@ impl LockGuard {
 
     pub(crate) fn key(&self) -> GuardKey {
         self.key
+    }
+
+    /// Leaves it to the caller to end the use.
+    pub(super) fn into_use(mut self) -> (Arc<LocalLock>, GuardKey) {
+        self.counts = false;
+        (Arc::clone(&self.local), self.key)
     }
 
     /// Mode in which the lock is used.
@@ -235,7 +250,8 @@ pub enum UpgradeError {
     Ended(AcquireError),
 }
 
-/// A place in the local queue of a lock. The error is `None` if the waiter's set has dissolved.
+/// A place in the local queue of a lock. The error is `None` if the waiter's set has dissolved or its ticket
+/// is spent.
 pub(super) struct Waiting {
     local: Arc<LocalLock>,
     cache_mode: CacheMode,

@@ -304,7 +304,7 @@ impl LocalLock {
         self.context().map(|context| Arc::clone(&context.shared))
     }
 
-    fn context(&self) -> Option<Arc<LockContext>> {
+    pub(super) fn context(&self) -> Option<Arc<LockContext>> {
         if self.is_inherited() { None } else { self.context.upgrade() }
     }
 
@@ -441,7 +441,7 @@ impl LocalLock {
             }
             Effect::Ready { set } => context.on_ready(set),
             // The waiter notices that the channel is closed.
-            Effect::Dissolve { waiter } => drop(waiter),
+            Effect::Dissolve { waiter } | Effect::Spent { waiter } => drop(waiter),
             Effect::End { waiter } => refuse(waiter, context.shared.ending().unwrap_or(AcquireError::Closed)),
             Effect::Flush { from, to, token } => match context.revoke_hook.get() {
                 Some(hook) => hook(Flush { local: Arc::clone(self), from, to, token }),

@@ -14,4 +14,5 @@ pub(crate) mod maintenance;
 pub(crate) mod receipt;
 pub(crate) mod sets;
 pub(crate) mod table;
+pub(crate) mod transfer;
 mod uses;

@@ -23,25 +23,27 @@ pub(crate) async fn acquire_all(
     locals: Cells,
     cache_mode: CacheMode,
 ) -> Result<Vec<LockGuard>, AcquireError> {
-    loop {
+    let mut guards = loop {
         // If one of them is not free, the guards of the others are dropped.
         if let Some(guards) =
             locals.iter().map(|(local, mode)| LockGuard::cached(local, *mode, cache_mode)).collect::<Option<Vec<_>>>()
             && guards.iter().all(LockGuard::is_valid)
         {
-            return Ok(guards);
+            break guards;
         }
         if let Some(guards) = wait(locks, &locals, cache_mode).await?
             && guards.iter().all(LockGuard::is_valid)
         {
-            return Ok(guards);
+            break guards;
         }
         // The lease ran out, or an operator ended a grant. A set is acquired as a whole, so it
         // starts again.
         if let Some(error) = locks.shared.ending() {
             return Err(error);
         }
-    }
+    };
+    guards.iter_mut().for_each(|guard| guard.is_in_set = locals.len() > 1);
+    Ok(guards)
 }
 
 /// Waits for all locks of the set. Returns `None` if the set dissolved.

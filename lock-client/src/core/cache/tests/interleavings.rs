@@ -118,6 +118,7 @@ impl World {
                     let number = client.outbox.send(Command::AcquireAll { set: locks });
                     client.lock.asked(set, number);
                 }
+                Effect::Spent { .. } => unreachable!("the test has no claims"),
                 Effect::Dissolve { waiter } => {
                     client.left += 1;
                     client.waiting.retain(|(_, waiting)| *waiting != waiter);

@@ -9,6 +9,7 @@ pub(crate) mod forced;
 pub(crate) mod mode_change;
 mod script;
 pub(crate) mod sets;
+mod transfer;
 pub(crate) mod turns;
 
 use Mode::{Exclusive, Shared};

@@ -1,0 +1,35 @@
+//! Taking over a lock that its holder has transferred.
+
+use std::time::Duration;
+
+use lock_protocol::Ticket;
+
+use crate::api::client::LockClient;
+use crate::error::{AcquireError, ClaimError};
+use crate::shell::locks::acquire::{timed, timeout_reason};
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::transfer;
+
+impl LockClient {
+    /// Takes the lock that [`LockGuard::transfer`] has parked, ahead of all waiters and with a new token. A ticket
+    /// works once. The call waits for a primary without a limit, but it does not wait for a holder.
+    ///
+    /// If you drop the future after its request was sent, the ticket may be spent. The client then releases the lock.
+    ///
+    /// # Errors
+    /// See [`ClaimError`].
+    pub async fn claim(&self, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
+        let claim = transfer::claim(&self.parts().locks, ticket, self.cache_mode);
+        self.shared().confine(AcquireError::SessionLost.into(), claim).await
+    }
+
+    /// Like [`LockClient::claim`], but waits at most `timeout`.
+    ///
+    /// # Errors
+    /// See [`ClaimError`]. A timeout is always [unavailable](AcquireError::is_unavailable).
+    pub async fn claim_timeout(&self, ticket: &Ticket, timeout: Duration) -> Result<LockGuard, ClaimError> {
+        let shared = self.shared();
+        let claim = timed(shared, timeout, self.claim(ticket), || timeout_reason(shared, false));
+        shared.confine(AcquireError::SessionLost, claim).await?
+    }
+}

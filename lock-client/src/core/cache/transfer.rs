@@ -1,0 +1,128 @@
+//! A lock that passes from one process to another (C13).
+//!
+//! A transfer is the release of a grant, with a secret. So it follows the end of the guard and the revoke
+//! hook, and no local waiter uses the grant in between.
+//!
+//! A *claimer* is a waiter with a secret. Claimers wait ahead of all other waiters. **A claimer gets only the
+//! grant that its secret has obtained, and that grant serves no other user before it.** So a ticket gives at
+//! most one guard. A claim that fails leaves the session's place in the server's queue as it was.
+
+use lock_protocol::{Command, FencingToken, Mode, Outcome, RequestNumber, TicketSecret, TicketUse};
+
+use super::{AcquireRefusal, CachedLock, Effect, GuardKey, LocalWaiter, State, Step, WaiterId, Want};
+use crate::core::tickets::Transfer;
+
+/// A claim without an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub(super) number: RequestNumber,
+    secret: TicketSecret,
+    /// The session's queued acquire. The server ends it if the claim succeeds.
+    queued: Option<(RequestNumber, Mode)>,
+}
+
+impl<W> CachedLock<W> {
+    /// Ends an exclusive use, and parks the lock. If the guard is invalid, it releases the lock and returns false.
+    pub(crate) fn transfer(&mut self, guard: GuardKey, transfer: TicketUse, step: &mut Step<'_, W>) -> bool {
+        let is_valid = step.live && self.is_alive(guard);
+        if is_valid {
+            step.outbox.tickets.transfers.insert((self.name.clone(), guard.token), Transfer::Planned(transfer));
+        }
+        self.end_uncached(guard.term, guard.token, step);
+        is_valid
+    }
+
+    /// Sends the transfer of this grant, if one is planned. The request does not ask for the lock again, so that a
+    /// refusal concerns no waiter.
+    pub(super) fn send_transfer(&self, token: FencingToken, step: &mut Step<'_, W>) -> Option<RequestNumber> {
+        let transfer = step.outbox.tickets.planned(&self.name, token)?;
+        let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue: None });
+        step.outbox.tickets.uses.insert(number, transfer);
+        step.outbox.tickets.transfers.insert((self.name.clone(), token), Transfer::Requested(number));
+        Some(number)
+    }
+
+    /// A local user has a ticket. An effect of this step or of a later one answers it.
+    pub(crate) fn claim(&mut self, secret: TicketSecret, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
+        // A claim would end all places of a set, but its other locks would not learn that.
+        if self.assembling.is_some() && !self.is_deserted() {
+            step.effects.extend(self.waiters.pop_front().map(|set| Effect::Dissolve { waiter: set.waiter }));
+        }
+        let (id, want, since_ns) = (self.next_id(), Want::Claim(Box::new(secret)), step.now_ns);
+        let claimer = LocalWaiter { id, mode: Mode::Exclusive, want, needs_unread_token: false, since_ns, waiter };
+        self.waiters.insert(self.claimers(), claimer);
+        self.settle(step);
+        id
+    }
+
+    /// Number of claimers at the front of the queue.
+    pub(super) fn claimers(&self) -> usize {
+        self.waiters.iter().take_while(|waiter| matches!(waiter.want, Want::Claim(_) | Want::Claimed)).count()
+    }
+
+    /// Position of the first claimer with this secret. It need not have started the claim: a user can give up
+    /// during an outage and try again.
+    fn claimer(&self, secret: TicketSecret) -> Option<usize> {
+        self.waiters.iter().position(|waiter| matches!(&waiter.want, Want::Claim(own) if **own == secret))
+    }
+
+    /// Sends the claim of the first claimer, or refuses claimers that cannot get the lock.
+    pub(super) fn advance_claims(&mut self, step: &mut Step<'_, W>) {
+        if let State::Claiming(claim) = self.state
+            && self.claimer(claim.secret).is_none()
+            && step.outbox.withdraw(claim.number)
+        {
+            self.resume_waiting(claim, step);
+        }
+        loop {
+            match (self.waiters.front().map(|front| &front.want), &self.state) {
+                (Some(Want::Claimed), State::Held { .. }) => return,
+                (Some(Want::Claimed), _) => {}
+                // A lock that this session holds is not parked.
+                (Some(Want::Claim(_)), State::Held { .. } | State::Flushing { .. }) if step.live => {}
+                (Some(Want::Claim(secret)), State::Asking { queued: true, .. }) if self.assembling.is_none() => {
+                    return self.send_claim(**secret, step);
+                }
+                _ => return,
+            }
+            step.effects.extend(self.waiters.pop_front().map(|claimer| Effect::Spent { waiter: claimer.waiter }));
+            self.serve(step);
+        }
+    }
+
+    pub(super) fn send_claim(&mut self, secret: TicketSecret, step: &mut Step<'_, W>) {
+        let queued = self.queued().inspect(|(acquire, _)| step.outbox.queued.remove(*acquire, &self.name));
+        let number = step.outbox.send(Command::Acquire { name: self.name.clone(), mode: Mode::Exclusive });
+        step.outbox.tickets.uses.insert(number, TicketUse::Claim { secret });
+        self.state = State::Claiming(Claim { number, secret, queued });
+    }
+
+    pub(super) fn on_claim(&mut self, claim: Claim, outcome: Outcome, step: &mut Step<'_, W>) {
+        if let Outcome::AlreadyHeld { token, .. } = outcome {
+            // The ticket is still good. Settling claims again.
+            self.confirm(token, step);
+            return self.resume_waiting(claim, step);
+        }
+        let claimer = self.claimer(claim.secret).and_then(|at| self.waiters.remove(at));
+        if let Outcome::Granted { token, others_waiting } = outcome {
+            let Some(claimer) = claimer else { return self.release(token, self.wanted_mode(), step) };
+            self.waiters.push_front(LocalWaiter { want: Want::Claimed, ..claimer });
+            return self.granted(token, Mode::Exclusive, others_waiting, step);
+        }
+        step.effects.extend(claimer.map(|LocalWaiter { waiter, .. }| match outcome {
+            Outcome::LimitReached { limit } => Effect::Refuse { waiter, refusal: AcquireRefusal::Limit(limit) },
+            Outcome::Denied { reason } => Effect::Refuse { waiter, refusal: AcquireRefusal::Denied(reason) },
+            _ => Effect::Spent { waiter },
+        }));
+        self.resume_waiting(claim, step);
+    }
+
+    /// Repeats the queued acquire, because the lock has ignored the notice of its grant during the claim.
+    fn resume_waiting(&mut self, claim: Claim, step: &mut Step<'_, W>) {
+        self.state = State::Unknown;
+        if let Some((number, mode)) = claim.queued {
+            self.state = State::Asking { number, mode, queued: true };
+            step.outbox.ask_again(number, self.name.clone(), mode);
+        }
+    }
+}

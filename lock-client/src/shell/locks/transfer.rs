@@ -1,0 +1,115 @@
+//! The waits for a transfer and for a claim (C13). `core/cache/transfer.rs` makes the decisions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_protocol::{Mode, Outcome, TRANSFER_MAX, Ticket, TicketSecret, TicketUse};
+use rand::TryRng;
+use rand::rngs::SysRng;
+
+use crate::core::cache::uses::CacheMode;
+use crate::core::exchange::SUBMIT_TIMEOUT;
+use crate::core::tickets::{GrantKey, Transfer};
+use crate::error::{AcquireError, ClaimError, TransferError};
+use crate::shell::locks::acquire::Wanted;
+use crate::shell::locks::guard::{LockGuard, Waiting};
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::maintenance::Locks;
+use crate::shell::shared::Shared;
+use crate::shell::sync::until;
+
+impl LockGuard {
+    /// Ends the guard, runs the revoke hook, and parks the lock. The lock stays taken until a client passes the
+    /// ticket to [`crate::LockClient::claim`], or until `within` has passed.
+    ///
+    /// The call waits for at most the lease, or 5 s if that is longer. If you drop the future after its request
+    /// was sent, the lock can stay parked for `within`.
+    ///
+    /// # Errors
+    /// After [`TransferError::Unknown`], the lock may be parked. After any other error, the client releases it.
+    pub async fn transfer(self, within: Duration) -> Result<Ticket, TransferError> {
+        // A child of `fork()` would repeat the numbers of a generator in memory.
+        let mut secret = TicketSecret([0; 16]);
+        SysRng.try_fill_bytes(&mut secret.0).expect("the operating system provides random numbers");
+        let origin = self.local.lease().origin.clone();
+        origin.confine(TransferError::NotHeld, self.transfer_with(secret, within)).await
+    }
+
+    /// Makes the checks with which [`LockGuard::transfer`] begins, and keeps the guard.
+    ///
+    /// # Errors
+    /// [`TransferError::Invalid`] or [`TransferError::NotHeld`].
+    pub fn check_transfer(&self, within: Duration) -> Result<(), TransferError> {
+        let context = self.local.context().filter(|_| self.is_valid()).ok_or(TransferError::NotHeld)?;
+        let problem = if !(Duration::from_millis(1)..=TRANSFER_MAX).contains(&within) {
+            "within must be from 1 ms to 1 hour"
+        } else if self.is_in_set {
+            "only a single exclusive lock can be transferred, and this one belongs to a set"
+        } else if self.mode() == Mode::Shared {
+            "only an exclusive lock can be transferred, and this one is shared"
+        } else if context.has_recovery_hook {
+            "a member of a recovery group cannot transfer its locks"
+        } else {
+            return Ok(());
+        };
+        Err(TransferError::Invalid(problem))
+    }
+
+    pub(crate) async fn transfer_with(self, secret: TicketSecret, within: Duration) -> Result<Ticket, TransferError> {
+        self.check_transfer(within)?;
+        let context = self.local.context().ok_or(TransferError::NotHeld)?;
+        let (shared, within_ms) = (&*context.shared, u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
+        let ticket = Ticket::new(shared.calls.cluster_id(), self.name().clone(), secret);
+        let (local, key) = self.into_use();
+        let pending = Pending { shared, local: &local, grant: (local.name().clone(), key.token) };
+        if local.step(|cache, step| cache.transfer(key, TicketUse::Transfer { secret, within_ms }, step)) != Some(true)
+        {
+            return Err(TransferError::NotHeld);
+        }
+        let is_over = || shared.is_over() || shared.outbox.lock().tickets.is_answered(&pending.grant);
+        shared.within(shared.lease_length().max(SUBMIT_TIMEOUT), until(&context.stepped, is_over)).await;
+        match pending.end() {
+            Some(Transfer::Answered(Outcome::Released { .. })) => Ok(ticket),
+            Some(Transfer::Answered(Outcome::NotHeld)) => Err(TransferError::NotHeld),
+            Some(Transfer::Answered(Outcome::Denied { reason })) => Err(TransferError::Denied(reason)),
+            Some(Transfer::Answered(Outcome::LimitReached { limit })) => Err(TransferError::Limit(limit)),
+            Some(Transfer::Answered(_) | Transfer::Requested(_)) => Err(TransferError::Unknown(ticket)),
+            Some(Transfer::Planned(_)) | None if shared.is_over() => Err(TransferError::NotHeld),
+            Some(Transfer::Planned(_)) | None => Err(TransferError::Unsent),
+        }
+    }
+}
+
+/// A transfer for which its caller waits.
+struct Pending<'a> {
+    shared: &'a Shared,
+    local: &'a Arc<LocalLock>,
+    grant: GrantKey,
+}
+
+impl Pending<'_> {
+    fn end(&self) -> Option<Transfer> {
+        self.shared.outbox.lock().end_transfer(&self.grant)
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        // The step wakes a close that waits for the transfer.
+        self.local.step(|_, step| step.outbox.end_transfer(&self.grant));
+        self.local.after_use();
+    }
+}
+
+/// Waits without a limit for the answer to a claim.
+pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode) -> Result<LockGuard, ClaimError> {
+    ticket.check_cluster(locks.shared.calls.cluster_id())?;
+    let wanted = Wanted::new(locks, locks.table.local(ticket.name().as_str()).map_err(AcquireError::from)?);
+    let (_counted, (reply, waiting)) = (locks.count_waiters(1)?, Waiting::prepare(wanted.local(), cache_mode));
+    // The stage is read while the mutex is held, see `closing.rs`.
+    let claimer = wanted
+        .local()
+        .step(|cache, step| locks.shared.ending().map_or_else(|| Ok(cache.claim(ticket.secret(), reply, step)), Err));
+    let claimed = waiting(claimer.unwrap_or(Err(AcquireError::Closed))?).await;
+    claimed.map_err(|error| error.map_or(ClaimError::Spent, ClaimError::Acquire))
+}
