@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::{LockName, PermitSize, WatchedLock};
+use lock_client::{LockName, PermitSize, Ticket, WatchedLock};
 use plumeria::engine::{Sessions, Watching};
 
 use crate::revocations;
@@ -115,6 +115,18 @@ impl Client {
     ) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
         let (sessions, started) = (self.sessions(), Instant::now());
         async move { sessions.acquire(&request, purpose, wait, started).await }
+    }
+
+    /// See [`Sessions::claim`].
+    pub fn claim(
+        &self,
+        ticket: Ticket,
+        max_hold: Option<Duration>,
+        purpose: Purpose,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Held, Error>> + use<> {
+        let (sessions, started) = (self.sessions(), Instant::now());
+        async move { sessions.claim(&ticket, max_hold, purpose, wait, started).await }
     }
 
     /// See [`Sessions::acquire_permit`].

@@ -16,7 +16,7 @@ use lock_client::blocking::{block_on, block_until};
 
 use crate::engine::{Purpose, Wait};
 use crate::guard::Guards;
-use crate::{Builder, Error, Form, Job, Outcome, Request, State, Update, WatchedLock, nesting};
+use crate::{Builder, Claim, Error, Form, Job, Outcome, Request, State, Update, WatchedLock, nesting};
 
 /// The form of the guards of [`Client`].
 #[derive(Debug)]
@@ -69,6 +69,11 @@ impl Client {
     /// See [`crate::Client::try_lock`].
     pub fn try_lock<R: Request>(&self, request: R) -> Result<Option<R::Guard<Blocking>>, Error> {
         block_on(self.0.try_acquire(request.plan()))
+    }
+
+    /// See [`crate::Client::claim`].
+    pub fn claim(&self, ticket: impl AsRef<str>) -> Result<Guard, Error> {
+        self.lock(Claim::new(ticket))
     }
 
     /// See [`crate::Client::with_lock`].
@@ -157,6 +162,11 @@ impl Guard {
     /// Publishes a text of at most 1 KiB with the lock. It disappears when the use ends.
     pub fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
         block_on(self.publish_value(value.as_ref()))
+    }
+
+    /// Ends the guard and parks the lock for at most `within`. Returns the ticket for [`Client::claim`].
+    pub fn transfer(self, within: Duration) -> Result<String, Error> {
+        block_on(self.park(within))
     }
 
     /// Like a drop, but returns an error if the guard was invalid.

@@ -10,7 +10,7 @@ use crate::engine::{self, ProcessLocal, Purpose, Session, Sessions, Wait};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::request::{Plan, Terms, What};
-use crate::{Async, Builder, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
+use crate::{Async, Builder, Claim, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
 
 /// A client of the lock service. Make one for each process: clones are cheap, and share the session.
 ///
@@ -104,6 +104,18 @@ impl Client {
     /// If no primary says whether the lock is in use, the error [is unavailable](Error::is_unavailable).
     pub async fn try_lock<R: Request>(&self, request: R) -> Result<Option<R::Guard<Async>>, Error> {
         self.try_acquire(request.plan()).await
+    }
+
+    /// Takes the lock that [`Guard::transfer`] has parked, ahead of all waiters and with a new token. For a block, a
+    /// timeout or a maximum hold, pass a [`Claim`] to [`Client::with_lock`] or [`Client::lock`].
+    ///
+    /// After a timeout or a dropped future, the ticket may be spent. The client then releases the lock.
+    ///
+    /// # Errors
+    /// A ticket works once, see [`Error::is_spent`]. The kind is [`ErrorKind::Invalid`] if the ticket is damaged or
+    /// belongs to another cluster.
+    pub async fn claim(&self, ticket: impl AsRef<str>) -> Result<Guard, Error> {
+        self.lock(Claim::new(ticket)).await
     }
 
     /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
@@ -221,6 +233,13 @@ impl Client {
         let locks = match plan.what {
             What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
             What::Set(names) => engine::Request::set(names)?,
+            What::Claim(ticket) => {
+                let ticket = ticket.as_ref().map_err(Error::invalid)?;
+                if purpose == Purpose::Block {
+                    purpose = nesting::purpose(sessions, [ticket.name()]);
+                }
+                return Ok(vec![Guard::held(sessions.claim(ticket, max_hold, purpose, wait, started).await?)]);
+            }
             What::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;

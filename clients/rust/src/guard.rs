@@ -10,7 +10,7 @@ use futures::future::select_all;
 use lock_client::cores::{LockId, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
-use crate::engine::{Held, Sessions};
+use crate::engine::{Held, Sessions, transfer};
 use crate::{Error, Loss};
 
 /// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
@@ -167,6 +167,14 @@ impl<F: Form> Guard<F> {
         published.map_err(|error| self.explained(error))
     }
 
+    pub(crate) async fn park(mut self, within: Duration) -> Result<String, Error> {
+        self.check()?;
+        match self.using.take().expect("a released guard is not used") {
+            Use::Cached(guard) => transfer(guard, within).await,
+            Use::Held(held) => held.transfer(within)?.await,
+        }
+    }
+
     /// Records the outcome of a run.
     pub(crate) async fn end_run(&self, has_succeeded: bool) -> Result<(), Error> {
         let Use::Held(held) = self.using() else { return Ok(()) };
@@ -209,6 +217,17 @@ impl Guard {
     /// The lock is lost, the text is too long, or no primary answered. A permit has no value.
     pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
         self.publish_value(value.as_ref()).await
+    }
+
+    /// Ends the guard, runs the revoke hook, and parks the lock. Returns the ticket for
+    /// [`Client::claim`](crate::Client::claim). Without a claim, the lock stays taken for `within`, which is from 1 ms
+    /// to 1 hour. It can also stay taken if you drop this future.
+    ///
+    /// # Errors
+    /// The lock is lost or not exclusive, the cluster refuses, or no primary answers within the lease or 5 s, whichever
+    /// is longer. If the error has a [ticket](Error::ticket), the lock may be parked. Otherwise the client releases it.
+    pub async fn transfer(self, within: Duration) -> Result<String, Error> {
+        self.park(within).await
     }
 
     /// Releases the lock, and waits until the release has left the process, at most 1 s.

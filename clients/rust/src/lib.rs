@@ -18,6 +18,7 @@
 //! | a shared lock, a timeout, a maximum hold | the same methods with a [`Lock`] |
 //! | several locks in one step | the same methods with a [`LockSet`] |
 //! | a permit | the same methods with a [`Semaphore`] |
+//! | a lock that passes to another process | [`Guard::transfer`], [`Client::claim`] |
 //! | one run of a job per period | [`Client::run_once`] |
 //! | the leader's address | [`Guard::publish`], [`Client::value`], [`Client::watch`] |
 //! | a cluster for tests | [`testing::Cluster`] |
@@ -51,5 +52,5 @@ pub use lock_client::{
     Holder, LockChange, LockName, LockValue, Mark, Mode, Period, Revocation, Waiter, WatchedHolder, WatchedLock,
 };
 pub use once::{Job, Outcome};
-pub use request::{Lock, LockSet, Request, Semaphore};
+pub use request::{Claim, Lock, LockSet, Request, Semaphore};
 pub use watch::Watch;

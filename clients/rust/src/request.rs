@@ -1,13 +1,13 @@
-//! What a program can acquire: a lock, a lock set or a permit.
+//! What a program can acquire: a lock, a lock set, a permit or a parked lock.
 
 use std::time::Duration;
 
-use lock_client::Mode;
+use lock_client::{Mode, Ticket, TicketError};
 
 use crate::guard::{Form, Guard, GuardSet, Guards};
 
 /// What [`Client::lock`](crate::Client::lock) can acquire: the name of an exclusive lock, a [`Lock`], a
-/// [`LockSet`] or a [`Semaphore`].
+/// [`LockSet`], a [`Semaphore`] or a [`Claim`].
 pub trait Request {
     /// A [`GuardSet`] for a lock set, and otherwise a [`Guard`].
     type Guard<F: Form>: Guards<F>;
@@ -29,6 +29,7 @@ pub(crate) enum What<'a> {
     Lock(&'a str, Mode),
     /// Each name, and whether its mode is shared.
     Set(&'a [(String, bool)]),
+    Claim(&'a Result<Ticket, TicketError>),
     Permit {
         name: &'a str,
         limit: u32,
@@ -159,6 +160,30 @@ impl<N: AsRef<str>> Semaphore<N> {
     }
 
     timeout_and_max_hold!();
+}
+
+/// The lock that a transfer has parked; see [`Client::claim`](crate::Client::claim).
+#[derive(Clone, Debug)]
+pub struct Claim {
+    ticket: Result<Ticket, TicketError>,
+    terms: Terms,
+}
+
+impl Claim {
+    /// Ignores spaces and line ends around the ticket. If the ticket is damaged, the call that gets this request fails.
+    pub fn new(ticket: impl AsRef<str>) -> Self {
+        Claim { ticket: ticket.as_ref().parse(), terms: Terms::default() }
+    }
+
+    timeout_and_max_hold!();
+}
+
+impl Request for Claim {
+    type Guard<F: Form> = Guard<F>;
+
+    fn plan(&self) -> Plan<'_> {
+        Plan { what: What::Claim(&self.ticket), terms: self.terms }
+    }
 }
 
 impl Request for str {

@@ -5,11 +5,17 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use lock_client::cores::{after_losses, end_grant};
-use lock_client::{FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, WatchedLock};
+use lock_client::{
+    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
+    WatchedLock,
+};
 
 use super::guard::Guard;
 use super::session::Session;
 use super::{Error, ErrorKind, EventKind, Held, Purpose, Request, Sessions, Wait};
+
+/// Longest wait for the answer to a claim whose timeout is 0.
+const CLAIM_TRY_MAX: Duration = Duration::from_secs(5);
 
 impl Sessions {
     /// Acquires a single lock if it is cached and free. Never waits.
@@ -40,11 +46,7 @@ impl Sessions {
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
             if purpose == Purpose::MaybeNestedBlock {
-                let admitted = self.after_lost_blocks(&request.locks, wait, started, warning);
-                if self.timer()?.within(session.client.lease(), admitted).await.transpose()?.is_none() {
-                    let message = "a block stops waiting for a lost block that still runs, because it may be nested";
-                    self.reporter.report(EventKind::Blocked, request.named(Error::new(ErrorKind::Other, message)));
-                }
+                self.after_lost_blocks_or_lease(&session, request, wait, started, warning).await?;
             }
             loop {
                 let acquire = pin!(locks(session.caching(request.cache), &request.locks, wait, started));
@@ -71,6 +73,63 @@ impl Sessions {
             }
         };
         self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
+    }
+
+    /// Claims a parked lock. If the session is lost meanwhile, the claim is repeated in a new session.
+    ///
+    /// # Errors
+    /// See [`lock_client::ClaimError`].
+    pub async fn claim(
+        &self,
+        ticket: &Ticket,
+        max_hold: Option<Duration>,
+        purpose: Purpose,
+        wait: Wait,
+        started: Instant,
+    ) -> Result<Held, Error> {
+        let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache: None, max_hold };
+        let warning = &Once::new();
+        let attempt = |session: Arc<Session>| async move {
+            match purpose {
+                Purpose::Block => self.after_lost_blocks(&request.locks, wait, started, warning).await?,
+                Purpose::MaybeNestedBlock => {
+                    self.after_lost_blocks_or_lease(&session, request, wait, started, warning).await?
+                }
+                Purpose::Guard | Purpose::NestedBlock => {}
+            }
+            let client = session.caching(None);
+            let claimed = match wait {
+                Wait::Unlimited => client.claim(ticket).await,
+                Wait::AtMost(limit) => client.claim_timeout(ticket, limit.saturating_sub(started.elapsed())).await,
+                Wait::Try => client.claim_timeout(ticket, CLAIM_TRY_MAX).await,
+            };
+            let guard = claimed.map_err(|error| match error {
+                ClaimError::Acquire(error) => wait.error(error),
+                error => error.into(),
+            })?;
+            self.hold(Guard::Lock(guard), &session, max_hold)
+        };
+        let held = self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))?;
+        // Unlike an acquire, a claim cannot start again if it has lost the lock already.
+        let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| !block.is_lost());
+        if may_begin { Ok(held) } else { Err(held.loss()) }
+    }
+
+    /// The wait of a [`Purpose::MaybeNestedBlock`].
+    async fn after_lost_blocks_or_lease(
+        &self,
+        session: &Session,
+        request: &Request,
+        wait: Wait,
+        started: Instant,
+        warning: &Once,
+    ) -> Result<(), Error> {
+        let admitted = self.after_lost_blocks(&request.locks, wait, started, warning);
+        if self.timer()?.within(session.client.lease(), admitted).await.transpose()?.is_none() {
+            let message = "a block stops waiting for a lost block that still runs, because it may be nested";
+            self.reporter.report(EventKind::Blocked, request.named(Error::new(ErrorKind::Other, message)));
+        }
+        Ok(())
     }
 
     /// Acquires a permit, in the same way as [`Sessions::acquire`] acquires a lock.

@@ -3,7 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::{AcquireError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError};
+use lock_client::{
+    AcquireError, ClaimError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError, Ticket,
+    TransferError,
+};
 
 /// Members report most limits as the text of a general refusal. Each such text has one of these phrases.
 const LIMITS: [&str; 5] =
@@ -48,6 +51,8 @@ pub enum Loss {
     LeaseEnded,
     /// An operator took it by force.
     Forced,
+    /// The program has begun its transfer.
+    Transferred,
 }
 
 impl Loss {
@@ -65,6 +70,7 @@ impl Loss {
             Loss::SessionLost => ("session_lost", "its session has ended"),
             Loss::LeaseEnded => ("lease_ended", "its lease has ended before a primary renewed it"),
             Loss::Forced => ("forced", "an operator took it by force"),
+            Loss::Transferred => ("transferred", "a call of transfer has ended its use"),
         }
     }
 }
@@ -90,6 +96,9 @@ pub struct Error {
     /// Whether an error of another kind is also [`ErrorKind::Unavailable`].
     is_outage: bool,
     loss: Option<Loss>,
+    is_spent: bool,
+    /// Its `Debug` hides the secret.
+    ticket: Option<Box<Ticket>>,
 }
 
 impl Error {
@@ -129,10 +138,28 @@ impl Error {
         self.loss
     }
 
+    /// Whether a claim has failed because its ticket was used, has expired, or was ended by an operator.
+    pub fn is_spent(&self) -> bool {
+        self.is_spent
+    }
+
+    /// The ticket of a transfer that got no answer. The lock may be parked, so pass the ticket on.
+    pub fn ticket(&self) -> Option<String> {
+        self.ticket.as_ref().map(ToString::to_string)
+    }
+
     /// Takes the text of any error or message.
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        Error { kind, message: message.to_string(), name: None, is_outage: false, loss: None }
+        Error {
+            kind,
+            message: message.to_string(),
+            name: None,
+            is_outage: false,
+            loss: None,
+            is_spent: false,
+            ticket: None,
+        }
     }
 
     /// An argument or a variable is wrong.
@@ -154,7 +181,7 @@ impl Error {
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
         let what = if is_permit { "permit of" } else { "lock" };
         let message = format!("the {what} '{name}' is lost: {}", loss.words().1);
-        Error { kind: ErrorKind::Lost, message, name: Some(name.clone()), is_outage: false, loss: Some(loss) }
+        Error { name: Some(name.clone()), loss: Some(loss), ..Error::new(ErrorKind::Lost, message) }
     }
 
     pub(crate) fn closed() -> Self {
@@ -240,6 +267,31 @@ impl From<PublishError> for Error {
             _ => ErrorKind::Other,
         };
         Error::new(kind, error)
+    }
+}
+
+impl From<TransferError> for Error {
+    fn from(error: TransferError) -> Self {
+        let (kind, ticket) = match &error {
+            TransferError::Invalid(_) => (ErrorKind::Invalid, None),
+            TransferError::NotHeld => (ErrorKind::Lost, None),
+            TransferError::Denied(_) => (ErrorKind::Denied, None),
+            TransferError::Limit(_) => (ErrorKind::Limit, None),
+            TransferError::Unsent => (ErrorKind::Unavailable, None),
+            TransferError::Unknown(ticket) => (ErrorKind::Unavailable, Some(Box::new(ticket.clone()))),
+            _ => (ErrorKind::Other, None),
+        };
+        Error { ticket, ..Error::new(kind, error) }
+    }
+}
+
+impl From<ClaimError> for Error {
+    fn from(error: ClaimError) -> Self {
+        match error {
+            ClaimError::Ticket(error) => Error::invalid(error),
+            ClaimError::Acquire(error) => error.into(),
+            error => Error { is_spent: error == ClaimError::Spent, ..Error::new(ErrorKind::Other, error) },
+        }
     }
 }
 

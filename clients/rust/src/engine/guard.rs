@@ -50,6 +50,13 @@ impl Guard {
         Ok(self.lock().ok_or_else(|| Error::invalid("a permit has no value"))?.publish(value).await?)
     }
 
+    pub(crate) fn check_transfer(&self, within: Duration) -> Result<(), Error> {
+        let Guard::Lock(guard) = self else {
+            return Err(Error::invalid("only an exclusive lock can be transferred, not a permit or the run of a job"));
+        };
+        Ok(guard.check_transfer(within)?)
+    }
+
     pub(crate) async fn failed(&self) -> Result<(), Error> {
         let Guard::Run(run) = self else { return Ok(()) };
         Ok(run.end(RunOutcome::Failed { status: None }).await?)
@@ -71,4 +78,10 @@ impl Guard {
             Guard::Run(run) => run.finish(),
         }
     }
+}
+
+/// See [`LockGuard::transfer`]. Returns the text of the ticket.
+pub(crate) async fn transfer(guard: LockGuard, within: Duration) -> Result<String, Error> {
+    let name = guard.name().clone();
+    guard.transfer(within).await.map(|ticket| ticket.to_string()).map_err(|error| Error::from(error).about(&name))
 }

@@ -11,7 +11,7 @@ use lock_client::cores::{LockId, Receipt, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
-use super::guard::Guard;
+use super::guard::{Guard, transfer};
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
 
@@ -193,7 +193,7 @@ impl Held {
     /// Frees the lock. It does not wait until the release has left the process.
     ///
     /// # Errors
-    /// The lock was invalid before this call.
+    /// The lock was invalid before this call, unless a transfer has ended its use.
     pub fn release(&self) -> Result<(), Error> {
         let cause = self.state.get().map_or(Some(Loss::Forked), |state| {
             let mut state = state.lock();
@@ -201,7 +201,24 @@ impl Held {
             state.release(cause.unwrap_or(Loss::Released));
             cause
         });
-        cause.map_or(Ok(()), |loss| Err(self.error(loss)))
+        cause.filter(|loss| *loss != Loss::Transferred).map_or(Ok(()), |loss| Err(self.error(loss)))
+    }
+
+    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`].
+    ///
+    /// # Errors
+    /// The lock is invalid or cannot be transferred. The use has not ended then.
+    pub fn transfer(&self, within: Duration) -> Result<impl Future<Output = Result<String, Error>> + use<>, Error> {
+        let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
+        self.cause_in(&state).map_or(Ok(()), |loss| Err(self.error(loss)))?;
+        state
+            .guard
+            .iter()
+            .try_for_each(|guard| guard.check_transfer(within))
+            .map_err(|error| error.about(&self.name))?;
+        let Some(Guard::Lock(guard)) = state.take_guard(Loss::Transferred) else { unreachable!("it is a valid lock") };
+        state.end_block();
+        Ok(transfer(guard, within))
     }
 
     /// Whether the release has not left the process yet. False if the lock stays cached.
@@ -310,8 +327,17 @@ impl State {
 
     /// Ends the use, unless it has ended.
     fn release(&mut self, loss: Loss) {
+        if let Some(guard) = self.take_guard(loss) {
+            // After a loss, the next user needs a greater token than the one that may still write.
+            self.releasing = guard.finish(loss == Loss::Released);
+        }
+        self.end_block();
+    }
+
+    /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the use has ended before.
+    fn take_guard(&mut self, loss: Loss) -> Option<Guard> {
         let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
-        let Ok(guard) = std::mem::replace(&mut self.guard, Err(loss)) else { return };
+        let guard = std::mem::replace(&mut self.guard, Err(loss)).ok()?;
         for call in self.calls.drain(..).filter_map(|call| call.upgrade()) {
             let mut call = call.lock();
             call.future = Err(loss);
@@ -321,9 +347,7 @@ impl State {
             expiry.abort();
         }
         self.running = None;
-        // After a loss, the next user needs a greater token than the one that may still write.
-        self.releasing = Arc::into_inner(guard).map(|guard| guard.finish(loss == Loss::Released)).unwrap_or_default();
-        self.end_block();
+        Arc::into_inner(guard)
     }
 }
 

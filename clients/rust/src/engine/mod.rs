@@ -30,6 +30,7 @@ mod timer;
 mod watch;
 
 pub use error::{Error, ErrorKind, Loss};
+pub(crate) use guard::transfer;
 pub use held::Held;
 pub use lost_blocks::Purpose;
 pub use mutex::Mutex;
