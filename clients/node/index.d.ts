@@ -109,6 +109,18 @@ export interface Client extends AsyncDisposable {
   ): Promise<T>;
 
   /**
+   * Like `request`, for the lock that {@link Lock.transfer} has parked. It gets the lock ahead of all waiters, with a new
+   * token. After a timeout or an abort, the ticket may be spent, and the client then releases the lock.
+   *
+   * @throws {TicketSpentError} The ticket was used or has expired.
+   * @throws {InvalidArgumentError} The ticket is damaged, or belongs to another cluster.
+   */
+  claim<T>(ticket: string, callback: Callback<Lock, T>): Promise<T>;
+  claim<T>(ticket: string, options: WaitOptions, callback: Callback<Lock, T>): Promise<T>;
+  /** Without a callback, the lock is held until its `release`, as with `acquire`. */
+  claim(ticket: string, options?: WaitOptions): Promise<Lock>;
+
+  /**
    * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
    * unrelated.
    */
@@ -229,6 +241,19 @@ export interface Lock extends Held {
    * @throws {UnavailableError} No primary answered. The value may have been published.
    */
   publish(value: string): Promise<void>;
+  /**
+   * Ends this use like `release`, but parks the lock. Returns the ticket for {@link Client.claim}.
+   *
+   * @throws {InvalidArgumentError} `within` is out of range, or the lock is shared or part of a set or of `runOnce`. The
+   * lock stays valid.
+   * @throws {TransferUnknownError} The lock may be parked. After any other error, it is not parked.
+   */
+  transfer(options: TransferOptions): Promise<string>;
+}
+
+export interface TransferOptions {
+  /** Time for which the lock waits for its claim, from 1 ms to one hour. */
+  within: number;
 }
 
 /** Its methods work like those of {@link Client}. Waiters are served in order, and permits are never cached. */
@@ -382,6 +407,18 @@ export type LossReason = 'lease_ended' | 'session_lost' | 'forced' | 'max_hold' 
 /** No primary answered. The call can be repeated. See also {@link LockTimeoutError.unavailable}. */
 export class UnavailableError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_UNAVAILABLE';
+}
+
+/** A transfer got no answer, so the lock may be parked. Pass the ticket on. */
+export class TransferUnknownError extends UnavailableError {
+  constructor(message: string, ticket: string);
+  /** Claims the lock if it is parked. Printing the error does not show it. */
+  readonly ticket: string;
+}
+
+/** The ticket was already used, has expired, or was ended by an operator. */
+export class TicketSpentError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_TICKET_SPENT';
 }
 
 /** The cluster refused the session, or its access rules do not allow the call. */

@@ -10,6 +10,8 @@ const {
   LockLostError,
   LockTimeoutError,
   PlumeriaError,
+  TicketSpentError,
+  TransferUnknownError,
   UnavailableError,
 } = require('./lib/errors.js');
 
@@ -22,5 +24,7 @@ module.exports = {
   LockLostError,
   LockTimeoutError,
   PlumeriaError,
+  TicketSpentError,
+  TransferUnknownError,
   UnavailableError,
 };

@@ -23,6 +23,11 @@ const { watch } = require('./watch.js');
  * @typedef {api.Callback<Map<string, Lock> | null, T>} SetCallback
  */
 
+/**
+ * @template T
+ * @typedef {[api.Callback<Lock, T>] | [api.WaitOptions | undefined, api.Callback<Lock, T>]} Work
+ */
+
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
 /** The values of `native.Purpose`. */
@@ -160,6 +165,31 @@ class Client {
       client.release(key, false);
       throw error;
     }
+  }
+
+  /**
+   * @template T
+   * @param {string} ticket
+   * @param {[api.WaitOptions?] | Work<T>} rest
+   */
+  async claim(ticket, ...rest) {
+    // The message must not show the value, which may contain a ticket.
+    if (typeof ticket !== 'string') throw new InvalidArgumentError(`the ticket must be a string, not ${typeof ticket}`);
+    const [first = {}] = rest;
+    const isGuard = rest.length < 2 && typeof first !== 'function';
+    const [options, callback] = isGuard ? [first] : optionsAndCallback(/** @type {Work<T>} */ (rest));
+    checkOptions(options, WAIT);
+    this.#hook?.refuseInside();
+    const client = this.#client;
+    const name = typed(() => client.nameIn(ticket));
+    /** @type {native.Purpose} */
+    let purpose = callback ? BLOCK : GUARD;
+    if (callback && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
+    const grant = await wait(() => client.claim(ticket, options.timeout, options.maxHold, purpose), options.signal);
+    const lock = new Lock(client, grant, this.#uses.count(grant));
+    if (callback) return await this.#callbacks.run([lock], options.signal, () => callback(lock));
+    this.#uses.expectRelease(lock, grant);
+    return lock;
   }
 
   /**

@@ -47,6 +47,28 @@ class UnavailableError extends PlumeriaError {
   }
 }
 
+class TicketSpentError extends PlumeriaError {
+  code = 'ERR_PLUMERIA_TICKET_SPENT';
+}
+
+class TransferUnknownError extends UnavailableError {
+  #ticket;
+
+  /**
+   * @param {string} message
+   * @param {string} ticket
+   */
+  constructor(message, ticket) {
+    super(message);
+    this.#ticket = ticket;
+  }
+
+  /** A getter, because loggers print the own properties of an error. */
+  get ticket() {
+    return this.#ticket;
+  }
+}
+
 /** The class for each kind of error of the native module. */
 const CLASSES = new Map([
   ['closed', ClosedError],
@@ -55,6 +77,7 @@ const CLASSES = new Map([
   ['limit', LimitReachedError],
   ['lost', LockLostError],
   ['other', PlumeriaError],
+  ['spent', TicketSpentError],
   ['timeout', LockTimeoutError],
   ['unavailable', UnavailableError],
 ]);
@@ -71,6 +94,7 @@ function typed(call) {
   } catch (error) {
     const { code, message } = /** @type {{ code: string, message: string }} */ (error);
     const [kind, detail] = String(code).split('/');
+    if (kind === 'unknown') throw new TransferUnknownError(message, detail);
     const Class = CLASSES.get(kind);
     if (!Class) throw error;
     const details = detail && (detail === 'unavailable' ? { unavailable: true } : { reason: detail });
@@ -96,6 +120,8 @@ module.exports = {
   LockLostError,
   LockTimeoutError,
   PlumeriaError,
+  TicketSpentError,
+  TransferUnknownError,
   UnavailableError,
   lostError,
   typed,

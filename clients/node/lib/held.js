@@ -2,8 +2,8 @@
 'use strict';
 
 const { inspect } = require('node:util');
-const { RULES, check } = require('./arguments.js');
-const { lostError } = require('./errors.js');
+const { RULES, check, checkOptions } = require('./arguments.js');
+const { lostError, typed } = require('./errors.js');
 const { keepAlive, wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
@@ -197,6 +197,17 @@ class Lock extends Held {
     check('the value', value, RULES.text);
     this.check();
     await wait(() => this.#client.publish(this.#key, value));
+  }
+
+  /** @param {api.TransferOptions} options */
+  async transfer(options) {
+    checkOptions(options, { within: RULES.time });
+    check('within', options.within, RULES.time);
+    this.check();
+    const operation = typed(() => this.#client.transfer(this.#key, options.within));
+    // The operation has the lock, so this only ends the use.
+    this.release();
+    return await wait(() => operation);
   }
 }
 

@@ -75,6 +75,9 @@ export class Client {
     maxHold: number | undefined,
     purpose: Purpose,
   ): Operation<Grant[]>;
+  nameIn(ticket: string): string;
+  claim(ticket: string, timeout: number | undefined, maxHold: number | undefined, purpose: Purpose): Operation<Grant>;
+  transfer(key: number, within: number): Operation<string>;
   acquirePermit(
     name: string,
     limit: number,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::{FutureExt, TryFutureExt};
 use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 use lock_client::blocking::thread_waker;
-use lock_client::{LockName, PermitSize};
+use lock_client::{LockName, PermitSize, Ticket};
 use napi_derive::napi;
 
 use crate::errors::{Code, thrown};
@@ -104,6 +104,34 @@ impl Client {
                 move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
             Ok(self.client.acquire_for(request, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
         })
+    }
+
+    /// Returns the name of the ticket's lock.
+    #[napi]
+    pub fn name_in(&self, ticket: String) -> napi::Result<String, Code> {
+        Ok(ticket.parse::<Ticket>().map_err(Error::invalid).map_err(thrown)?.name().to_string())
+    }
+
+    #[napi]
+    pub fn claim(
+        &self,
+        ticket: String,
+        timeout_ms: Option<f64>,
+        max_hold_ms: Option<f64>,
+        purpose: u32,
+    ) -> napi::Result<Key, Code> {
+        self.try_start(|| {
+            let (ticket, table) = (ticket.parse().map_err(Error::invalid)?, self.held.clone());
+            let claimed =
+                self.client.claim(ticket, from_ms(max_hold_ms)?, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?));
+            Ok(claimed.map_ok(move |lock| Grant::keep(lock, &table)))
+        })
+    }
+
+    /// Ends the use, unless it throws. The result is the ticket.
+    #[napi]
+    pub fn transfer(&self, key: Key, within_ms: f64) -> napi::Result<Key, Code> {
+        self.try_start(|| self.with_held(key, |held| held.transfer(from_ms(Some(within_ms))?.unwrap_or_default())))
     }
 
     #[napi]

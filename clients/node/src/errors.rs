@@ -3,10 +3,15 @@
 use lock_binding::v2::{Error, ErrorKind};
 
 /// The kind of an error. After a slash follows the cause of a loss, or `unavailable` if the error is that, too.
+/// After `unknown/` follows the ticket.
 pub(crate) type Code = String;
 
 pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
+    if let Some(ticket) = error.ticket() {
+        return napi::Error::new(format!("unknown/{ticket}"), error.message());
+    }
     let kind = match error.kind() {
+        _ if error.is_spent() => "spent",
         ErrorKind::Invalid => "invalid",
         ErrorKind::Timeout if error.is_unavailable() => "timeout/unavailable",
         ErrorKind::Timeout => "timeout",

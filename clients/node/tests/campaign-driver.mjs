@@ -5,7 +5,17 @@ import { EventEmitter, on } from 'node:events';
 import { appendFileSync, writeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, UnavailableError, connect } from 'plumeria';
+import { inspect } from 'node:util';
+import {
+  ClosedError,
+  InvalidArgumentError,
+  LockLostError,
+  LockTimeoutError,
+  TicketSpentError,
+  TransferUnknownError,
+  UnavailableError,
+  connect,
+} from 'plumeria';
 
 const [endpoints, name, lease, ...pairs] = process.argv.slice(2);
 /** @type {Record<string, string | undefined>} */
@@ -91,6 +101,17 @@ const COMMANDS = {
     return 'released';
   },
 
+  async transfer(id, within) {
+    const lock = /** @type {import('plumeria').Lock} */ (use(id));
+    return `ticket ${await lock.transfer({ within: Number(within) })}`;
+  },
+
+  async claim(id, hex) {
+    const lock = await (await client).claim(Buffer.from(hex, 'hex').toString());
+    uses.set(id, lock);
+    return `granted ${lock.token}`;
+  },
+
   async once(_id, name, period) {
     let answer = 'skipped';
     try {
@@ -140,6 +161,7 @@ const COMMANDS = {
     const mode = word === 'shared' ? word : 'exclusive';
     try {
       await locks.request(name, { mode, timeout: timeoutOf(ms), maxHold: timeoutOf(maxHold) }, async (lock) => {
+        uses.set(id, lock);
         console.log(id, `granted ${lock.token}`);
         for await (const [command] of on(entered, id)) {
           if (command === 'release') break;
@@ -170,6 +192,7 @@ const COMMANDS = {
     return await new Promise((answer, fail) => {
       /** @type {Promise<void>} */
       const request = locks.requestAll(names, { timeout: timeoutOf(ms) }, (set) => {
+        set.forEach((lock) => uses.set(id, lock));
         answer(`granted ${names.map((name) => set.get(name)?.token).join(' ')}`);
         return new Promise((end) => sets.set(id, () => (end(), request)));
       });
@@ -203,6 +226,8 @@ const KINDS = { timeout: LockTimeoutError, unavailable: UnavailableError, lost: 
 
 /** @param {unknown} error */
 function failure(error) {
+  if (error instanceof TicketSpentError) return 'spent';
+  if (error instanceof TransferUnknownError) return `unknown ${error.ticket} ${inspect(error).replace(/\s+/g, ' ')}`;
   const kinds = Object.entries(KINDS).flatMap(([kind, Class]) => (error instanceof Class ? kind : [])).join('+');
   if (kinds === 'timeout') return kinds;
   return `${kinds ? `lost ${kinds}` : 'error'} ${String(error).replace(/\s+/g, ' ')}`;
@@ -210,7 +235,7 @@ function failure(error) {
 
 for await (const line of createInterface(process.stdin)) {
   const [command, id, ...words] = line.split(' ');
-  if (entered.emit(id, command)) continue;
+  if (command !== 'transfer' && entered.emit(id, command)) continue;
   void COMMANDS[command](id, ...words)
     .catch(failure)
     .then((answer) => ending.signal.aborted || !answer || console.log(id, answer));

@@ -72,3 +72,8 @@ test('the handler of SIGTERM lets the server finish a request', async ({ program
   assert.equal(await response.text(), 'shipped');
   await worker.finish(143);
 });
+
+test('the example passes a lock', async ({ program }) => {
+  const lines = await program(connected('lock.transfer')).finish();
+  assert.match(lines.join(), /^shipping with token \d+$/);
+});

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from plumeria._async_locks import (
+    AsyncClaim,
     AsyncLock,
     AsyncLockSet,
     current_task,
@@ -19,7 +20,7 @@ from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, periods_of
 from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
-from plumeria._session import BaseClient, check_terms, name_pairs
+from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
 from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
 from plumeria.errors import Unavailable
@@ -69,6 +70,17 @@ class AsyncClient(BaseClient):
         except TypeError:
             check_terms(timeout, cache, max_hold)
             raise
+
+    def claim(
+        self,
+        ticket: str,
+        *,
+        timeout: float | None = None,
+        max_hold: float | None = None,
+    ) -> AsyncLock:
+        """Like `Client.claim`, for `async with`."""
+        check_claim(ticket, timeout, max_hold)
+        return AsyncClaim(self._session, ticket, (timeout, None, max_hold))
 
     def semaphore(
         self,

@@ -12,6 +12,7 @@ from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
+from plumeria._exit import all_sessions
 from plumeria._functions import has_run
 from plumeria._locks import describe, means_in_use, timeout_of
 from plumeria._waiting import finishes_within, wait_async
@@ -39,6 +40,10 @@ class AsyncHeld(_native.Held):
     async def publish(self, value: str) -> None:
         """Like `Held.publish`."""
         await wait_async(self._publish(value))
+
+    async def transfer(self, within: float) -> str:
+        """Like `Held.transfer`. If the task is cancelled, the lock may stay parked."""
+        return await wait_async(_native.begin_transfer(self, within, all_sessions()))
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Like `Held.wait_lost`."""
@@ -183,6 +188,12 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     def held(self) -> AsyncHeld | Any:
         """Like `Lock.held`, for this task."""
         return self._held(current_task())
+
+
+class AsyncClaim(_native.ClaimRequest, AsyncLock):
+    """A parked lock, from `AsyncClient.claim`."""
+
+    __slots__ = ()
 
 
 class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):

@@ -10,11 +10,11 @@ from typing import TypeVar
 from plumeria._background import has_other_threads
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
-from plumeria._locks import Lock, LockSet, RLock
+from plumeria._locks import Claim, Lock, LockSet, RLock
 from plumeria._once import OnceResult, Run, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
-from plumeria._session import BaseClient, check_terms, name_pairs
+from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
 from plumeria.errors import Unavailable
@@ -95,6 +95,26 @@ class Client(BaseClient):
         except TypeError:
             check_terms(timeout, cache, max_hold)
             raise
+
+    def claim(
+        self,
+        ticket: str,
+        *,
+        timeout: float | None = None,
+        max_hold: float | None = None,
+    ) -> Lock:
+        """Like `lock`, for the lock that `Held.transfer` has parked.
+
+        The `with` block or `acquire` gets the lock ahead of all waiters, with a new
+        token. It raises `TicketSpent` if the ticket was used or has expired. After a
+        timeout, the ticket may be spent, and the client then releases the lock.
+
+        Raises:
+            InvalidArgument: The ticket is damaged. For a ticket of another cluster,
+                the block or `acquire` raises this.
+        """
+        check_claim(ticket, timeout, max_hold)
+        return Claim(self._session, ticket, (timeout, None, max_hold))
 
     def semaphore(
         self,

@@ -9,6 +9,7 @@ thread itself, and those in `multiprocessing` children, which end with `os._exit
 from __future__ import annotations
 
 import atexit
+import contextlib
 import logging
 import sys
 import threading
@@ -23,6 +24,7 @@ from plumeria.errors import PlumeriaError
 if TYPE_CHECKING:
     from multiprocessing.util import Finalize
 
+    from plumeria._native import Client
     from plumeria._session import Session
 
 # Longest wait for the cluster, if there is nothing to flush. After it, the locks end
@@ -33,6 +35,13 @@ _log = logging.getLogger("plumeria")
 
 sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 _finalizer: Finalize | None = None
+
+
+def all_sessions() -> list[Client]:
+    """The sessions of this process, even while another thread makes a client."""
+    while True:
+        with contextlib.suppress(RuntimeError):
+            return list(sessions)
 
 
 def expect_exit_of_child() -> None:

@@ -10,6 +10,7 @@ from types import FrameType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
+from plumeria._exit import all_sessions
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._waiting import wait, wait_at_most
 from plumeria.errors import InvalidArgument, LockTimeout, Unavailable
@@ -32,6 +33,22 @@ class Held(_native.Held):
             Unavailable: No primary answered. The value may have been published.
         """
         wait(self._publish(value))
+
+    def transfer(self, within: float) -> str:
+        """Ends this use, parks the lock, and returns the ticket for `Client.claim`.
+
+        Leaving the block or calling `release` afterwards has no effect.
+
+        Args:
+            within: Seconds for which the lock waits for its claim, at most 3600.
+
+        Raises:
+            InvalidArgument: `within` is out of range, or the lock is shared, reentrant,
+                or part of a set or of `run_once`. The lock stays valid.
+            TransferUnknown: The lock may be parked. The exception has the ticket.
+            PlumeriaError: After any other error, the lock is neither parked nor valid.
+        """
+        return wait(_native.begin_transfer(self, within, all_sessions()))
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is invalid. Returns False after `timeout` seconds."""
@@ -188,6 +205,12 @@ class RLock(_native.ReentrantRequest, Lock):
     thread can release the lock. A nested acquire raises `LockLost` if the lock was
     lost, and `Deadlock` if it is exclusive inside a shared one.
     """
+
+    __slots__ = ()
+
+
+class Claim(_native.ClaimRequest, Lock):
+    """A parked lock, from `Client.claim`."""
 
     __slots__ = ()
 

@@ -205,6 +205,13 @@ def check_terms(timeout: object, cache: object, max_hold: object) -> None:
     _check_cache(cache)
 
 
+def check_claim(ticket: object, timeout: object, max_hold: object) -> None:
+    """Names a wrong argument of `claim` without showing the ticket."""
+    if not isinstance(ticket, str):
+        raise TypeError(f"the ticket must be a str, not {type(ticket).__name__}")
+    _check_times(timeout=timeout, max_hold=max_hold)
+
+
 def _check_times(**times: object) -> None:
     for key, value in times.items():
         if value is not None and not isinstance(value, SupportsFloat):

@@ -32,6 +32,20 @@ class UnavailableTimeout(LockTimeout, Unavailable):
     """A timed wait ended while no primary answered. The lock may be free."""
 
 
+class TransferUnknown(Unavailable):
+    """A transfer got no answer, so the lock may be parked. Pass the ticket on.
+
+    Attributes:
+        ticket: Claims the lock if it is parked. The message does not contain it.
+    """
+
+    ticket: str
+
+
+class TicketSpent(PlumeriaError):
+    """The ticket was already used, has expired, or was ended by an operator."""
+
+
 class Denied(PlumeriaError, PermissionError):
     """The cluster refused the session, or its access rules do not allow the call."""
 

@@ -46,6 +46,7 @@ pub(crate) fn take(
     let (request, py) = (this.get(), this.py());
     match request.kind {
         Kind::Permit(_) => return Ok(None),
+        Kind::Locks if request.ticket.is_some() => return Ok(None),
         Kind::Locks => {}
         Kind::Reentrant => {
             if let Some(held) = reenter(this, caller)? {
@@ -72,7 +73,7 @@ pub(crate) fn begin(
     caller: Caller,
     block: Option<Site>,
 ) -> PyResult<Operation> {
-    if timeout.is_none() {
+    if timeout.is_none() && this.get().ticket.is_none() {
         check_no_deadlock(this)?;
     }
     warn_of_dropped(this)?;
@@ -86,6 +87,10 @@ pub(crate) fn begin(
         Ok(py.None())
     };
     let (client, wait) = (&request.client.get().client, Wait::of(timeout));
+    if let Some(ticket) = request.ticket.clone() {
+        let claimed = client.claim(*ticket, request.request.max_hold, purpose, wait);
+        return Ok(Operation::converting(claimed.map_ok(|lock| vec![lock]), record));
+    }
     Ok(match request.kind {
         Kind::Permit(size) => {
             let acquired = client.acquire_permit(request.name().clone(), size, request.request.max_hold, wait);

@@ -17,12 +17,15 @@ macro_rules! classes {
 
 classes! {
     Closed Deadlock Denied InvalidArgument LimitReached LockLost LockTimeout NotHeld PlumeriaError
-    Unavailable UnavailableLimit UnavailableTimeout
+    TicketSpent TransferUnknown Unavailable UnavailableLimit UnavailableTimeout
 }
 
 /// Making an exception can start the garbage collector, so call this without a mutex.
 pub(crate) fn exception(error: Error) -> PyErr {
+    let ticket = error.ticket();
     let raise = match error.kind() {
+        _ if error.is_spent() => TicketSpent::new_err,
+        _ if ticket.is_some() => TransferUnknown::new_err,
         ErrorKind::Invalid => InvalidArgument::new_err,
         ErrorKind::Timeout if error.is_unavailable() => UnavailableTimeout::new_err,
         ErrorKind::Timeout => LockTimeout::new_err,
@@ -34,7 +37,10 @@ pub(crate) fn exception(error: Error) -> PyErr {
         ErrorKind::Closed => Closed::new_err,
         ErrorKind::Other => PlumeriaError::new_err,
     };
-    let raised = raise(error.message().to_owned());
+    let mut raised = raise(error.message().to_owned());
+    if let Some(ticket) = ticket {
+        raised = with_attribute(raised, "ticket", ticket);
+    }
     match error.name() {
         Some(name) => about(name, raised),
         None => raised,
@@ -43,7 +49,11 @@ pub(crate) fn exception(error: Error) -> PyErr {
 
 /// Sets the attribute `name` of an exception.
 pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
-    Python::attach(|py| error.value(py).setattr("name", name.to_string())).err().unwrap_or(error)
+    with_attribute(error, "name", name.to_string())
+}
+
+fn with_attribute(error: PyErr, key: &str, value: String) -> PyErr {
+    Python::attach(|py| error.value(py).setattr(key, value)).err().unwrap_or(error)
 }
 
 pub(crate) fn invalid(problem: impl std::fmt::Display) -> PyErr {

@@ -29,7 +29,7 @@ impl Held {
         self.lock.get()
     }
 
-    fn get(&self) -> PyResult<&binding::Held> {
+    pub(crate) fn get(&self) -> PyResult<&binding::Held> {
         self.filled().ok_or_else(|| NotHeld::new_err("only an acquire makes a held lock"))
     }
 }

@@ -22,6 +22,7 @@ mod release;
 mod request;
 mod revocation;
 mod site;
+mod transfer;
 mod watch;
 
 #[pyo3::pymodule(gil_used = true)]
@@ -33,10 +34,11 @@ mod _native {
         client::Client,
         doorbell::Doorbell,
         held::Held,
-        lock_objects::{LockRequest, PermitRequest, ReentrantRequest, SetRequest},
+        lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest},
         operation::Operation,
         request::Request,
         revocation::{Revocation, Revocations},
+        transfer::begin_transfer,
         watch::Watch,
     };
 

@@ -1,7 +1,7 @@
 //! The bases of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
 
 use lock_binding::v2::{self as binding, duration};
-use lock_client::{LockName, PermitSize};
+use lock_client::{LockName, Mode, PermitSize, Ticket};
 use pyo3::prelude::*;
 
 use crate::acquire::{self, Periods};
@@ -35,6 +35,20 @@ impl ReentrantRequest {
     fn new(client: Py<Client>, name: &str, shared: bool, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
         let lock = binding::Request::lock(name, shared).map_err(exception)?;
         Ok(Request::base(client, vec![lock], Kind::Reentrant, terms)?.add_subclass(LockRequest).add_subclass(Self))
+    }
+}
+
+#[pyclass(frozen, subclass, extends = LockRequest, module = "plumeria._native")]
+pub(crate) struct ClaimRequest;
+
+#[pymethods]
+impl ClaimRequest {
+    #[new]
+    fn new(client: Py<Client>, ticket: &str, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
+        let ticket: Ticket = ticket.parse().map_err(invalid)?;
+        let mut request = Request::new(client, vec![(ticket.name().clone(), Mode::Exclusive)], Kind::Locks, terms)?;
+        request.ticket = Some(Box::new(ticket));
+        Ok(PyClassInitializer::from(request).add_subclass(LockRequest).add_subclass(Self))
     }
 }
 

@@ -151,7 +151,13 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
     }
     let (request, mut released) = (this.get(), Released::default());
     for name in request.names() {
-        match released.end(request, name, |holds| own(holds, this, caller).or_else(|| handed_over(holds, this))) {
+        let transferred = || request.transferred.lock();
+        let ended = released
+            .end(request, name, |holds| own(holds, this, caller))
+            .or_else(|| transferred().remove(&caller).then_some(false))
+            .or_else(|| released.end(request, name, |holds| handed_over(holds, this)))
+            .or_else(|| transferred().pop_first().map(|_| false));
+        match ended {
             Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
             Some(false) => {}
             None => released.not_held(request, name),

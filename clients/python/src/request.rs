@@ -1,15 +1,16 @@
 //! What a lock object acquires, and how.
 
+use std::collections::BTreeSet;
 use std::sync::MutexGuard;
 use std::sync::atomic::AtomicBool;
 
-use lock_binding::v2::{self as binding, duration};
-use lock_client::{LockName, Mode};
+use lock_binding::v2::{self as binding, Mutex, duration};
+use lock_client::{LockName, Mode, Ticket};
 use pyo3::prelude::*;
 
 use crate::client::Client;
 use crate::errors::exception;
-use crate::holds::{Hold, Holds, Kind};
+use crate::holds::{Caller, Hold, Holds, Kind};
 
 #[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
 pub(crate) struct Request {
@@ -22,6 +23,11 @@ pub(crate) struct Request {
     timeout_s: Option<f64>,
     /// Whether `release` has ended the hold of a block. The only hold may then be another block's.
     pub(crate) has_released_block: AtomicBool,
+    /// Set if the object claims its lock.
+    pub(crate) ticket: Option<Box<Ticket>>,
+    /// The callers of `acquire` whose holds a transfer has ended. Each may still call `release`, which must not
+    /// end the hold of another caller.
+    pub(crate) transferred: Mutex<BTreeSet<Caller>>,
 }
 
 /// The arguments `timeout`, `cache` and `max_hold`, which all lock objects have. Keywords would be slow.
@@ -38,12 +44,22 @@ impl Request {
         client: Py<Client>,
         locks: Vec<(LockName, Mode)>,
         kind: Kind,
-        Terms(timeout_s, cache, max_hold_s): Terms,
+        terms: Terms,
     ) -> PyResult<PyClassInitializer<Self>> {
+        Request::new(client, locks, kind, terms).map(Into::into)
+    }
+
+    pub(crate) fn new(
+        client: Py<Client>,
+        locks: Vec<(LockName, Mode)>,
+        kind: Kind,
+        Terms(timeout_s, cache, max_hold_s): Terms,
+    ) -> PyResult<Self> {
         timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
         let request = binding::Request { locks, cache, max_hold };
-        Ok(Request { client, request, kind, timeout_s, has_released_block: AtomicBool::new(false) }.into())
+        let (has_released_block, ticket, transferred) = Default::default();
+        Ok(Request { client, request, kind, timeout_s, has_released_block, ticket, transferred })
     }
 
     pub(crate) fn holds(&self) -> MutexGuard<'_, Holds> {

@@ -102,6 +102,16 @@ def release(key: str) -> str:
     return "released"
 
 
+def transfer(key: str, within_ms: str) -> str:
+    held = uses[key][0]
+    assert isinstance(held, plumeria.Held)
+    return f"ticket {held.transfer(within=int(within_ms) / 1000)}"
+
+
+def claim(key: str, ticket_hex: str) -> str:
+    return take(key, client.claim(bytes.fromhex(ticket_hex).decode()))
+
+
 def once(_key: str, name: str, period_ms: str) -> str:
     runs: list[plumeria.Run] = []
     try:
@@ -141,6 +151,7 @@ def enter(key: str, name: str, mode: str, timeout_ms: str, hold_ms: str = "-1") 
     timeout, hold = seconds(timeout_ms), seconds(hold_ms)
     lock = client.lock(name, shared=mode == "shared", timeout=timeout, max_hold=hold)
     with contextlib.suppress(plumeria.LockLost), lock as held:
+        uses[key] = (held, lock.release)
         entered[key] = queue.SimpleQueue()
         say(key, f"granted {held.token}")
         for command in iter(entered[key].get, "release"):
@@ -191,6 +202,8 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
     "permit": permit,
     "valid": valid,
     "release": release,
+    "transfer": transfer,
+    "claim": claim,
     "once": once,
     "use": use,
     "last": last,
@@ -205,6 +218,10 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
 
 
 def describe(error: Exception) -> str:
+    if isinstance(error, plumeria.TicketSpent):
+        return "spent"
+    if isinstance(error, plumeria.TransferUnknown):
+        return f"unknown {error.ticket} {error!r}"
     kinds = "+".join(word for word, kind in KINDS.items() if isinstance(error, kind))
     if kinds == "timeout":
         return kinds
@@ -212,7 +229,7 @@ def describe(error: Exception) -> str:
 
 
 def serve(command: str, key: str, *words: str) -> None:
-    if key in entered:
+    if key in entered and command != "transfer":
         entered[key].put(command)
         return
     try:

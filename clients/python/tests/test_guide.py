@@ -35,6 +35,11 @@ def test_the_sample_takes_a_permit_and_runs_a_job(script):
     assert permit == "encoding on GPU 0" and job.endswith(":00:00+00:00")
 
 
+def test_the_sample_passes_a_lock(script):
+    text = CLIENT + "ship, order = print, 42\n" + example(GUIDE, "held.transfer")
+    assert script(text).finish() == ["42"]
+
+
 def test_the_candidate_stops_and_stands_again_after_a_loss(script, client):
     start = "client = plumeria.Client(lease=2)\ndef do_one_step(token): print(token)\n"
     program = script(start + "ADDRESS = 'here'\n" + example(GUIDE, "held.publish"))
