@@ -6,6 +6,7 @@
 //! The write buffer needs no limit, because the clerk and [`Calls`](super::calls::Calls) limit their calls.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
@@ -29,7 +30,39 @@ use crate::shell::sync::unpoisoned;
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// The calls of the lock service on a line.
-pub(crate) type Service = LockServiceClient<Line>;
+#[derive(Clone, Debug)]
+pub(crate) struct Service {
+    base: LockServiceClient<Line>,
+    line: Line,
+}
+
+impl Service {
+    /// Makes a call that tarpc's service does not have.
+    pub(crate) async fn added(
+        &self,
+        context: CallContext,
+        call: AddedCall,
+    ) -> Result<Result<AddedAnswer, Refusal>, RpcError> {
+        match self.line.ask(context, Extended::Added(call)).await? {
+            Extended::Added(answer) => Ok(answer),
+            Extended::Base(_) => Err(wrong_answer()),
+        }
+    }
+}
+
+impl From<Line> for Service {
+    fn from(line: Line) -> Self {
+        Service { base: line.clone().into(), line }
+    }
+}
+
+impl Deref for Service {
+    type Target = LockServiceClient<Line>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
+    }
+}
 
 /// The future of a call that the server can refuse.
 pub(crate) trait Answer<R>: Future<Output = Result<Result<R, Refusal>, RpcError>> {}
@@ -56,7 +89,7 @@ struct Open {
 
 enum Caller {
     Clerk(SessionId, BatchId),
-    Future(oneshot::Sender<Result<LockServiceResponse, ServerError>>),
+    Future(oneshot::Sender<Result<AnyResponse, ServerError>>),
 }
 
 impl Line {
@@ -117,19 +150,16 @@ impl Line {
         let Response { request_id, message } = read.ok_or(io::ErrorKind::UnexpectedEof)??;
         let caller = open.calls.remove(&request_id);
         drop(line);
-        let message = match message {
-            Ok(Extended::Base(response)) => Ok(response),
-            // A submission is the only added call on a line.
-            Ok(Extended::Added(Ok(AddedAnswer::Outcomes(outcomes)))) => Ok(LockServiceResponse::Submit(Ok(outcomes))),
-            Ok(Extended::Added(Err(refusal))) => Ok(LockServiceResponse::Submit(Err(refusal))),
-            Ok(Extended::Added(Ok(_))) => return Poll::Ready(Err(io::ErrorKind::InvalidData.into())),
-            Err(error) => Err(error),
-        };
         match (caller, message) {
-            (Some(Caller::Clerk(session, batch)), Ok(LockServiceResponse::Submit(answer))) => {
+            (Some(Caller::Clerk(session, batch)), message) => {
+                let answer = match message {
+                    Ok(Extended::Base(LockServiceResponse::Submit(answer))) => answer,
+                    Ok(Extended::Added(Ok(AddedAnswer::Outcomes(outcomes)))) => Ok(outcomes),
+                    Ok(Extended::Added(Err(refusal))) => Err(refusal),
+                    other => return Poll::Ready(Err(io::Error::other(format!("{other:?}")))),
+                };
                 return Poll::Ready(Ok(ClerkEvent::Submitted { session, batch, answer }));
             }
-            (Some(Caller::Clerk(..)), other) => return Poll::Ready(Err(io::Error::other(format!("{other:?}")))),
             (Some(Caller::Future(future)), message) => drop(future.send(message)),
             (None, _) => {}
         }
@@ -169,7 +199,20 @@ impl Stub for Line {
     type Resp = LockServiceResponse;
 
     async fn call(&self, context: CallContext, request: Self::Req) -> Result<Self::Resp, RpcError> {
-        let ((future, answer), request) = (oneshot::channel(), Extended::Base(request));
+        match self.ask(context, Extended::Base(request)).await? {
+            Extended::Base(response) => Ok(response),
+            Extended::Added(_) => Err(wrong_answer()),
+        }
+    }
+}
+
+fn wrong_answer() -> RpcError {
+    ServerError::new(io::ErrorKind::InvalidData, "the answer does not fit the call".to_owned()).into()
+}
+
+impl Line {
+    async fn ask(&self, context: CallContext, request: AnyRequest) -> Result<AnyResponse, RpcError> {
+        let (future, answer) = oneshot::channel();
         let started = self
             .with_open(|open| open.start(context, request, Caller::Future(future)).map(|id| (id, open.reader.clone())));
         let (id, reader) = started.ok_or(RpcError::Shutdown)?.map_err(|error| RpcError::Send(error.into()))?;
