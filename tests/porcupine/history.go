@@ -34,7 +34,16 @@ type line struct {
 		permit
 		Called, Returned, Until int64
 	}
-	Start *period
+	Start    *period
+	Transfer *struct {
+		From  uint64
+		Until int64
+	}
+	Claim *struct {
+		From   uint64
+		Called int64
+		Token  *uint64
+	}
 }
 
 // span is the time from a call to its return.
@@ -50,12 +59,13 @@ type history struct {
 	// Operations by lock and grant. They are complete only when the ends of the sessions are known.
 	uses map[*object]map[grant][]porcupine.Operation
 	// Ends of sessions.
-	ends map[uint64]span
+	ends    map[uint64]span
+	tickets map[ticketKey]*ticket
 }
 
 // readHistory returns the locks, semaphores and jobs in the order of their names.
 func readHistory(reader io.Reader) ([]*object, error) {
-	h := history{map[string]*object{}, map[*object]map[grant][]porcupine.Operation{}, map[uint64]span{}}
+	h := history{map[string]*object{}, map[*object]map[grant][]porcupine.Operation{}, map[uint64]span{}, map[ticketKey]*ticket{}}
 	lines := bufio.NewScanner(reader)
 	for number := 1; lines.Scan(); number++ {
 		var l line
@@ -75,6 +85,7 @@ func readHistory(reader io.Reader) ([]*object, error) {
 			lock.add(g.Token, h.complete(g, operations)...)
 		}
 	}
+	h.applyTickets()
 	var objects []*object
 	for _, o := range h.objects {
 		objects = append(objects, o)
@@ -114,6 +125,12 @@ func (h *history) add(l *line) error {
 		isExclusive, err := isExclusive(p.Mode)
 		h.addUse(l.Lock, p.grant, span{p.Until, p.Until}.of(promised{p.grant, isExclusive}))
 		return err
+	case l.Transfer != nil && l.Lock != "":
+		h.ticket(ticketKey{l.Lock, l.Transfer.From}, l.Transfer.Until).isParked = true
+	case l.Claim != nil && l.Lock != "":
+		if t := h.ticket(ticketKey{l.Lock, l.Claim.From}, l.Claim.Called); l.Claim.Token != nil {
+			t.claimed = append(t.claimed, *l.Claim.Token)
+		}
 	case l.Permit != nil && l.Semaphore != "" && l.Permit.Called <= l.Permit.Returned:
 		p := l.Permit
 		acquired, released := span{p.Called, p.Returned}, span{p.Until, p.Until}
@@ -130,7 +147,7 @@ func (h *history) add(l *line) error {
 		job.add(uint64(p.From), span{p.From, p.From}.of(p))
 		job.groups[uint64(p.From)].extend(p.Until)
 	default:
-		return errors.New("it is no operation, promise, permit or start")
+		return errors.New("it is no operation, promise, transfer, claim, permit or start")
 	}
 	return nil
 }

@@ -19,6 +19,9 @@ type (
 		isExclusive bool
 		// It was called after the cluster had ended the session.
 		isAfterEnd bool
+		// If a claim began the grant: the sender's token, and the number of successful claims of that ticket.
+		from   uint64
+		claims int
 	}
 	// release ends one guard of a grant.
 	release struct{ grant }
@@ -58,6 +61,7 @@ type reader struct {
 //   - A session has one grant at a time. It can use that grant again until a conflicting one follows.
 //   - No conflicting grant follows before the end of a promise (L28).
 //   - A session that has ended gets no guard (L7).
+//   - A parked lock gets no grant before its claim or deadline. A ticket gives the next grant, once (L40).
 var lockModel = porcupine.Model{
 	Init: func() any { return lockState{} },
 	Step: func(state, input, _ any) (bool, any) {
@@ -81,7 +85,7 @@ var lockModel = porcupine.Model{
 func (g grant) mayFollow(earlier grant) bool { return g == earlier || g.Token > earlier.Token }
 
 func (s lockState) acquire(a acquire) (bool, lockState) {
-	if s.isWriting || a.isAfterEnd || !a.mayFollow(s.writer) {
+	if s.isWriting || a.isAfterEnd || !a.mayFollow(s.writer) || a.claims > 0 && !s.mayClaim(a) {
 		return false, s
 	}
 	if a.isExclusive {

@@ -72,6 +72,11 @@ func TestEachRuleAcceptsOneHistoryAndRefusesItsNeighbour(t *testing.T) {
 	start := func(from, until int) string {
 		return fmt.Sprintf(`{"job":"j","start":{"session":1,"from_ms":%d,"until_ms":%d}}`+"\n", from, until)
 	}
+	parked := first + `{"lock":"a","transfer":{"from":5,"until":50}}` + "\n"
+	claim := func(called int, token string) string {
+		return fmt.Sprintf(`{"lock":"a","claim":{"from":5,"called":%d,"token":%s}}`+"\n", called, token)
+	}
+	claimed := parked + claim(69, "9") + guard(2, x, 9, 70, 80)
 	for rule, c := range map[string]struct{ common, legal, illegal string }{
 		"writers exclude each other": {first, guard(2, x, 6, 20, 30), guard(2, x, 6, 19, 30)},
 		"also within a session":      {first, guard(1, x, 5, 20, 30), guard(1, x, 5, 19, 30)},
@@ -93,6 +98,11 @@ func TestEachRuleAcceptsOneHistoryAndRefusesItsNeighbour(t *testing.T) {
 		"the tokens of a slot rise":                       {held(3, 1, 5, 0, 10, 20), held(3, 1, 6, 0, 30, 40), held(3, 1, 5, 0, 30, 40)},
 		"periods do not overlap":                          {start(10, 20), start(20, 30), start(19, 30)},
 		"a period has one start":                          {start(10, 20), start(0, 10), start(10, 20)},
+		"a parked lock waits for its deadline":            {parked, guard(2, s, 7, 50, 60), guard(2, s, 7, 49, 60)},
+		"or for a claim":                                  {parked + guard(2, x, 8, 30, 40), claim(30, "null"), claim(31, "null")},
+		"a claim gets the next grant":                     {claimed, guard(3, s, 10, 85, 90), guard(3, s, 7, 55, 60)},
+		"a ticket works once, also in one session":        {claimed + guard(2, x, 9, 90, 95), claim(89, "null"), claim(89, "9")},
+		"a claim has a new token":                         {parked + guard(1, x, 5, 60, 70), claim(59, "null"), claim(59, "5")},
 	} {
 		t.Run(rule, func(t *testing.T) {
 			expect(t, linearizable, "linearizable", write(t, c.common+c.legal))
@@ -177,10 +187,18 @@ func TestALongHistoryIsDecidedUpToItsLastGuard(t *testing.T) {
 	expect(t, violation, "token 7 of session 9", write(t, text+guard(9, "exclusive", 7, 10*uses+2000, 10*uses+2001)))
 }
 
-// Both files are from rounds of the campaign. The second had the bug of the next test.
+// Both files are from rounds of the campaign. The second had the bug of the last test.
 func TestRecordedRounds(t *testing.T) {
 	expect(t, linearizable, "linearizable", "testdata/paused-and-killed-clients.jsonl")
 	expect(t, violation, "exclusive guard with token 503", "testdata/upgrades-beside-others.jsonl")
+}
+
+// tests/tests/linearizability/transfers.rs records these histories of the lock table.
+func TestTheKnownBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
+	expect(t, linearizable, "linearizable", "testdata/transfers.jsonl")
+	for _, bug := range []string{"transfer-frees", "claims-twice", "claim-ignores-secret"} {
+		expect(t, violation, "not linearizable", "testdata/"+bug+".jsonl")
+	}
 }
 
 // The Go client gets the known bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.

@@ -9,6 +9,8 @@ mod permits;
 mod promises;
 mod random;
 mod random_locks;
+#[cfg(feature = "mutants")]
+mod transfers;
 
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};
 

@@ -81,6 +81,16 @@ pub enum CertainViolation {
         /// Permits that it conflicts with.
         others: Vec<HeldPermit>,
     },
+    /// A transfer or claim has broken a rule.
+    #[error("the ticket for lock {lock:?} from the grant {from} {fault}")]
+    Ticket {
+        /// Name of the lock.
+        lock: String,
+        /// Token of the sender's grant.
+        from: u64,
+        /// What is wrong.
+        fault: &'static str,
+    },
     /// A job started twice in one period.
     #[error("job {job:?} started twice in one period:\n  {first:?}\n  {second:?}")]
     StartedTwice {

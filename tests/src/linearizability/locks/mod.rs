@@ -23,7 +23,8 @@
 //! O(n log n). The search is exact.
 //!
 //! A history can also contain permits of semaphores (`permits.rs`) and starts of jobs that run once
-//! per period (`starts.rs`). [`check`] checks them first. They need no search.
+//! per period (`starts.rs`). [`check`] checks them first. They need no search, and neither do
+//! transfers and claims (`transfers.rs`).
 //!
 //! # Limits of this implementation
 //!
@@ -40,6 +41,7 @@ mod promises;
 mod recorder;
 mod specification;
 mod starts;
+mod transfers;
 
 pub use certain::{CertainViolation, check_certain};
 pub use operation::{Action, Answer, FormatError, History, Operation};
@@ -48,6 +50,7 @@ pub use promises::{Promise, check_promises};
 pub use recorder::{Call, Guard, Recorder};
 pub use specification::View;
 pub use starts::Start;
+pub use transfers::{Claim, Transfer};
 
 use super::search::{self, seek};
 use specification::Placed;
@@ -73,11 +76,12 @@ impl Violation {
 /// Checks whether the history is linearizable.
 ///
 /// # Errors
-/// A permit or a start is wrong, a promise was broken, the history is not linearizable, or the search
+/// A permit, start or ticket is wrong, a promise was broken, the history is not linearizable, or the search
 /// gave up. The search runs only if the other passes find no error. All check the locks in the order of their names.
 pub fn check(history: &History, view: View) -> Result<(), Violation> {
     history.permits.iter().try_for_each(|(name, permits)| permits::check_permits(name, permits))?;
     history.starts.iter().try_for_each(|(job, starts)| starts::check_starts(job, starts))?;
+    transfers::check_transfers(history)?;
     check_promises(history)?;
     check_certain(history, view)?;
     check_order(history, view)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::permits::HeldPermit;
 use super::promises::Promise;
 use super::starts::Start;
+use super::transfers::{Claim, Transfer};
 
 /// An operation on a lock, or on a session with all its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +123,20 @@ struct StartLine {
     start: Start,
 }
 
+/// A line of a file with a transfer.
+#[derive(Debug, Serialize, Deserialize)]
+struct TransferLine {
+    lock: String,
+    transfer: Transfer,
+}
+
+/// A line of a file with a claim.
+#[derive(Debug, Serialize, Deserialize)]
+struct ClaimLine {
+    lock: String,
+    claim: Claim,
+}
+
 /// Why a file is not a history.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
@@ -145,6 +160,8 @@ pub struct History {
     /// Ends of sessions.
     ends: Vec<Operation>,
     promises: BTreeMap<String, Vec<Promise>>,
+    pub(super) transfers: BTreeMap<String, Vec<Transfer>>,
+    pub(super) claims: BTreeMap<String, Vec<Claim>>,
     pub(super) permits: BTreeMap<String, Vec<HeldPermit>>,
     pub(super) starts: BTreeMap<String, Vec<Start>>,
 }
@@ -175,6 +192,16 @@ impl History {
     /// Adds the promise of a guard.
     pub fn add_promise(&mut self, lock: impl Into<String>, promise: Promise) {
         self.promises.entry(lock.into()).or_default().push(promise);
+    }
+
+    /// Adds a transfer of a lock.
+    pub fn add_transfer(&mut self, lock: impl Into<String>, transfer: Transfer) {
+        self.transfers.entry(lock.into()).or_default().push(transfer);
+    }
+
+    /// Adds a claim of a lock.
+    pub fn add_claim(&mut self, lock: impl Into<String>, claim: Claim) {
+        self.claims.entry(lock.into()).or_default().push(claim);
     }
 
     /// Adds a permit of a semaphore.
@@ -218,6 +245,8 @@ impl History {
         for (job, starts) in other.starts {
             self.starts.entry(job).or_default().extend(starts);
         }
+        each(&other.transfers).for_each(|(lock, transfer)| self.add_transfer(lock, transfer));
+        each(&other.claims).for_each(|(lock, claim)| self.add_claim(lock, claim));
         self.ends.extend(other.ends);
     }
 
@@ -241,7 +270,7 @@ impl History {
         })
     }
 
-    /// Writes one operation, promise, permit or start per line.
+    /// Writes one operation, promise, transfer, claim, permit or start per line.
     ///
     /// # Errors
     /// Writing failed.
@@ -253,6 +282,8 @@ impl History {
         each(&self.promises).try_for_each(|(lock, promise)| write_line(to, &PromiseLine { lock, promise }))?;
         each(&self.permits).try_for_each(|(semaphore, permit)| write_line(to, &PermitLine { semaphore, permit }))?;
         each(&self.starts).try_for_each(|(job, start)| write_line(to, &StartLine { job, start }))?;
+        each(&self.transfers).try_for_each(|(lock, transfer)| write_line(to, &TransferLine { lock, transfer }))?;
+        each(&self.claims).try_for_each(|(lock, claim)| write_line(to, &ClaimLine { lock, claim }))?;
         to.flush()
     }
 
@@ -270,6 +301,12 @@ impl History {
             if value.get("promise").is_some() {
                 let line: PromiseLine = serde_json::from_value(value).map_err(malformed)?;
                 history.add_promise(line.lock, line.promise);
+            } else if value.get("transfer").is_some() {
+                let line: TransferLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_transfer(line.lock, line.transfer);
+            } else if value.get("claim").is_some() {
+                let line: ClaimLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_claim(line.lock, line.claim);
             } else if value.get("permit").is_some() {
                 let line: PermitLine = serde_json::from_value(value).map_err(malformed)?;
                 history.add_permit(line.semaphore, line.permit);

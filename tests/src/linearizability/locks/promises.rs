@@ -54,10 +54,10 @@ pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
 
 /// Tokens in ascending order. Each has the grant that returned first among those from its index
 /// on, with the time of that return.
-struct Grants<'a>(Vec<(u64, (u64, &'a Operation))>);
+pub(super) struct Grants<'a>(Vec<(u64, (u64, &'a Operation))>);
 
 impl<'a> Grants<'a> {
-    fn new(operations: &[&'a Operation], counts: impl Fn(Mode) -> bool) -> Self {
+    pub(super) fn new(operations: &[&'a Operation], counts: impl Fn(Mode) -> bool) -> Self {
         let grants = operations.iter().filter_map(|operation| match (operation.action, &operation.returned) {
             (Action::Acquire { mode }, Some((returned, Answer::Granted { token }))) if counts(mode) => {
                 Some((*token, (*returned, *operation)))
@@ -72,8 +72,13 @@ impl<'a> Grants<'a> {
         Grants(grants)
     }
 
+    /// The smallest token above this one.
+    pub(super) fn token_after(&self, token: u64) -> Option<u64> {
+        self.0.get(self.0.partition_point(|(other, _)| *other <= token)).map(|(next, _)| *next)
+    }
+
     /// The grant that returned first among those with a greater token.
-    fn first_above(&self, token: u64) -> Option<(u64, &'a Operation)> {
+    pub(super) fn first_above(&self, token: u64) -> Option<(u64, &'a Operation)> {
         self.0.get(self.0.partition_point(|(other, _)| *other <= token)).map(|(_, first)| *first)
     }
 }

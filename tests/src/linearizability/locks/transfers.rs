@@ -1,0 +1,57 @@
+//! Checks locks that pass from one process to another (L40).
+//!
+//! The sender's guard and the claimer's guard are ordinary operations of the history. Tokens give the order
+//! of the grants, so the rules for tickets need no search. The sender's token identifies a ticket.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::certain::CertainViolation;
+use super::operation::History;
+use super::promises::Grants;
+
+/// A transfer that has succeeded, and whose parked lock no operator has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// Token of the sender's grant.
+    pub from: u64,
+    /// Time before the call, plus the time for the claim.
+    pub until: u64,
+}
+
+/// An attempt to use a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// Token of the sender's grant.
+    pub from: u64,
+    /// Time of the call.
+    pub called: u64,
+    /// Token of the claimer's guard. `None` if it got none. Such an attempt may still have used the ticket.
+    pub token: Option<u64>,
+}
+
+pub(super) fn check_transfers(history: &History) -> Result<(), CertainViolation> {
+    for (lock, operations) in history.locks() {
+        let wrong = |from, fault| Err(CertainViolation::Ticket { lock: lock.to_owned(), from, fault });
+        let grants = Grants::new(&operations, |_| true);
+        let (mut used, mut first_call) = (BTreeSet::new(), BTreeMap::new());
+        for &Claim { from, called, token } in history.claims.get(lock).into_iter().flatten() {
+            first_call.entry(from).and_modify(|first| *first = called.min(*first)).or_insert(called);
+            let Some(token) = token else { continue };
+            if !used.insert(from) {
+                return wrong(from, "was claimed twice");
+            }
+            if token <= from || grants.token_after(from).is_some_and(|next| next < token) {
+                return wrong(from, "did not give the next grant");
+            }
+        }
+        for &Transfer { from, until } in history.transfers.get(lock).into_iter().flatten() {
+            let end = first_call.get(&from).map_or(until, |called| until.min(*called));
+            if grants.first_above(from).is_some_and(|(returned, _)| returned < end) {
+                return wrong(from, "did not keep other clients out");
+            }
+        }
+    }
+    Ok(())
+}
