@@ -97,7 +97,7 @@ func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
 
 func TestARefusedTransferIsFollowedByARelease(t *testing.T) {
 	var n network
-	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	client := ownCluster(t, 1, nil).connect(t, Config{Dial: n.dial})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
 	var releases atomic.Int32
 	n.setFilter(func(method byte, answer []byte) []byte {
@@ -114,7 +114,7 @@ func TestARefusedTransferIsFollowedByARelease(t *testing.T) {
 }
 
 func TestAJobCannotTransferAndAClaimCannotShare(t *testing.T) {
-	client := commonCluster(t).connect(t, Config{})
+	client := ownCluster(t, 1, nil).connect(t, Config{})
 	_, err := client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Hour}, func(_ context.Context, run Run) error {
 		return errorOf(run.Guard.Transfer(time.Hour))
 	})
