@@ -117,6 +117,19 @@ impl Driver {
                 drop(ended);
                 "released".to_owned()
             }
+            ("transfer", &[within_ms]) => {
+                let single = self.uses().extract_if(.., |key, used| key == id && matches!(used, Use::One(_))).next();
+                let Some((_, Use::One(guard))) = single else { return Ok(Some("unsupported".to_owned())) };
+                match guard.transfer(ms(within_ms)) {
+                    Ok(ticket) => format!("ticket {ticket}"),
+                    Err(error) => format!("{} (consumed)", refusal(&error)),
+                }
+            }
+            ("claim", &[hex]) => {
+                let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
+                let ticket: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+                self.keep(id, Use::One(client.claim(String::from_utf8_lossy(&ticket))?))
+            }
             ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)))?,
             ("use", &[name, count, reads]) => self.blocks(name, count, reads == "token")?,
             ("last", &[name, count]) => {
@@ -166,6 +179,7 @@ impl Driver {
             match command.as_str() {
                 "valid" => println!("{id} valid {}", guard.valid_for().as_millis()),
                 "nest" => println!("{id} nested {}", self.client.with_lock(guard.name(), Guard::token)?),
+                "transfer" => println!("{id} unsupported"),
                 _ => break,
             }
         }
@@ -215,6 +229,9 @@ impl Use {
 }
 
 fn refusal(error: &Error) -> String {
+    if let Some(ticket) = error.ticket() {
+        return format!("unknown {ticket} {error} {error:?}");
+    }
     let matches = [
         ("timeout", error.is_timeout()),
         ("unavailable", error.is_unavailable()),
@@ -224,6 +241,7 @@ fn refusal(error: &Error) -> String {
     let kinds: Vec<&str> = matches.into_iter().filter_map(|(kind, is_match)| is_match.then_some(kind)).collect();
     match kinds.as_slice() {
         _ if error.is_in_use() => "timeout".to_owned(),
+        _ if error.is_spent() => "spent".to_owned(),
         [] => format!("error {error}"),
         kinds => format!("lost {} {error}", kinds.join("+")),
     }

@@ -13,6 +13,7 @@ mod guide;
 mod locks;
 mod losses;
 mod samples;
+mod transfers;
 
 /// Longest wait for a condition, on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -35,8 +36,10 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         _ => {
-            let trials =
-                [blocks::trials(), locks::trials(), losses::trials(), guide::trials()].into_iter().flatten().collect();
+            let trials = [blocks::trials(), locks::trials(), losses::trials(), transfers::trials(), guide::trials()]
+                .into_iter()
+                .flatten()
+                .collect();
             libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
         }
     }

@@ -17,6 +17,7 @@ pub(crate) async fn run() -> Result<(), Error> {
     wait_and_try(client).await?;
     stop_after_a_loss(client).await?;
     hook().await?;
+    transfer(client).await?;
     for _ in 0..2 {
         semaphore_and_job(client).await?;
     }
@@ -37,6 +38,19 @@ async fn first() -> Result<(), Error> {
 fn blocking() -> Result<(), Error> {
     let client = plumeria::blocking::Client::new()?;
     client.with_lock("orders/42", |_guard| println!("shipping"))?;
+    Ok(())
+}
+
+async fn transfer(client: &Client) -> Result<(), Error> {
+    let guard = client.lock("orders/42").await?;
+    let ticket = guard.transfer(Duration::from_secs(600)).await?;
+
+    // In the worker:
+    match client.claim(&ticket).await {
+        Ok(guard) => ship(guard.token()).await,
+        Err(error) if error.is_spent() => println!("the job is a duplicate, or too late"),
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 
