@@ -100,16 +100,12 @@ func (l *lock) serveClaims() {
 func (l *lock) claim() *request {
 	c := l.session.claims[l][0]
 	command := wire.Command{Kind: wire.Acquire, Mode: wire.Exclusive, Ticket: &wire.TicketUse{Secret: c.secret}}
-	return l.ask(command, func(number uint64, outcome wire.Outcome) {
+	r := l.ask(command, func(number uint64, outcome wire.Outcome) {
 		switch outcome.Kind {
 		case wire.Granted:
 			l.onGranted(place{number: number, mode: Exclusive}, outcome.Token, outcome.OthersWaiting)
-			// If the caller has given up, its next attempt with this ticket gets the grant.
-			for _, heir := range l.session.claims[l] {
-				if heir.secret == c.secret {
-					heir.grant = l.grant
-					break
-				}
+			if heir := c.heir(); heir != nil {
+				heir.grant = l.grant
 			}
 		case wire.AlreadyHeld:
 			// The release confirms the end of a forced grant. The claim is then sent again.
@@ -120,4 +116,23 @@ func (l *lock) claim() *request {
 			c.refuse()
 		}
 	})
+	r.repeated = func() *request {
+		if c.heir() != nil {
+			return r
+		}
+		// A repetition would spend the ticket for no user. A cancel ends the grant only if there is one.
+		r.isAnswered = true
+		return l.ask(wire.Command{Kind: wire.Cancel, Acquire: r.Number}, func(uint64, wire.Outcome) {})
+	}
+	return r
+}
+
+// heir returns this claim while it waits, and otherwise the next one with the same ticket, or nil.
+func (c *claim) heir() *claim {
+	for _, other := range c.lock.session.claims[c.lock] {
+		if other.secret == c.secret {
+			return other
+		}
+	}
+	return nil
 }

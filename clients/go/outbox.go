@@ -62,7 +62,9 @@ func (t *outboxEntry) whenWritten() chan struct{} {
 // request keeps its number until it has an outcome, so the cluster executes it once (L20).
 type request struct {
 	wire.Request
-	answered   func(number uint64, outcome wire.Outcome)
+	answered func(number uint64, outcome wire.Outcome)
+	// Returns the request to send in place of a repetition. Nil if that is always the request itself.
+	repeated   func() *request
 	isAnswered bool
 	written    chan struct{}
 }
@@ -141,7 +143,11 @@ func (o *outbox) floor() uint64 {
 func (o *outbox) take(onlyFrees bool) []*request {
 	var batch []*request
 	for len(batch) < wire.SubmissionMax && len(o.again) > 0 {
-		batch, o.again = append(batch, o.again[0]), o.again[1:]
+		r := o.again[0]
+		if r.repeated != nil {
+			r = r.repeated()
+		}
+		batch, o.again = append(batch, r), o.again[1:]
 	}
 	hasRoom := func() bool { return len(batch) < wire.SubmissionMax && o.last+1 < o.floor()+wire.RequestWindow }
 	for _, share := range shares {

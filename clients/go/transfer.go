@@ -34,7 +34,8 @@ type transfer struct {
 // [ErrInvalid], and the guard stays valid.
 //
 // Transfer waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
-// returns the ticket together with [ErrTransferUnknown]. After any other error, the lock is not parked.
+// returns the ticket together with [ErrTransferUnknown]. The request can still arrive later, so claim that ticket
+// with this client, which keeps the order. After any other error, the lock is not parked.
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
 	s, l := g.session, g.locks[0]

@@ -143,6 +143,58 @@ func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {
 	}
 }
 
+func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
+	var n network
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	ticket := park(t, client)
+	n.reset(true)
+	until(t, "no link", client, func(s *session) bool { return s.link == nil })
+	ctx, cancel := context.WithCancel(limited(t))
+	first := claiming(ctx, client, ticket)
+	until(t, "a request that gets lost", client, func(s *session) bool {
+		s.outbox.again = s.outbox.take(false)
+		return len(s.outbox.again) > 0
+	})
+	cancel()
+	expect(t, errorOf(first.get()), context.Canceled, "")
+	n.reset(false)
+	until(t, "the cancel", client, func(s *session) bool { return len(s.locks) == 0 })
+
+	// This time the cluster executes the claim, and its answer gets lost.
+	untilState(t, client, t.Name(), 1, 0)
+	executed, execute := context.WithCancel(limited(t))
+	returned, hasReturned := context.WithCancel(limited(t))
+	defer execute()
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method != ticketsCall {
+			return answer
+		}
+		execute()
+		<-returned.Done()
+		return nil
+	})
+	expect(t, errorOf(client.Claim(executed, ticket)), context.Canceled, "")
+	hasReturned()
+	untilEmpty(t, client)
+}
+
+func TestAClaimIsSentAgainAfterAnUnknownGrant(t *testing.T) {
+	var n network
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	ticket := park(t, client)
+	check(t, must(client.Claim(limited(t), ticket))(t).Release())
+	var claims atomic.Int32
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == ticketsCall && claims.Add(1) == 1 {
+			// Ok(Outcomes([AlreadyHeld(9, Exclusive)]))
+			return []byte{0, 2, 1, 5, 9, 1}
+		}
+		return answer
+	})
+	expect(t, errorOf(client.Claim(limited(t), ticket)), ErrTicketSpent, "")
+	equal(t, claims.Load() > 1, true)
+}
+
 func TestAClaimThatEndsBeforeItIsSentKeepsItsTicket(t *testing.T) {
 	var n network
 	c := commonCluster(t)

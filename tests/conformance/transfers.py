@@ -99,6 +99,7 @@ def c13_each_library_claims_a_ticket_of_this_one(stage: Stage) -> None:
         key, new_token = claim(worker, transfer(sender, key))
         assert new_token > token
         worker.release(key)
+        print(f"   {driver} has claimed a ticket", flush=True)
 
 
 def c13_a_claim_passes_the_waiters_of_all_clients(stage: Stage) -> None:
@@ -196,6 +197,17 @@ def c13_a_wrong_transfer_is_refused_and_keeps_the_guard(stage: Stage) -> None:
         is_clear = answer[0] == "error" and cause in " ".join(answer)
         assert is_clear or answer == ["unsupported"], answer
         assert "(consumed)" in answer or client.is_valid(key)
+
+
+def c13_a_transfer_that_the_cluster_refuses_releases_the_lock(stage: Stage) -> None:
+    relay = stage.relay()
+    # The relay makes the time too long, by its last byte.
+    relay.change_call = lambda body: re.sub(
+        TRANSFER, lambda it: it[0][:-1] + b"\x7f", body
+    )
+    client = stage.client(endpoints=relay.address)
+    error(client, client.send("transfer", HOUR_MS, key=client.acquire("a")[0]))
+    wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
 
 
 def c13_the_error_for_a_wrong_ticket_names_the_cause(stage: Stage) -> None:

@@ -40,8 +40,8 @@ const (
 
 // Command has the fields of all variants.
 type Command struct {
-	Kind CommandKind
 	Name string
+	Kind CommandKind
 	// Mode of an acquire, or of the requeue of a release.
 	Mode     Mode
 	Requeues bool

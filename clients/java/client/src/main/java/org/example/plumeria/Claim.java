@@ -3,6 +3,7 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Optional;
 import java.util.SortedMap;
 import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Outcome;
@@ -12,7 +13,7 @@ import org.jspecify.annotations.Nullable;
  * A local user with a ticket. It is not among the lock's waiters, and starts only with a grant that the cluster has
  * made for its secret (C13).
  */
-final class Claim extends LockWaiter {
+final class Claim extends LockWaiter implements Outbox.Handler {
     private final Ticket ticket;
     private @Nullable Grant own;
 
@@ -53,22 +54,33 @@ final class Claim extends LockWaiter {
         }
     }
 
-    Outbox.Entry ask(Outbox outbox, LocalLock lock) {
-        return outbox.number(Command.claim(name, ticket.secret), (asked, outcome) -> onOutcome(lock, asked, outcome));
+    Outbox.Entry ask(Outbox outbox) {
+        return outbox.number(Command.claim(name, ticket.secret), this);
+    }
+
+    /** Returns this claim while it waits, and otherwise the next one with the same ticket. */
+    private Optional<Claim> heir() {
+        return locks.get(0).claims().stream()
+                .filter(other -> Arrays.equals(other.ticket.secret, ticket.secret))
+                .findFirst();
+    }
+
+    /** Without a user, a repetition would only spend the ticket. A cancel ends the grant only if there is one. */
+    @Override
+    public Outbox.Entry repeat(Outbox.Entry entry, Outbox outbox) {
+        return heir().isPresent() ? entry : locks.get(0).cancel(outbox, entry.request.number());
     }
 
     /** Only a grant ends the session's place in the primary's queue. */
-    private void onOutcome(LocalLock lock, long asked, Outcome outcome) {
+    @Override
+    public void onOutcome(long asked, Outcome outcome) {
+        LocalLock lock = locks.get(0);
         lock.isPending = false;
         clerk.touch(lock);
         switch (outcome.kind()) {
             case GRANTED -> {
                 lock.onAcquire(new LocalLock.Place(asked, Mode.EXCLUSIVE, false), outcome);
-                // If the caller has given up, its next attempt with this ticket gets the grant.
-                lock.claims().stream()
-                        .filter(heir -> Arrays.equals(heir.ticket.secret, ticket.secret))
-                        .findFirst()
-                        .ifPresent(heir -> heir.own = lock.grant);
+                heir().ifPresent(heir -> heir.own = lock.grant);
             }
             // A release confirms the end of the forced grant. The claim is then sent again.
             case ALREADY_HELD -> lock.onForced(outcome.token());

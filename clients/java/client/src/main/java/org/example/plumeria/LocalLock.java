@@ -403,7 +403,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             case RELEASE -> askRelease(outbox);
             case CANCEL -> askCancel(outbox, Objects.requireNonNull(place));
             case REPEAT -> askAgain(Objects.requireNonNull(place));
-            case CLAIM -> claims().get(0).ask(outbox, this);
+            case CLAIM -> claims().get(0).ask(outbox);
             case ACQUIRE -> askAcquire(outbox, Objects.requireNonNull(front()).mode(this));
             case ACQUIRE_SET -> Objects.requireNonNull(front()).askForSet(outbox);
         };
@@ -430,7 +430,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** A cancel also ends the grant if the primary has made it meanwhile (L12). */
     private Outbox.Entry askCancel(Outbox outbox, Place asked) {
         place = null;
-        return outbox.number(Command.cancel(name, asked.number()), then((number, outcome) -> {}));
+        return cancel(outbox, asked.number());
+    }
+
+    Outbox.Entry cancel(Outbox outbox, long acquire) {
+        return outbox.number(Command.cancel(name, acquire), then((number, outcome) -> {}));
     }
 
     private Outbox.Entry askRelease(Outbox outbox) {

@@ -42,6 +42,11 @@ final class Outbox {
 
     interface Handler {
         void onOutcome(long number, Outcome outcome);
+
+        /** Returns the request to send in place of a repetition. */
+        default Entry repeat(Entry entry, Outbox outbox) {
+            return entry;
+        }
     }
 
     static final class Entry {
@@ -111,7 +116,10 @@ final class Outbox {
         }
         List<Entry> batch = new ArrayList<>();
         while (batch.size() < SUBMISSION_MAX && !again.isEmpty()) {
-            batch.add(again.remove());
+            Entry entry = again.remove();
+            Entry next = entry.handler.repeat(entry, this);
+            entry.isAnswered |= next != entry;
+            batch.add(next);
         }
         fill(batch, requesters(Due.FREEING), FREEING_SHARE);
         fill(batch, requesters(Due.REPEATING), REPEATING_SHARE);

@@ -1,6 +1,9 @@
 package org.example.plumeria;
 
-/** A transfer got no answer, so the lock may be parked. The guard has ended. */
+/**
+ * A transfer got no answer, so the lock may be parked. The guard has ended. The request can still arrive later, so claim
+ * the ticket with the same client, which keeps the order.
+ */
 public final class TransferUnknownException extends UnavailableException {
     private static final long serialVersionUID = 1;
 

@@ -21,6 +21,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Outcome;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -125,7 +126,7 @@ class TransferTest {
         assertThrows(TicketSpentException.class, claim::tryAcquire);
     }
 
-    /** Cancels a claim whose request has its number, so that it will be sent. Call it in a step. */
+    /** Cancels a claim whose request was lost on its way. Call it in a step. */
     private static void cancelUnderWay(LockRequest claim) {
         Future<Guard> future = claim.acquireAsync();
         claim.clerk.settle();
@@ -140,8 +141,29 @@ class TransferTest {
         client.clerk.step(() -> claim.acquireAsync().cancel(false));
         assertEquals(1, client.inspect("cancelled").holders().size());
         client.clerk.step(() -> cancelUnderWay(claim));
+        waitUntil(() -> client.clerk.get(client.clerk.locks::isEmpty));
+        assertEquals(1, client.inspect("cancelled").holders().size());
+        client.clerk.step(() -> {
+            Future<Guard> future = claim.acquireAsync();
+            client.clerk.link.write();
+            future.cancel(false);
+        });
         waitUntilEmpty(client, "cancelled");
         assertThrows(TicketSpentException.class, claim::acquire);
+    }
+
+    @Test
+    void aClaimIsSentAgainAfterAnUnknownGrant(Plumeria client) throws Exception {
+        LockRequest claim = client.requestClaim(client.acquire("unknown").transfer(HOUR));
+        Future<Guard> guard = client.clerk.get(() -> {
+            Future<Guard> future = claim.acquireAsync();
+            client.clerk.settle();
+            Outbox outbox = client.clerk.openSession().outbox;
+            outbox.onOutcome(outbox.take().get(0), new Outcome(Outcome.Kind.ALREADY_HELD, 9, false, 0, "", null));
+            return future;
+        });
+        get(guard).close();
+        waitUntilEmpty(client, "unknown");
     }
 
     @Test
