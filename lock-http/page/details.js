@@ -48,6 +48,10 @@ function showHolder(it) {
     element('button', { type: 'button', className: 'take', value: it.token }, 'Take away …'));
 }
 
+function showParked({ sender, left_ms: leftMs }) {
+  return element('p', { className: 'notice' }, 'Parked by ', who(sender), `. It is released in ${age(leftMs)} unless its ticket is claimed.`);
+}
+
 function showHistory({ changes, watched_ms: watchedMs }) {
   const items = changes.map((it) => element('li', {},
     element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
@@ -77,9 +81,11 @@ export async function updateDetails() {
     [`${list}?${new URLSearchParams({ name: asked.name })}`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
   if (!isSame(asked, shown)) return;
   if (!state.value) return patch($('details-content'), [element('p', { className: 'problem' }, problemOf(state.reason))]);
-  const { holders = [], waiters = [] } = state.value[list][0] ?? {};
+  const { holders = [], waiters = [], parked } = state.value[list][0] ?? {};
   shown.holders = holders;
+  shown.parked = parked;
   patch($('details-content'), [
+    element('div', {}, ...(parked ? [showParked(parked)] : [])),
     element('div', {}, ...(why.value ? showChain(why.value) : [])),
     element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'No session holds it now.')])),
     ...section('Waiters, in order', waiters, (it) => element('li', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}`)),
@@ -104,7 +110,7 @@ $('details-content').addEventListener('click', ({ target }) => {
   const next = othersKeepIt()
     ? 'The other holders keep it.'
     : 'The next client gets it when the loss is confirmed, or when the lease of the holder has ended.';
-  write($('force-text'), `This takes “${shown.name}” from ${nameLosers()}. ${next}`);
+  write($('force-text'), `This takes “${shown.name}” from ${nameLosers()}. ${shown.parked ? 'Its ticket becomes invalid at once.' : next}`);
   write($('force-problem'), '');
   [$('force').hidden, $('force-done').hidden] = [false, true];
   $('force-token').focus();
@@ -121,7 +127,8 @@ $('force').addEventListener('submit', async (event) => {
   const body = JSON.stringify({ kind, name, token: losers[0].token });
   try {
     const { ended } = await ask('v1/force-release', { method: 'POST', headers, body });
-    const next = `The grant ends when the loss is confirmed, in ${age(ended[0].withheld_ms ?? 0)} at the latest.`;
+    const withheldMs = ended[0].withheld_ms;
+    const next = withheldMs === null ? 'The grant has ended.' : `The grant ends when the loss is confirmed, in ${age(withheldMs)} at the latest.`;
     $('force-token').value = '';
     report(`“${name}” was taken from ${nameLosers()}`);
     write($('force-done'), `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${nameLosers()}. ${next}`);

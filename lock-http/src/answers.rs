@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
-use lock_client::QueryError;
+use lock_client::{ClaimError, QueryError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -132,6 +132,11 @@ impl From<Refusal> for Problem {
             Refusal::Stopping => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the service is stopping, and serves only sessions that hold a lock",
+            ),
+            Refusal::Spent => Problem::new(StatusCode::CONFLICT, ClaimError::Spent.to_string()),
+            Refusal::Concurrent => Problem::new(
+                StatusCode::CONFLICT,
+                "another request of this session has overlapped with the transfer; repeat it with a new number",
             ),
             Refusal::Skipped(skipped) => Problem { status: StatusCode::CONFLICT, body: json!(skipped), header: None },
         }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use lock_client::history::{HistoryFilter, HistoryQuery, Order};
 use lock_client::{
     FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
-    RunOutcome,
+    RunOutcome, Ticket,
 };
 
 use self::parameters::{Parameters, required};
+use crate::service::TRY_WAIT;
 use crate::sessions::{Item, NewSession, SessionKey, Terms, Wanted};
 use crate::time_span;
 
@@ -139,13 +140,7 @@ impl Input<'_> {
         if name.is_empty() || name.len() > NAME_MAX_BYTES {
             return Err(format!("name must have 1 to {NAME_MAX_BYTES} bytes"));
         }
-        let request_id = given.text("request_id")?.map(str::to_owned);
-        if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
-            return Err(format!(
-                "request_id must have {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes; use a random one, such as a UUID"
-            ));
-        }
-        Ok(NewSession { name, lease, request_id })
+        Ok(NewSession { name, lease, request_id: request_id(&given)? })
     }
 
     pub(crate) fn acquire(self) -> Result<Acquire, String> {
@@ -162,6 +157,27 @@ impl Input<'_> {
     pub(crate) fn publish(self) -> Result<(LockName, LockValue), String> {
         let given = self.with(&["name", "value"])?;
         Ok((name(&given)?, required("value", value(&given)?)?))
+    }
+
+    pub(crate) fn transfer(self) -> Result<(LockName, Duration), String> {
+        let given = self.with(&["name", "within"])?;
+        Ok((name(&given)?, required("within", given.duration("within")?)?))
+    }
+
+    /// A claim without a `request_id` gets the new `random_id`, so that no other request shares its lock.
+    pub(crate) fn claim(self, random_id: u128) -> Result<Acquire, String> {
+        if !self.query.is_empty() {
+            return Err(r#"proxies log URLs, so a claim has no query; send the body {"ticket": TICKET}"#.to_owned());
+        }
+        let given = self.with(&["ticket", "request_id"])?;
+        // The usual error would quote the value.
+        let text = required("ticket", given.text("ticket").map_err(|_| "ticket must be a text")?)?;
+        let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
+        let (items, id) = (vec![Item::Lock(ticket.name().clone())], request_id(&given)?);
+        // With a wait, the grant is kept for a repeated request.
+        let wait = id.is_some().then_some(TRY_WAIT);
+        let terms = Terms::Claim { ticket: Box::new(ticket), request_id: id.unwrap_or_else(|| random_id.to_string()) };
+        Ok(Acquire { wanted: Wanted { items, terms }, wait })
     }
 
     pub(crate) fn acquire_permit(self) -> Result<Acquire, String> {
@@ -279,6 +295,16 @@ fn choice<T: Copy>(given: &Parameters, key: &str, choices: &[(&str, T)]) -> Resu
         let known: Vec<String> = choices.iter().map(|(known, _)| format!("'{known}'")).collect();
         format!("{key} must be {}, not '{word}'", known.join(" or "))
     })
+}
+
+fn request_id(given: &Parameters) -> Result<Option<String>, String> {
+    let request_id = given.text("request_id")?.map(str::to_owned);
+    if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
+        return Err(format!(
+            "request_id must have {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes; use a random one, such as a UUID"
+        ));
+    }
+    Ok(request_id)
 }
 
 fn lock_name(text: &str) -> Result<LockName, String> {

@@ -26,6 +26,8 @@ pub(crate) enum SessionRoute {
     ReleasePermit,
     RunOnce,
     EndRun,
+    Transfer,
+    Claim,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +87,8 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("DELETE", "/v1/semaphores", Route::OfSession(SessionRoute::ReleasePermit)),
     ("POST", "/v1/once", Route::OfSession(SessionRoute::RunOnce)),
     ("PUT", "/v1/once", Route::OfSession(SessionRoute::EndRun)),
+    ("POST", "/v1/transfer", Route::OfSession(SessionRoute::Transfer)),
+    ("POST", "/v1/claim", Route::OfSession(SessionRoute::Claim)),
     ("GET", "/v1/locks", Route::Read(ReadRoute::Locks)),
     ("GET", "/v1/semaphores", Route::Read(ReadRoute::Semaphores)),
     ("GET", "/v1/marks", Route::Read(ReadRoute::Marks)),

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::waiting::Acquired;
+pub(crate) use self::waiting::{Acquired, TRY_WAIT};
 use crate::cluster::{self, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
 

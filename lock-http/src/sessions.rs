@@ -161,6 +161,19 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, effects| Ok(session.release(sent, items, effects)))
     }
 
+    /// Ends a hold like a release, if `begin` starts the transfer of its grant. Returns that grant, also
+    /// for a repeated request, or `None` if the lock is lost.
+    pub(crate) fn transfer(
+        &mut self,
+        now: Duration,
+        key: SessionKey,
+        sent: Sent,
+        item: &Item,
+        begin: impl FnOnce(&mut G) -> Result<(), Refusal>,
+    ) -> Result<Option<G>, Refusal> {
+        self.request(now, key, |session, _| session.transfer(sent, item, begin))
+    }
+
     /// Returns the grant for a request that changes a held lock.
     pub(crate) fn change(
         &mut self,

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{FutureExt, Shared, try_join_all};
 use lock_client::{
-    AcquireError, LockClient, LockGuard, LockValue, Mode, Once, OnceError, Period, Permit, PermitError, PermitSize,
-    PublishError, QueryError, Retry, Run, RunOutcome,
+    AcquireError, ClaimError, LockClient, LockGuard, LockValue, Mode, Once, OnceError, Period, Permit, PermitError,
+    PermitSize, PublishError, QueryError, Retry, Run, RunOutcome, Ticket, TransferError,
 };
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::{NOT_CONNECTED, SessionLink};
 use crate::blockers::values_of;
@@ -29,6 +30,11 @@ enum Guard {
     Lock(LockGuard),
     Permit(Permit),
     Run(Run),
+    /// A lock whose transfer has begun.
+    Transferred {
+        token: u64,
+        result: Shared<oneshot::Receiver<Result<Ticket, TransferError>>>,
+    },
 }
 
 impl Held {
@@ -41,6 +47,7 @@ impl Held {
         let guard = match &self.0.guard {
             Guard::Lock(guard) => guard,
             Guard::Run(run) => run.guard(),
+            Guard::Transferred { .. } => return Ok(false),
             Guard::Permit(_) => return Err(Refusal::Conflict("a permit has no value".to_owned())),
         };
         match guard.publish(new.as_str()).await {
@@ -54,6 +61,31 @@ impl Held {
             *value = Some(new);
         }
         Ok(true)
+    }
+
+    /// Starts the transfer in a task, so that it goes on if the caller's connection closes. After an error,
+    /// the grant is unchanged.
+    pub(crate) fn begin_transfer(&mut self, within: Duration) -> Result<(), Refusal> {
+        let Guard::Lock(guard) = &self.0.guard else {
+            return Err(Refusal::Conflict("the lock of a run cannot be transferred".to_owned()));
+        };
+        if let Err(error @ TransferError::Invalid(_)) = guard.check_transfer(within) {
+            return Err(Refusal::Conflict(error.to_string()));
+        }
+        let (done, result) = oneshot::channel();
+        let transferred = Guard::Transferred { token: self.token(), result: result.shared() };
+        // A request that publishes a value has a clone.
+        let granted = Arc::get_mut(&mut self.0).ok_or(Refusal::Concurrent)?;
+        if let Guard::Lock(guard) = std::mem::replace(&mut granted.guard, transferred) {
+            drop(tokio::spawn(async move { drop(done.send(guard.transfer(within).await)) }));
+        }
+        Ok(())
+    }
+
+    /// Waits for the result of [`Held::begin_transfer`].
+    pub(crate) async fn transferred(&self) -> Result<Ticket, TransferError> {
+        let Guard::Transferred { result, .. } = &self.0.guard else { return Err(TransferError::Unsent) };
+        result.clone().await.unwrap_or(Err(TransferError::Unsent))
     }
 
     /// Records the outcome of a run. Returns false if its lock is lost.
@@ -84,6 +116,7 @@ impl Grant for Held {
             Guard::Lock(guard) => guard.token().0,
             Guard::Permit(permit) => permit.token().0,
             Guard::Run(run) => run.guard().token().0,
+            Guard::Transferred { token, .. } => *token,
         }
     }
 
@@ -96,6 +129,7 @@ impl Grant for Held {
             Guard::Lock(guard) => guard.valid_for(),
             Guard::Permit(permit) => permit.valid_for(),
             Guard::Run(run) => run.guard().valid_for(),
+            Guard::Transferred { .. } => Duration::ZERO,
         }
     }
 }
@@ -109,6 +143,7 @@ pub(crate) async fn acquire(link: SessionLink, Wanted { items, terms }: Wanted) 
             Terms::Lock { mode, value } => locks(&client, &items, *mode, value.as_ref()).await,
             Terms::Permit(size) => permit(&client, name, *size).await.map(|guard| vec![guard]),
             Terms::Run { period, retry } => run(&client, name, *period, *retry).await.map(|guard| vec![guard]),
+            Terms::Claim { ticket, .. } => claim(&client, ticket).await.map(|guard| vec![guard]),
         };
         match acquired {
             // Both lists are ordered by name.
@@ -147,6 +182,14 @@ async fn locks(
 
 async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Guard, Failure> {
     Ok(Guard::Permit(client.semaphore(name, size.limit())?.with_weight(size.weight())?.acquire().await?))
+}
+
+async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Guard, Failure> {
+    client.claim(ticket).await.map(Guard::Lock).map_err(|error| match error {
+        ClaimError::Acquire(error) => error.into(),
+        ClaimError::Spent => Failure::Refused(Refusal::Spent),
+        error => Failure::Refused(Refusal::Conflict(error.to_string())),
+    })
 }
 
 async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Guard, Failure> {

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use hyper::StatusCode;
-use lock_client::Period;
+use lock_client::{Period, TransferError};
 use serde_json::json;
 
 use super::Api;
@@ -12,7 +12,7 @@ use crate::cluster::Held;
 use crate::requests::{Acquire, Input, Once};
 use crate::routes::SessionRoute;
 use crate::service::Acquired;
-use crate::sessions::{Changeable, Item, Refusal, Sent, SessionKey, Terms, Wanted};
+use crate::sessions::{Changeable, Grant, Item, LostLock, Refusal, Sent, SessionKey, Terms, Wanted};
 
 impl Api {
     pub(super) fn open_session(&self, input: Input<'_>) -> Result<HttpAnswer, Problem> {
@@ -41,6 +41,8 @@ impl Api {
             SessionRoute::Acquire => self.acquire(key, sent, input.acquire().map_err(bad)?).await,
             SessionRoute::AcquirePermit => self.acquire(key, sent, input.acquire_permit().map_err(bad)?).await,
             SessionRoute::RunOnce => self.acquire(key, sent, input.once().and_then(current_run).map_err(bad)?).await,
+            SessionRoute::Claim => self.acquire(key, sent, input.claim(rand::random()).map_err(bad)?).await,
+            SessionRoute::Transfer => self.transfer(key, sent, input).await,
             SessionRoute::Release => self.release(key, sent, &input.release().map_err(bad)?),
             SessionRoute::ReleasePermit => self.release(key, sent, &input.release_permit().map_err(bad)?),
             SessionRoute::Publish => {
@@ -67,6 +69,30 @@ impl Api {
         let lost = self.service.decide(|sessions, now| sessions.release(now, key, sent, items))?;
         let status = if lost.is_empty() { StatusCode::OK } else { StatusCode::GONE };
         Ok(json_answer(status, &json!({ "lost": lost })))
+    }
+
+    async fn transfer(&self, key: SessionKey, sent: Sent, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+        let (name, within) = input.transfer().map_err(bad)?;
+        let (item, begin) = (Item::Lock(name), |held: &mut Held| held.begin_transfer(within));
+        let Some(held) = self.service.decide(|sessions, now| sessions.transfer(now, key, sent, &item, begin))? else {
+            let lost = self.service.decide(|sessions, now| sessions.release(now, key, sent, &[item]))?;
+            return Ok(json_answer(StatusCode::GONE, &json!({ "lost": lost })));
+        };
+        let error = match held.transferred().await {
+            Ok(ticket) => return ok(&json!({ "ticket": ticket })),
+            Err(error) => error,
+        };
+        let reason = error.to_string();
+        let (status, body) = match error {
+            TransferError::NotHeld => (StatusCode::GONE, json!({ "lost": [LostLock { item, token: held.token() }] })),
+            TransferError::Unknown(ticket) => {
+                (StatusCode::SERVICE_UNAVAILABLE, json!({ "error": reason, "ticket": ticket }))
+            }
+            TransferError::Denied(_) => return Err(Refusal::Denied(reason).into()),
+            TransferError::Limit(_) => return Err(Refusal::Limit(reason).into()),
+            _ => return Err(Refusal::Unavailable(reason).into()),
+        };
+        Ok(json_answer(status, &body))
     }
 
     /// Changes a held lock, and answers like a renewal. `change` returns false if the lock is lost.

@@ -79,11 +79,20 @@ impl Api {
         let cluster = &self.service.cluster;
         // Names are sorted, so the name itself comes before all longer names that start with it.
         let is_exact = matches!(names, Names::Exact(_));
-        let (locks, more) =
+        let (mut locks, more) =
             cluster.reader()?.values_page(names.prefix(), after, if is_exact { 1 } else { limit }).await?;
-        let locks = locks.into_iter().filter(|lock| names.admits(&lock.name));
-        let locks: Vec<_> = locks.map(|lock| ListedLock::new(lock, |session| cluster.is_caller(session))).collect();
-        ok(&json!({ "locks": locks, "more": more && !is_exact }))
+        locks.retain(|lock| names.admits(&lock.name));
+        let parked = match locks.first() {
+            Some(lock) if is_exact => cluster.reader()?.parked(lock).await?,
+            _ => None,
+        };
+        let locks: Vec<_> =
+            locks.into_iter().map(|lock| ListedLock::new(lock, |session| cluster.is_caller(session))).collect();
+        let mut answer = json!({ "locks": locks, "more": more && !is_exact });
+        if let Some(parked) = parked {
+            answer["locks"][0]["parked"] = json!(parked);
+        }
+        ok(&answer)
     }
 }
 

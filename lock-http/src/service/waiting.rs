@@ -14,7 +14,7 @@ use crate::sessions::{Asked, HeldLock, Item, Refusal, Sent, SessionKey, Terms, W
 
 /// Time that even a request without `wait` waits. It is enough for another client to release a lock
 /// that it only has cached.
-const TRY_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const TRY_WAIT: Duration = Duration::from_millis(250);
 /// Longest additional time in which the cluster grants the locks or reports them as in use.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// Longest wait for a report after which the previous one still counts.
@@ -101,7 +101,7 @@ impl Service {
             Terms::Lock { .. } => self.report_locks(&client, &wanted.items).await,
             Terms::Permit(_) => report_permits(&client, &wanted.items[0]).await,
             // The attempt itself ends when the lock is in use.
-            Terms::Run { .. } => std::future::pending().await,
+            Terms::Run { .. } | Terms::Claim { .. } => std::future::pending().await,
         };
         report.unwrap_or_else(|error| match error {
             QueryError::Denied(_) => Report { answer: Ok(Holders::OfLocks(Vec::new())), is_final: true },

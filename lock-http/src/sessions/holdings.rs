@@ -13,6 +13,8 @@ enum Lock<G> {
     Granted(G, Promise),
     /// The caller knows of the loss.
     ConfirmedLost { token: u64 },
+    /// The grant has ended, and keeps the result of its transfer for a repeated request.
+    Transferred(G),
 }
 
 pub(super) struct Holdings<G> {
@@ -61,7 +63,7 @@ impl<G: Grant> Holdings<G> {
                     locks.lost.push(LostLock { item: item.clone(), token: grant.token() });
                 }
                 Lock::Granted(grant, promise) => locks.held.push(promised(grant, promise, self.lease, now, sent)),
-                Lock::ConfirmedLost { .. } => {}
+                Lock::ConfirmedLost { .. } | Lock::Transferred(_) => {}
             }
         }
         locks
@@ -87,6 +89,9 @@ impl<G: Grant> Holdings<G> {
         }
         for grant in grants {
             if let Some(how) = grant.terms().mismatch(&wanted.terms) {
+                if matches!(wanted.terms, Terms::Claim { .. }) {
+                    return Err(Refusal::Spent);
+                }
                 return Err(Refusal::Conflict(format!("the session holds {} {how}: release it first", grant.item())));
             }
         }
@@ -139,9 +144,31 @@ impl<G: Grant> Holdings<G> {
                 is_lost.then_some(token)
             }
             Some(Lock::ConfirmedLost { token }) => Some(*token),
-            None => self.unreported.remove(item),
+            Some(Lock::Transferred(_)) | None => self.unreported.remove(item),
         };
         token.map(|token| LostLock { item: item.clone(), token })
+    }
+
+    /// See [`Sessions::transfer`](super::Sessions::transfer).
+    pub(super) fn transfer(
+        &mut self,
+        sent: Sent,
+        item: &Item,
+        begin: impl FnOnce(&mut G) -> Result<(), Refusal>,
+    ) -> Result<Option<G>, Refusal> {
+        match self.locks.get_mut(item) {
+            Some(Lock::Transferred(grant)) => Ok(Some(grant.clone())),
+            Some(Lock::Granted(grant, promise)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
+                if promise.order_of(sent) != Order::Last {
+                    return Err(Refusal::Concurrent);
+                }
+                begin(grant)?;
+                let grant = grant.clone();
+                self.locks.insert(item.clone(), Lock::Transferred(grant.clone()));
+                Ok(Some(grant))
+            }
+            _ => self.change(sent, item).map(|_| None),
+        }
     }
 
     /// Whether the session has acquired one of its locks after it sent this request.
@@ -163,9 +190,9 @@ impl<G: Grant> Holdings<G> {
             Some(Lock::Granted(grant, promise)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
                 Ok(if promise.on_change(sent) { Changeable::Held(grant.clone()) } else { Changeable::Overtaken })
             }
-            Some(_) => Ok(Changeable::Lost),
+            Some(Lock::Granted(..) | Lock::ConfirmedLost { .. }) => Ok(Changeable::Lost),
             None if self.unreported.contains_key(item) => Ok(Changeable::Lost),
-            None => Err(Refusal::Conflict(format!("the session does not hold {item}"))),
+            _ => Err(Refusal::Conflict(format!("the session does not hold {item}"))),
         }
     }
 
@@ -193,7 +220,7 @@ impl<G: Grant> Holdings<G> {
     pub(super) fn into_grants(self) -> Vec<G> {
         let grants = self.locks.into_values().filter_map(|lock| match lock {
             Lock::Granted(grant, _) => Some(grant),
-            Lock::ConfirmedLost { .. } => None,
+            Lock::ConfirmedLost { .. } | Lock::Transferred(_) => None,
         });
         grants.chain(self.replaced.into_iter().map(|(old, _)| old)).collect()
     }
@@ -206,7 +233,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Makes room for this number of further locks. Forgets all confirmed losses if necessary.
+    /// Makes room for this number of further locks. Forgets all confirmed losses and transfers if necessary.
     pub(super) fn make_room(&mut self, further: usize) -> Result<(), Refusal> {
         let room = LOCKS_MAX.saturating_sub(further);
         if self.locks.len() > room {
@@ -228,6 +255,7 @@ fn promised(grant: &impl Grant, promise: &mut Promise, lease: Duration, now: Dur
     let (mode, period) = match grant.terms() {
         Terms::Lock { mode, .. } => (mode, None),
         Terms::Permit(_) => (Mode::Shared, None),
+        Terms::Claim { .. } => (Mode::Exclusive, None),
         Terms::Run { period, .. } => (Mode::Exclusive, Some(period)),
     };
     HeldLock { item: grant.item().clone(), mode, token: grant.token(), valid_ms, slot: grant.slot(), period }

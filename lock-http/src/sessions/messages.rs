@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::{LockName, LockValue, Mark, Mode, Period, PermitSize};
+use lock_client::{LockName, LockValue, Mark, Mode, Period, PermitSize, Ticket};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -80,6 +80,11 @@ pub(crate) enum Terms {
         period: Period,
         retry: bool,
     },
+    /// The exclusive lock that is parked for this ticket. Only a request with the same id is a repetition.
+    Claim {
+        ticket: Box<Ticket>,
+        request_id: String,
+    },
 }
 
 impl Terms {
@@ -96,6 +101,7 @@ impl Terms {
             (Terms::Lock { .. }, _) => Some("as a plain lock"),
             (Terms::Permit(_), _) => Some("with another limit or weight"),
             (Terms::Run { .. }, _) => Some("for another run"),
+            (Terms::Claim { .. }, _) => Some("through a claim"),
         }
     }
 }
@@ -179,6 +185,10 @@ pub(crate) enum Refusal {
     Stopping,
     /// The caller must not run its job.
     Skipped(Box<Skipped>),
+    /// The ticket of a claim was used or has expired.
+    Spent,
+    /// Another request about the same lock is in the way of a transfer. The session still holds the lock.
+    Concurrent,
 }
 
 /// Why a job does not run.

@@ -180,6 +180,17 @@ impl<G: Grant> Session<G> {
         items.iter().filter_map(|item| self.holdings.release(sent, item, effects)).collect()
     }
 
+    /// See [`Sessions::transfer`](super::Sessions::transfer).
+    pub(super) fn transfer(
+        &mut self,
+        sent: Sent,
+        item: &Item,
+        begin: impl FnOnce(&mut G) -> Result<(), Refusal>,
+    ) -> Result<Option<G>, Refusal> {
+        self.holdings
+            .transfer(sent, item, |grant| begin(grant).map(|()| self.releases.record(sent, item, self.last_wait)))
+    }
+
     /// Stops waiting for the locks that `is_named` selects, unless the caller asked for them after it
     /// sent this request.
     pub(super) fn end_waits(&mut self, sent: Sent, is_named: impl Fn(&Item) -> bool, effects: &mut Vec<Effect<G>>) {
@@ -187,12 +198,13 @@ impl<G: Grant> Session<G> {
         self.waits.extract_if(.., ends).for_each(|wait| wait.end(effects));
     }
 
-    /// Ends the requests that wait for other holders. A run does not, and may have used up its period.
+    /// Ends the requests that wait for other holders. A run or claim does not, and may have used up its period
+    /// or ticket.
     pub(super) fn leave_queues(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) {
         if self.lease_end().is_none() {
             self.renew(now);
         }
-        let is_queued = |wait: &mut Wait<G>| !matches!(wait.wanted.terms, Terms::Run { .. });
+        let is_queued = |wait: &mut Wait<G>| !matches!(wait.wanted.terms, Terms::Run { .. } | Terms::Claim { .. });
         self.waits.extract_if(.., is_queued).for_each(|wait| wait.end(effects));
     }
 

@@ -1,8 +1,8 @@
 //! Functions for operators: list locks, and take locks by force.
 
 use lock_protocol::{
-    FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES, Query, QueryAnswer, ReadLocks,
-    RetainedLocks, SessionId, WatchedLock,
+    AddedAnswer, AddedCall, FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES, ParkedLock,
+    Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, TRANSFER_REVISION, WatchedLock,
 };
 
 use super::{Operator, another_answer};
@@ -82,6 +82,25 @@ impl Operator {
         match self.query(Query::Inspect { name: LockName::new(name)? }).await? {
             QueryAnswer::Inspect(entry) => Ok(entry),
             QueryAnswer::Locks { .. } | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(another_answer()),
+        }
+    }
+
+    /// Returns the sender and the remaining time of a listed lock, if it waits for the claim of its ticket.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn parked(&self, lock: &WatchedLock) -> Result<Option<ParkedLock>, QueryError> {
+        // The id of a parking session is the token of its grant, so other locks need no call.
+        let Some(held) = lock.holders.first().filter(|held| held.holder.session.0 == held.holder.token.0) else {
+            return Ok(None);
+        };
+        let call = AddedCall::Parked { prefix: lock.name.as_str().to_owned(), after: None };
+        let ask = async |service: Service| service.added(context(), call.clone()).await;
+        match self.call(TRANSFER_REVISION, ask).await {
+            Ok(AddedAnswer::Parked(page)) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
+            Ok(_) => Err(another_answer()),
+            Err(error) if error.is_unsupported() => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

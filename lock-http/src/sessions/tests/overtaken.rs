@@ -54,3 +54,22 @@ fn a_forgotten_release_still_refuses_older_acquires_and_ends_no_wait_for_another
     assert_eq!(script.try_take(key, numbered(2)), None);
     assert_eq!(ask(&mut script, Some(id)), Ok(Asked::Waits(id)));
 }
+
+#[test]
+fn a_transfer_ends_no_later_promise_begins_once_and_overtakes_older_acquires() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    let token = script.try_take(key, numbered(1)).expect("it is free").token;
+    let transfer = |script: &mut Script, number, begun: Result<(), Refusal>| {
+        let grant = script.sessions.transfer(script.now, key, numbered(number), &name("a"), |_| begun)?;
+        Ok(grant.map(|grant| grant.token))
+    };
+    script.renew(key, numbered(3));
+    assert_eq!(transfer(&mut script, 2, Ok(())), Err(Refusal::Concurrent));
+    assert_eq!(transfer(&mut script, 4, Err(Refusal::Stopping)), Err(Refusal::Stopping));
+    assert_eq!(script.renew(key, numbered(5)).held.len(), 1);
+    assert_eq!(transfer(&mut script, 7, Ok(())), Ok(Some(token)));
+    assert_eq!(script.sessions.ask(script.now, key, numbered(6), &wanted(&["a"]), None), Err(Refusal::Overtaken));
+    assert_eq!(transfer(&mut script, 8, Err(Refusal::Stopping)), Ok(Some(token)));
+    assert_eq!(script.renew(key, numbered(9)), Locks::default());
+}

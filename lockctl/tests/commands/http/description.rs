@@ -64,8 +64,9 @@ impl Description {
                 for (status, response) in operation["responses"].as_object().expect("responses") {
                     let answer = (method.clone(), path.clone(), status.clone());
                     // These need a cluster that fails while a session holds a lock.
-                    let is_tested =
-                        !COMMON.contains(&status.as_str()) && (method.as_str(), status.as_str()) != ("put", "503");
+                    let is_tested = !COMMON.contains(&status.as_str())
+                        && (method.as_str(), status.as_str()) != ("put", "503")
+                        && (path.as_str(), status.as_str()) != ("/v1/transfer", "503");
                     if response["content"].get("text/event-stream").is_none()
                         && is_tested
                         && !self.seen.contains(&answer)
@@ -167,6 +168,7 @@ fn every_answer_is_as_its_description_says() {
         (&status["serving"], &status["summary"][0]),
         (&false.into(), &"no member of the cluster answers".into())
     );
+    check_tickets(&mut api, &service, &alone);
     let without_token = Service::start_without_token(NO_SERVER);
     api.check(&without_token, ("post", "/v1/force-release", 403), &[], &body(1));
     service.acquire(other[0].1, "a");
@@ -217,4 +219,25 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
             api.check(service, (method, &format!("/v1/{path}?x=y"), 400), &headers, "");
         }
     }
+}
+
+/// The service `alone` has no cluster.
+fn check_tickets(api: &mut Description, service: &Service, alone: &Service) {
+    const TRANSFER: &str = "/v1/transfer?name=passed&within=1h";
+    let (session, cut_off, none) = (service.open("web", 600_000), alone.open("web", 600_000), "0".repeat(32));
+    let mut post = |service, session: &str, number, path, status, body: &str| {
+        api.check(service, ("post", path, status), &[("Lock-Session", session), ("Lock-Sequence", number)], body)
+    };
+    post(service, &session, "1", TRANSFER, 400, "");
+    post(service, &session, "3", "/v1/locks?name=passed&wait=20s", 200, "");
+    post(service, &session, "2", TRANSFER, 409, "");
+    post(service, &none, "1", TRANSFER, 410, "");
+    let ticket = post(service, &session, "4", TRANSFER, 200, "").to_string();
+    post(service, &session, "5", "/v1/claim", 400, "");
+    post(service, &none, "1", "/v1/claim", 410, &ticket);
+    post(alone, &cut_off, "1", "/v1/claim", 503, &ticket);
+    post(service, &session, "6", "/v1/claim", 200, &ticket);
+    post(service, &session, "7", "/v1/claim", 409, &ticket);
+    post(service, &session, "8", TRANSFER, 200, "");
+    assert!(api.check(service, ("get", "/v1/locks?name=passed", 200), &[], "")["locks"][0]["parked"].is_object());
 }

@@ -16,6 +16,7 @@ mod semaphores;
 mod sessions;
 mod sockets;
 mod team;
+mod transfer;
 
 /// Whether a program exists. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {
