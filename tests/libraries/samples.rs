@@ -24,6 +24,8 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/clients/go.md", "go", None, "clients/go/plumeriatest/guide_test.go"),
     ("docs/clients/java.md", "java", None, "clients/java/tests/src/test/java/org/example/plumeria/SamplesTest.java"),
     ("docs/clients/rust.md", "rust", None, "clients/rust/tests/library/guide.rs"),
+    ("docs/guides/background-jobs.md", "python", Some(1), "tests/queues/test_guide.py"),
+    ("docs/guides/background-jobs.md", "js", Some(1), "tests/queues/test_guide.py"),
     ("docs/guides/fencing.md", "python", Some(4), "tests/fencing/recipes.py"),
     ("docs/guides/fencing.md", "sql", Some(3), "tests/fencing/test_table.py"),
     ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, select_all};
 use lock_client::{
-    AcquireError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize, Run,
+    AcquireError, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize, Run,
+    Ticket, TransferError,
 };
 
 use crate::cluster::nesting;
@@ -52,6 +53,8 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) limit: WaitLimit,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
+    /// If set, the only lock is claimed with this ticket.
+    pub(crate) ticket: Option<&'a Ticket>,
     /// The wait is not reported, except at a terminal.
     pub(crate) is_quiet: bool,
 }
@@ -73,6 +76,7 @@ impl<'a> LockRequest<'a> {
                 (false, None) => WaitLimit::None,
             },
             value: how.value.as_ref(),
+            ticket: None,
             is_quiet: false,
         })
     }
@@ -121,6 +125,11 @@ impl HeldLocks {
     /// The slot of the permit.
     pub(crate) fn slot(&self) -> Option<u32> {
         self.permit.as_ref().map(Permit::slot)
+    }
+
+    /// Parks the only lock.
+    pub(crate) async fn transfer(&mut self, within: Duration) -> Result<Ticket, TransferError> {
+        self.guards.pop().ok_or(TransferError::NotHeld)?.transfer(within).await
     }
 
     /// Releases the locks and closes the session. Returns false if the cluster does not confirm it.
@@ -172,7 +181,9 @@ pub(crate) async fn acquire(
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
     let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
-        let never = |reason| NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason));
+        // If an outer run holds the lock, the ticket is spent.
+        let status = if request.ticket.is_some() { exit::LOST } else { exit::NOT_HAD };
+        let never = |reason| NotAcquired::Failed(Failure::new(status, reason));
         nesting::enter(client, request, common).await.map_err(never)?;
         match (request.permit, request.names) {
             (Some(size), [name]) => {
@@ -262,6 +273,9 @@ async fn acquire_in(
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
+    if let Some(ticket) = request.ticket {
+        return Ok(vec![claim(client, ticket).await?]);
+    }
     if let ([name], WaitLimit::Try) = (request.names, request.limit) {
         return match client.try_acquire(name.as_str(), request.mode).await {
             Ok(Some(guard)) => Ok(vec![guard]),
@@ -274,6 +288,19 @@ async fn acquire_in(
         guards = acquire_all(client, request) => Ok(guards?),
         failure = waiting.report_until(client, request.limit.duration()) => Err(NotAcquired::after_wait(failure)),
     }
+}
+
+/// A claim never waits for another holder, so its timeout means an outage.
+async fn claim(client: &LockClient, ticket: &Ticket) -> Result<LockGuard, NotAcquired> {
+    client.claim_timeout(ticket, client.lease()).await.map_err(|error| {
+        let status = match error {
+            ClaimError::Acquire(AcquireError::Timeout { .. }) => exit::UNAVAILABLE,
+            ClaimError::Acquire(error) => return error.into(),
+            ClaimError::Spent => exit::LOST,
+            _ => exit::USAGE,
+        };
+        NotAcquired::Failed(Failure::new(status, format!("'{}' was not claimed: {error}", ticket.name())))
+    })
 }
 
 async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<Vec<LockGuard>, AcquireError> {

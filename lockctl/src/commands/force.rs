@@ -42,7 +42,8 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
     }
     if *without_recovery {
         say("work that the dead session had not finished under this lock may be lost");
-    } else if ended.iter().any(|ended| ended.withheld_ms.is_none()) {
+    } else if ended.iter().any(|ended| ended.withheld_ms.is_none() && ended.session.0 != token.0) {
+        // No process uses a parked lock, whose session has the number of its token.
         say("the old holder may still use the lock until its lease ends: only fencing tokens protect the data");
     }
     printed.map(|()| exit::OK)

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use lock_client::{
-    ForcedGrant, LockName, Mode, Operator, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId, WatchedHolder,
-    WatchedLock,
+    ForcedGrant, LockName, Mode, Operator, ParkedLock, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
+    WatchedHolder, WatchedLock,
 };
 use serde::Serialize;
 
@@ -14,13 +14,14 @@ use crate::cluster::session::{ask, operator};
 use crate::commands::dead_sessions;
 use crate::commands::lock_json::LockJson;
 use crate::commands::marks::{JobJson, JobState, MarkJson};
+use crate::commands::parties::deadline;
 use crate::commands::screen;
 use crate::commands::semaphores::{self, SemaphoreJson};
 use crate::options::arguments::{Common, Locks};
 use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
-use crate::output::text::{age, client_on_host, lock_name, quoted};
+use crate::output::text::{age, client_on_host, lock_name, process, quoted};
 use crate::output::{json, layout, print, print_json, say};
 
 /// `lockctl locks`.
@@ -167,6 +168,7 @@ pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Fail
 /// All that the cluster has under one name.
 pub(super) struct Named {
     lock: WatchedLock,
+    parked: Option<ParkedLock>,
     forced: Vec<ForcedGrant>,
     dead: Vec<RetainedLocks>,
     semaphore: Option<SemaphoreEntry>,
@@ -185,7 +187,7 @@ impl Named {
         let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
         let jobs = if_supported(JobState::page(client, name.as_str(), None).await)?;
         let job = jobs.and_then(|page| page.entries.into_iter().find(|state| state.job.run.name == *name));
-        Ok(Named { lock, forced, dead, semaphore, job })
+        Ok(Named { parked: client.parked(&lock).await?, lock, forced, dead, semaphore, job })
     }
 
     fn has_lock(&self) -> bool {
@@ -198,7 +200,17 @@ impl Named {
 
     pub(super) fn text(&self, layout: Layout) -> String {
         let lock = (self.has_lock() || self.semaphore.is_none()).then(|| {
-            details(&self.lock, layout) + &blocked(&self.forced, layout) + &dead_sessions::text(&self.dead, layout)
+            let parked = self.parked.as_ref().map(|parked @ ParkedLock { sender, .. }| {
+                layout.wrap(&format!(
+                    "parked by {}; {}",
+                    process(&sender.client, &sender.host, sender.pid),
+                    deadline(parked)
+                ))
+            });
+            details(&self.lock, layout)
+                + &parked.unwrap_or_default()
+                + &blocked(&self.forced, layout)
+                + &dead_sessions::text(&self.dead, layout)
         });
         let semaphore = self.semaphore.as_ref().map(|entry| semaphores::details(entry, layout));
         let mark = self.job.as_ref().map(|job| job.text(layout));
@@ -208,6 +220,7 @@ impl Named {
     fn json(&self) -> Inspected<'_> {
         Inspected {
             entry: LockJson::from(&self.lock),
+            parked: self.parked.as_ref(),
             forced: &self.forced,
             kept: &self.dead,
             semaphore: self.semaphore.as_ref().map(SemaphoreJson::from),
@@ -222,6 +235,8 @@ impl Named {
 struct Inspected<'a> {
     #[serde(flatten)]
     entry: LockJson<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parked: Option<&'a ParkedLock>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     forced: &'a [ForcedGrant],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -351,6 +366,7 @@ mod tests {
             serde_json::to_string(&Inspected {
                 entry: (&entry("a")).into(),
                 forced,
+                parked: None,
                 kept: &[],
                 semaphore: None,
                 mark: None,

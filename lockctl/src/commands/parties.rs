@@ -1,6 +1,6 @@
 //! Holders and waiters in the output of `lockctl why` and `lockctl deadlocks`.
 
-use lock_client::{LockName, LockValue, Mode, Party, Resource, SessionId, Share, WaitGraph};
+use lock_client::{LockName, LockValue, Mode, ParkedLock, Party, Resource, SessionId, Share, WaitGraph};
 use serde::Serialize;
 
 use crate::output::text::{age, lock_name, one_line};
@@ -36,6 +36,8 @@ pub(super) struct PartyJson<'a> {
     blocked_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a LockValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parked: Option<&'a ParkedLock>,
     /// Sessions of the runs that enclose a waiter, the nearest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     inside: Vec<SessionId>,
@@ -73,12 +75,17 @@ impl<'a> PartyJson<'a> {
             lease_left_ms,
             blocked_ms,
             value: None,
+            parked: None,
             inside: Vec::new(),
         }
     }
 
     pub(super) fn with_value(self, value: Option<&'a LockValue>) -> Self {
         PartyJson { value, ..self }
+    }
+
+    pub(super) fn with_parked(self, parked: Option<&'a ParkedLock>) -> Self {
+        PartyJson { parked, ..self }
     }
 
     pub(super) fn with_outer_runs(self, graph: &WaitGraph) -> Self {
@@ -111,6 +118,11 @@ pub(super) fn share(party: &Party) -> String {
 /// "web (...) has waited 1.5 s for lock a".
 pub(super) fn wait(waiter: &Party, wanted: &Resource) -> String {
     format!("{} has waited {} for {}", who(waiter), age(waiter.since_ms), resource(wanted))
+}
+
+/// "released in 9m 58s unless its ticket is claimed".
+pub(super) fn deadline(parked: &ParkedLock) -> String {
+    format!("released in {} unless its ticket is claimed", age(parked.left_ms))
 }
 
 /// Waits for tests.

@@ -1,6 +1,7 @@
 //! The options of `lockctl run` and `lockctl acquire`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +9,9 @@ use lock_client::input::find_character;
 use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
-use crate::options::values::{duration, lease, lock_name, lock_value, max_hold, offset, period, process, units};
+use crate::options::values::{
+    duration, lease, lock_name, lock_value, max_hold, offset, period, process, units, within,
+};
 
 /// Mode, wait and lease of `run` and `acquire`.
 #[derive(Clone, Debug, Args)]
@@ -73,6 +76,29 @@ pub(crate) struct OnceOptions {
     pub(crate) quiet: bool,
 }
 
+/// Options with which a run holds something other than a plain exclusive lock.
+const NOT_PASSED: [&str; 9] =
+    ["shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed", "quiet"];
+
+/// The options of `run` that pass a lock from one run to the next.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options for passing a lock to another process")]
+pub(crate) struct TicketOptions {
+    /// If the command succeeds, keep the lock taken and write its ticket to this file
+    #[arg(long, value_name = "FILE", requires = "within", conflicts_with_all = NOT_PASSED)]
+    pub(crate) transfer: Option<PathBuf>,
+    /// With --transfer: release the lock if it is not claimed in this time, at most 1h
+    #[arg(long, value_name = "TIME", value_parser = within, requires = "transfer", conflicts_with_all = NOT_PASSED)]
+    pub(crate) within: Option<Duration>,
+    /// Take the lock with the ticket in this file
+    #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["wait", "try_only"])]
+    pub(crate) claim: Option<PathBuf>,
+    /// Take the lock with the ticket in the environment variable of this name
+    #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
+    #[arg(conflicts_with_all = ["wait", "try_only", "claim"])]
+    pub(crate) claim_env: Option<String>,
+}
+
 /// `lockctl acquire`.
 #[derive(Debug, Args)]
 pub(crate) struct Acquire {
@@ -105,6 +131,8 @@ pub(crate) struct Run {
     pub(crate) command: Vec<OsString>,
     #[command(flatten)]
     pub(crate) once: OnceOptions,
+    #[command(flatten)]
+    pub(crate) tickets: TicketOptions,
 }
 
 impl Run {

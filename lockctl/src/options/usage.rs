@@ -11,7 +11,9 @@ use crate::output::text::{quoted, shell_argument};
 /// Commands whose positional argument is a lock name.
 const TAKE_A_NAME: [&str; 7] = ["acquire", "release", "inspect", "force-release", "locks", "why", "delete-mark"];
 /// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
-const OTHER_NAMES: [(&str, &str); 6] = [
+const OTHER_NAMES: [(&str, &str); 8] = [
+    ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),
+    ("claim", "'lockctl run --claim FILE NAME -- COMMAND'"),
     ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME' in a script"),
     ("unlock", "'lockctl release NAME', or 'lockctl force-release' for the lock of another program"),
     ("version", "'lockctl --version'"),

@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, PERIOD_MAX};
+use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, PERIOD_MAX, TRANSFER_MAX};
 use rustix::process::Pid;
 
 use crate::platform::processes;
@@ -82,6 +82,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
     let duration = humantime::parse_duration(text.trim());
     duration.map(|duration| duration.min(DURATION_MAX)).map_err(|error| format!("{error}; {EXAMPLES}"))
+}
+
+pub(crate) fn within(text: &str) -> Result<Duration, String> {
+    let within = Some(duration(text)?).filter(|within| (Duration::from_millis(1)..=TRANSFER_MAX).contains(within));
+    within.ok_or_else(|| format!("a lock can be parked for 1ms to {}", humantime::format_duration(TRANSFER_MAX)))
 }
 
 pub(crate) fn offset(text: &str) -> Result<Duration, String> {

@@ -8,6 +8,7 @@ mod program;
 mod schedule;
 mod supervisor;
 mod terminal;
+mod tickets;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,8 @@ use crate::run::schedule::Schedule;
 
 /// Runs the command. Returns the exit status.
 pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
+    // Before signals are blocked, because reading a pipe or terminal can wait.
+    let ticket = tickets::prepare(&options.tickets, &options.names)?;
     signals::block()?;
     // A slow connection or a wait must not move the call into the next period.
     let once = once::request(options, SystemTime::now())?;
@@ -51,6 +54,7 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     if once.is_some() && request.limit == WaitLimit::None {
         request.limit = WaitLimit::Try;
     }
+    request.ticket = ticket.as_ref();
     request.is_quiet = options.once.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
     if let Err(failure) = program::check(program) {
@@ -84,7 +88,7 @@ async fn run_locked(
     let mut signals = listen()?;
     let (asked, period) = (Instant::now(), once.map(|once| once.period));
     let interrupted = async || signals.interruption().await;
-    let held = match once {
+    let mut held = match once {
         None => acquire(request, common, interrupted).await?,
         Some(once) => match period_request::begin(once, request, common, interrupted).await? {
             Ok((held, previous)) => {
@@ -108,6 +112,12 @@ async fn run_locked(
         && let Err(failure) = period_request::end(once, &held, outcome).await
     {
         say(&failure.line);
+        ended = Ok((failure.exit, failure.exit == exit::LOST));
+    }
+    if matches!(ended, Ok((exit::OK, false)))
+        && let Err(failure) = tickets::transfer(&options.tickets, &mut held).await
+    {
+        say(&format!("the command has succeeded, but {}", failure.line));
         ended = Ok((failure.exit, failure.exit == exit::LOST));
     }
     let held_ms = ms(begun.elapsed());

@@ -34,7 +34,7 @@ fn commands_and_options_are_offered_and_nothing_internal() {
     assert!(all.contains(&"run".to_owned()) && all.contains(&"status".to_owned()), "{all:?}");
     assert!(!all.iter().any(|word| word.starts_with("__")), "{all:?}");
     assert_eq!(completions(NO_SERVER, &["__"]), [""; 0]);
-    assert_eq!(completions(NO_SERVER, &["run", "--tr"]), ["--try"]);
+    assert_eq!(completions(NO_SERVER, &["run", "--tr"]), ["--try", "--transfer"]);
     assert_eq!(completions(NO_SERVER, &["members", "pro"]), ["promote"]);
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let (exit, script, _) = output(NO_SERVER, &["completions", shell]);
@@ -73,5 +73,5 @@ fn without_a_server_no_name_is_offered_soon_and_silently() {
 fn bash_offers_commands_behind_the_dashes() {
     let offered = in_bash(NO_SERVER, &["run", "a", "--", "ech"]);
     assert!(offered.contains(&"echo".to_owned()), "{offered:?}");
-    assert_eq!(in_bash(NO_SERVER, &["run", "--tr"]), ["--try"]);
+    assert_eq!(in_bash(NO_SERVER, &["run", "--tr"]), ["--try", "--transfer"]);
 }

@@ -22,5 +22,6 @@ mod shell;
 mod snapshot;
 mod terminal;
 mod tls;
+mod transfer;
 mod watch;
 mod why;

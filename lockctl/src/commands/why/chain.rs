@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use lock_client::{
-    ChainStep, LockName, LockValue, Operator, Party, QueryError, Resource, SessionId, WaitGraph, WatchedHolder,
+    ChainStep, LockName, LockValue, Operator, ParkedLock, Party, QueryError, Resource, SessionId, WaitGraph,
+    WatchedHolder,
 };
 use serde::Serialize;
 
 use crate::cluster::listings::lock_with_values;
-use crate::commands::parties::{PartyJson, ResourceJson, resource, share, wait, who};
+use crate::commands::parties::{PartyJson, ResourceJson, deadline, resource, share, wait, who};
 use crate::output::table::Layout;
 use crate::output::text::{age, count, with_value};
 
@@ -27,6 +28,7 @@ pub(super) struct Chain<'a> {
     graph: &'a WaitGraph,
     /// By lock, session and token, so that a later holder's value is not shown for an earlier one.
     values: BTreeMap<(Resource, SessionId, u64), LockValue>,
+    parked: BTreeMap<SessionId, ParkedLock>,
 }
 
 /// What `why NAME --json` prints. The keys are promised to programs.
@@ -67,15 +69,17 @@ impl<'a> Chain<'a> {
             let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
             blockers.extend(holders(step).iter().filter(is_end).map(|holder| (&step.queue.resource, holder)));
         }
-        Chain { name, steps, blockers, graph, values: BTreeMap::new() }
+        Chain { name, steps, blockers, graph, values: BTreeMap::new(), parked: BTreeMap::new() }
     }
 
-    /// Reads the values of the steps and blockers that the text shows. Each lock costs one request.
+    /// Reads the values of the steps and blockers that the text shows. Each lock costs one request, and a
+    /// parked lock a second one for its deadline.
     pub(super) async fn read_values(&mut self, client: &Operator) -> Result<(), QueryError> {
         let steps = self.steps.iter().take(STEPS_MAX).map(|step| &step.queue.resource);
         let shown = steps.chain(self.blockers.iter().take(PARTIES_MAX).map(|(held, _)| *held));
         let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
         for lock in try_join_all(locks.iter().map(|lock| lock_with_values(client, lock.name()))).await? {
+            self.parked.extend(client.parked(&lock).await?.map(|parked| (parked.session, parked)));
             for WatchedHolder { holder, value } in lock.holders {
                 let grant = (Resource::Lock(lock.name.clone()), holder.session, holder.token.0);
                 self.values.extend(value.map(|value| (grant, value)));
@@ -159,7 +163,9 @@ impl<'a> Chain<'a> {
         let state = match (holder.blocked_ms, holder.lease_left_ms) {
             (Some(ms), _) => format!("; lost by force-release, free in {} at the latest", age(ms)),
             (None, None) => "; the session is dead and retains it, see 'lockctl sessions'".to_owned(),
-            (None, Some(_)) => String::new(),
+            (None, Some(_)) => {
+                self.parked.get(&holder.session).map(|it| format!("; {}", deadline(it))).unwrap_or_default()
+            }
         };
         let state = with_value(self.value(held, holder)) + &state;
         format!("holds {:>7}  {}, {}, token {}{state}", age(holder.since_ms), who(holder), share(holder), holder.number)
@@ -176,7 +182,7 @@ impl<'a> Chain<'a> {
     }
 
     fn holder_json(&self, held: &Resource, holder: &'a Party) -> PartyJson<'_> {
-        PartyJson::holder(holder).with_value(self.value(held, holder))
+        PartyJson::holder(holder).with_value(self.value(held, holder)).with_parked(self.parked.get(&holder.session))
     }
 }
 

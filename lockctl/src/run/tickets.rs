@@ -1,0 +1,89 @@
+//! The files and variables through which one run passes its lock to the next.
+//!
+//! A ticket is never an argument, because every user of a host can read those. No message contains one.
+
+use std::ffi::OsStr;
+use std::io::Write;
+use std::path::Path;
+
+use daemon::files::NewFile;
+use lock_client::{LockName, Ticket, TicketError, TransferError, input};
+
+use crate::cluster::lock_request::HeldLocks;
+use crate::options::locking::TicketOptions;
+use crate::output::failure::{Failure, exit};
+
+/// Largest file with a ticket. The ticket for the longest name has about 400 bytes.
+const FILE_MAX_BYTES: u64 = 4096;
+
+/// Checks the options before a lock is taken or a ticket is used. Returns the ticket to claim.
+pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Option<Ticket>, Failure> {
+    let TicketOptions { transfer, claim, claim_env, .. } = options;
+    for argument in transfer.iter().chain(claim).map(OsStr::new).chain(claim_env.iter().map(OsStr::new)) {
+        if is_ticket(&argument.to_string_lossy()) {
+            return Err(Failure::usage(
+                "other users can see a ticket in the command line: name its file, or its variable without '$'",
+            ));
+        }
+        if names.len() > 1 {
+            return Err(Failure::usage("a ticket passes only one lock: write one name"));
+        }
+    }
+    transfer.as_deref().map(new_file).transpose().map_err(Failure::usage)?;
+    let (source, text) = match (claim, claim_env) {
+        (Some(path), _) => (format!("--claim {}", path.display()), input::read_text(path, FILE_MAX_BYTES)),
+        (None, Some(name)) => {
+            let text = input::variable(name).map(|value| value.to_string_lossy().into_owned());
+            (format!("the variable {name}"), text.ok_or_else(|| "it is empty or not exported".to_owned()))
+        }
+        (None, None) => return Ok(None),
+    };
+    match text.and_then(|text| text.parse::<Ticket>().map_err(|error| error.to_string())) {
+        Ok(ticket) if names.contains(ticket.name()) => Ok(Some(ticket)),
+        Ok(ticket) => Err(Failure::usage(format!("{source}: the ticket is for another lock, '{}'", ticket.name()))),
+        Err(problem) => Err(Failure::usage(format!("{source}: {problem}"))),
+    }
+}
+
+/// Parks the lock and writes its ticket, if the options ask for that.
+pub(super) async fn transfer(options: &TicketOptions, held: &mut HeldLocks) -> Result<(), Failure> {
+    let (Some(path), Some(within)) = (&options.transfer, options.within) else { return Ok(()) };
+    let failed = |status, problem| Failure::new(status, format!("the lock was not transferred: {problem}"));
+    let mut file = new_file(path).map_err(|problem| failed(exit::SYSTEM, problem))?;
+    let (ticket, result) = match held.transfer(within).await {
+        Ok(ticket) => (ticket, Ok(())),
+        Err(TransferError::Unknown(ticket)) => {
+            let line = format!("the cluster did not confirm the transfer: the ticket in {} may work", path.display());
+            (ticket, Err(Failure::new(exit::UNAVAILABLE, line)))
+        }
+        Err(error @ TransferError::NotHeld) => return Err(failed(exit::LOST, error.to_string())),
+        Err(error) => return Err(failed(exit::UNAVAILABLE, error.to_string())),
+    };
+    if let Err(error) = writeln!(file, "{ticket}").and_then(|()| file.replace()) {
+        // Without its ticket, the lock would stay parked until the deadline.
+        drop(held.client.claim_timeout(&ticket, held.client.lease()).await);
+        return Err(failed(exit::SYSTEM, format!("--transfer {}: {error}", path.display())));
+    }
+    result
+}
+
+/// Starts the file for a ticket. It replaces only a regular file that is empty or has a ticket.
+fn new_file(path: &Path) -> Result<NewFile, String> {
+    let refused = |problem: &str| format!("--transfer {}: {problem}", path.display());
+    let existing = input::path(path.as_os_str())?.symlink_metadata();
+    let is_other = path == "-" || path.to_string_lossy().ends_with('/');
+    if is_other || existing.as_ref().is_ok_and(|existing| !existing.is_file()) {
+        return Err(refused("name a regular file"));
+    }
+    if existing.is_ok() {
+        let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| refused(&problem))?;
+        if !matches!(text.parse::<Ticket>(), Ok(_) | Err(TicketError::Empty)) {
+            return Err(refused("the file contains something other than a ticket; name a new file"));
+        }
+    }
+    NewFile::new(path, 0o600).map_err(|error| refused(&error.to_string()))
+}
+
+fn is_ticket(text: &str) -> bool {
+    matches!(text.parse::<Ticket>(), Ok(_) | Err(TicketError::Damaged))
+}

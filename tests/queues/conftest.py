@@ -1,0 +1,60 @@
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from redis import Redis
+
+from harness import Processes, until
+from plumeria import Client
+from plumeria.testing import Cluster
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--locks", type=int, default=1000, help="claims under kills")
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    for variable in [name for name in os.environ if name.startswith("LOCK_")]:
+        monkeypatch.delenv(variable)
+    with Cluster(3) as cluster:
+        monkeypatch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
+        monkeypatch.setenv("LOCK_CONFIG", os.devnull)
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.endpoints, lease=600) as client:
+        yield client
+
+
+@pytest.fixture
+def processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Processes]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("C_FORCE_ROOT", "1")
+    processes = Processes()
+    yield processes
+    for name in reversed(list(processes.running)):
+        processes.kill(name)
+    log = Path("log").read_text()
+    print(log[-4000:], file=sys.stderr)
+    assert "plt1_" not in log, "the log has a ticket"
+
+
+@pytest.fixture
+def broker(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Redis]:
+    server = shutil.which("valkey-server") or "redis-server"
+    # The path of a socket must be short.
+    with TemporaryDirectory() as folder:
+        socket = f"{folder}/socket"
+        monkeypatch.setenv("BROKER_SOCKET", socket)
+        options = ["--port", "0", "--unixsocket", socket, "--save", ""]
+        processes.start("broker", [server, *options, "--logfile", "broker.log"])
+        until("the broker listens", Path(socket).exists)
+        with Redis(unix_socket_path=socket, socket_timeout=None) as broker:
+            yield broker

@@ -1,0 +1,75 @@
+"""The processes of an application, and the events that they record."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+HERE = Path(__file__).parent
+PATIENCE_SECONDS = 300
+
+
+class Event(NamedTuple):
+    order: int
+    token: int
+    time: float
+
+
+def sample(language: str) -> str:
+    """Returns the guide's only block of code in this language."""
+    guide = (HERE.parents[1] / "docs/guides/background-jobs.md").read_text()
+    (code,) = re.findall(rf"```{language}\n(.*?)```", guide, re.DOTALL)
+    return str(code)
+
+
+def record(kind: str, order: int, token: int = 0) -> None:
+    """One write appends the line, so that processes can share the file."""
+    with open(f"{kind}.events", "a") as file:
+        # A kill can cut a write at the end of a page. No line of 64 bytes crosses it.
+        file.write(f"{order} {token} {time.monotonic():.6f}".ljust(63) + "\n")
+
+
+def events(kind: str) -> list[Event]:
+    path = Path(f"{kind}.events")
+    lines = path.read_text().split("\n")[:-1] if path.exists() else []
+    return [Event(int(a), int(b), float(c)) for a, b, c in map(str.split, lines)]
+
+
+def until(what: str, holds: Callable[[], object], pause: float = 0.1) -> None:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not holds():
+        assert time.monotonic() < deadline, f"never came true: {what}"
+        time.sleep(pause)
+
+
+def celery_worker(module: str, level: str) -> list[str]:
+    options = "--concurrency 2 --without-mingle --without-gossip --without-heartbeat"
+    arguments = f"-m celery -q -A {module} worker {options} --loglevel {level}"
+    return [sys.executable, *arguments.split()]
+
+
+class Processes:
+    """Process groups whose output goes to the file `log`."""
+
+    def __init__(self) -> None:
+        self.running: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, name: str, command: list[str]) -> None:
+        """Kills an earlier process of this name first."""
+        self.kill(name)
+        with open("log", "ab") as log:
+            self.running[name] = subprocess.Popen(
+                command, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def kill(self, name: str) -> None:
+        if process := self.running.pop(name, None):
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()

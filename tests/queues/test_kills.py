@@ -1,0 +1,116 @@
+"""The Celery sample while senders, workers and primaries are killed.
+
+Each order has its own lock. A rival asks for it as soon as the sender holds it.
+"""
+
+import json
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import cast
+
+import pytest
+from redis import Redis
+
+from harness import PATIENCE_SECONDS, Processes, celery_worker, events, record, until
+from plumeria import Client
+from plumeria.testing import Cluster
+
+# A worker that dies before it records its claim keeps the lock for most of its lease
+# of 60 s. So no rival may get a lock without a recorded claim before this time.
+WITHIN_SECONDS = 20
+CLAIMS_PER_KILL = 200
+
+
+def lockctl(command: str) -> str:
+    return subprocess.run(
+        ["lockctl", "--json", command], stdout=subprocess.PIPE, text=True
+    ).stdout
+
+
+def compete(client: Client, broker: Redis) -> None:
+    """Starts a rival for each order, until it gets the order 0."""
+
+    def rival(order: int) -> None:
+        record("asking", order)
+        with client.lock(f"orders/{order}", timeout=PATIENCE_SECONDS) as held:
+            record("rival", order, held.token)
+
+    with ThreadPoolExecutor(1000) as pool:
+        while order := int(cast(list[bytes], broker.blpop(["rivals"]))[1]):
+            pool.submit(rival, order)
+
+
+def has_claims(count: int) -> bool:
+    return len(events("claimed")) >= count
+
+
+def kill_primary(cluster: Cluster) -> bool:
+    status = json.loads(lockctl("status") or "{}")
+    if not status.get("serving"):
+        return False
+    cluster.stop_member(status["view"]["primary"])
+    cluster.start_member(status["view"]["primary"])
+    return True
+
+
+def test_locks_pass_under_kills_and_double_deliveries(
+    pytestconfig: pytest.Config,
+    cluster: Cluster,
+    client: Client,
+    processes: Processes,
+    broker: Redis,
+) -> None:
+    locks: int = pytestconfig.getoption("locks")
+    commands = {
+        "sender": [sys.executable, "-m", "sender", str(WITHIN_SECONDS)],
+        "worker": celery_worker("shop", "warning"),
+    }
+    rivals = threading.Thread(target=compete, args=(client, broker), daemon=True)
+    rivals.start()
+    for role, command in commands.items():
+        processes.start(f"{role} 0", command)
+        processes.start(f"{role} 1", command)
+    kills = {"sender": 0, "worker": 0, "primary": 0}
+    for claims in range(CLAIMS_PER_KILL, locks, CLAIMS_PER_KILL):
+        until(f"{claims} claims", partial(has_claims, claims), pause=0.5)
+        role = min(kills, key=kills.__getitem__)
+        kills[role] += 1
+        if role == "primary":
+            until("a primary is killed", partial(kill_primary, cluster))
+        else:
+            processes.start(f"{role} {kills[role] % 2}", commands[role])
+    until(f"{locks} claims", partial(has_claims, locks), pause=0.5)
+    processes.kill("sender 0")
+    processes.kill("sender 1")
+    broker.rpush("rivals", 0)
+    rivals.join()
+    until("the queue is empty", lambda: broker.llen("celery") == 0)
+    until("no lock is left", lambda: lockctl("locks") == "[]\n", pause=1)
+    print(f"killed: {kills}; locks left: 0")
+    check_events()
+
+
+def check_events() -> None:
+    sent, parked, claimed, asking, rival = (
+        {event.order: event for event in events(kind)}
+        for kind in ["transferring", "parked", "claimed", "asking", "rival"]
+    )
+    twice = len(events("claimed")) - len(claimed)
+    unclaimed = parked.keys() - claimed.keys()
+    early = [
+        n for n in claimed if not sent[n].token < claimed[n].token < rival[n].token
+    ]
+    early += [n for n in unclaimed if rival[n].time < sent[n].time + WITHIN_SECONDS]
+    contested = sum(asking[n].time < claimed[n].time for n in claimed)
+    refused = Path("log").read_text().count("too late")
+    print(
+        f"parked: {len(parked)}; claimed: {len(claimed)}; not claimed: {len(unclaimed)}"
+    )
+    print(f"refused deliveries: {refused}; rivals before the claim: {contested}")
+    print(f"claimed twice: {twice}; rivals that got in early: {len(early)}")
+    assert (twice, early) == (0, [])
+    assert unclaimed and contested and refused
