@@ -409,7 +409,7 @@ export class UnavailableError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_UNAVAILABLE';
 }
 
-/** A transfer got no answer, so the lock may be parked. Pass the ticket on. */
+/** A transfer got no answer, so the lock may be parked. Claim the ticket with the same client to get the lock back. */
 export class TransferUnknownError extends UnavailableError {
   constructor(message: string, ticket: string);
   /** Claims the lock if it is parked. Printing the error does not show it. */

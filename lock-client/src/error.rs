@@ -188,7 +188,8 @@ pub enum TransferError {
     /// The client could not send the request in time.
     #[error("the lock was not transferred, because no primary was reached or the revoke hook did not succeed in time")]
     Unsent,
-    /// The request got no answer. If the lock is parked, this ticket claims it.
+    /// The request got no answer. If the lock is parked, a claim by the same client gets it back.
+    /// Another client's claim could arrive before the transfer.
     #[error("no primary answered the transfer, so the lock may be parked; this error carries the ticket")]
     Unknown(Ticket),
 }

@@ -33,10 +33,11 @@ class UnavailableTimeout(LockTimeout, Unavailable):
 
 
 class TransferUnknown(Unavailable):
-    """A transfer got no answer, so the lock may be parked. Pass the ticket on.
+    """A transfer got no answer, so the lock may be parked.
 
     Attributes:
-        ticket: Claims the lock if it is parked. The message does not contain it.
+        ticket: Claim it with the same client to get the lock back. The message does
+            not contain it.
     """
 
     ticket: str

@@ -143,7 +143,7 @@ impl Error {
         self.is_spent
     }
 
-    /// The ticket of a transfer that got no answer. The lock may be parked, so pass the ticket on.
+    /// The ticket of a transfer that got no answer. If the lock is parked, a claim by the same client gets it back.
     pub fn ticket(&self) -> Option<String> {
         self.ticket.as_ref().map(ToString::to_string)
     }
