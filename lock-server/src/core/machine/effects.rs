@@ -230,8 +230,10 @@ impl Machine {
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let lost = std::mem::take(&mut self.effects.has_lost).then_some(Effect::Lost);
         self.effects.pending.extend(lost);
-        let has_no_client = |effect: &Effect| matches!(effect, Effect::Revoke { revoke, .. } if self.sessions.is_parking(revoke.session));
-        self.effects.pending.retain(|effect| !has_no_client(effect));
+        self.effects.pending.retain(|effect| match effect {
+            Effect::Revoke { revoke, .. } => !self.sessions.is_parking(revoke.session),
+            _ => true,
+        });
         std::mem::take(&mut self.effects.pending)
     }
 

@@ -168,6 +168,14 @@ impl Machine {
         Some(ParkedLock::new(name.clone(), grant.token(), sender, self.time.ms_since(grant.since_us), left_ms))
     }
 
+    /// The shortest lease that a client has to renew.
+    pub(crate) fn shortest_client_lease(&self) -> Option<Duration> {
+        if self.sessions.parking_count == 0 {
+            return self.sessions.shortest_lease();
+        }
+        self.sessions.iter().filter(|(_, session)| !session.is_parking).map(|(_, session)| session.lease).min()
+    }
+
     /// Number of parked locks, including expired ones that are not swept yet.
     pub(crate) fn parked_count(&self) -> usize {
         self.sessions.parked.len()

@@ -41,6 +41,7 @@ struct MachineReport {
     sessions: usize,
     locks: usize,
     parked: usize,
+    shortest_lease: Option<Duration>,
     retained: RetainedCounts,
     terms: u64,
     has_clock_tokens: bool,
@@ -61,6 +62,7 @@ impl Families for LockFamilies {
                 sessions: application.machine().session_count(),
                 locks: application.machine().lock_count(),
                 parked: application.machine().parked_count(),
+                shortest_lease: application.machine().shortest_client_lease(),
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
                 has_clock_tokens: application.machine().has_clock_tokens(),
@@ -86,8 +88,8 @@ impl Families for LockFamilies {
                 let time_us = (report.has_clock_tokens && pulse.serving.is_some()).then(|| handle.majority_time_us());
                 let ahead_us = time_us.map_or(0, |time_us| report.newest_token.saturating_sub(time_us));
                 page.value(&TOKENS_AHEAD, Duration::from_micros(ahead_us).as_secs());
-                // The ticker also has a lease while only marks wait for service time.
-                pulse.shortest_lease.take_if(|_| report.sessions == 0);
+                // The ticker also has leases for marks and parked locks.
+                pulse.shortest_lease = report.shortest_lease;
             }
             if let Ok(Some(oldest)) = oldest {
                 page.value(&OLDEST_REVOKE, oldest.as_secs_f64());

@@ -130,6 +130,7 @@ fn l40_no_client_and_no_restart_moves_the_deadline_and_it_comes_without_sessions
     let mut script = Script::new();
     let sender = script.open(1, 60_000);
     let parking = script.park(sender);
+    assert_eq!(script.machine.shortest_client_lease(), Some(Duration::from_secs(60)));
     let guesser = script.open(DIGEST, 60_000);
     assert!(guesser != parking && !script.machine.is_opened_by(parking, DIGEST));
     assert_eq!(script.release(parking, "a", FencingToken(parking.0), None), Outcome::SessionGone);
