@@ -8,7 +8,7 @@ const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
 /// If a change of the simulator moved a branch to other seeds, the test searches it here.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 /// Short runs that together execute every op. If they miss one, the test tries further seeds.
-const OP_SEEDS: [u64; 5] = [31, 127, 183, 520, 842];
+const OP_SEEDS: [u64; 6] = [31, 44, 127, 183, 520, 842];
 /// Largest share of runs whose history is too long to decide: one in this many.
 const UNDECIDED_ONE_IN: u64 = 100;
 /// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
@@ -124,6 +124,15 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     let options = Options { damage_many: true, ..Options::default() };
     let names = ["logs damaged at once", "entries given by a log that is damaged itself", "logs repaired by others"];
     expect_branches(DAMAGED_SEEDS, &options, &names);
+}
+
+#[test]
+fn l40_users_pass_locks_under_faults_and_no_ticket_works_twice() {
+    let options = Options { workload: Some(Workload::Locks), ..Options::default() };
+    // Every fifth seed has transfers.
+    let seeds = (44..).step_by(5).take(short_or_long(3, 20));
+    let guards = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters.get("guards from tickets"));
+    assert!(guards.sum::<u64>() > 0);
 }
 
 #[test]

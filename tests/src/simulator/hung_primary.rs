@@ -40,7 +40,7 @@ impl Plan {
         (locks.features.options, locks.features.meddles) = (vec![Default::default(); clients], 0);
         (locks.probed_max, locks.flush_fails, locks.gives_up) = (1, 0, 0);
         (locks.shared, locks.features.sets, locks.watches.watchers) = (0, 0, 0);
-        (locks.jobs.jobs, locks.jobs.marks, locks.teams) = (0, 0, None);
+        (locks.jobs.jobs, locks.jobs.marks, locks.teams, locks.has_transfers) = (0, 0, None, false);
         (locks.others.companions, locks.others.spread_us, locks.has_storm) = (0, 0, has_storm);
         plan
     }

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use lock_client::{LockClient, MemberChange, MemberStatus, Mode, Once, Period, PermitError, Retry, change_members};
-use lock_protocol::PERMIT_REVISION;
+use lock_client::{
+    LockClient, MemberChange, MemberStatus, Mode, Once, Operator, Period, PermitError, Retry, change_members,
+};
+use lock_protocol::{PERMIT_REVISION, TRANSFER_MAX, TRANSFER_REVISION};
 use plumeria_tests::lab::{Blow, Checked, Cluster, run_test};
 use test_cluster::DEADLINE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -159,6 +161,36 @@ fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_rele
         versions.expect_excluded(backup).await?;
         let once = versions.connect().await?.run_once("report", this_hour(), Retry::Never).await;
         assert!(matches!(once, Ok(Once::Run(_))), "all members knew marks: {once:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn l36_a_transfer_needs_the_upgrade_and_then_its_parked_lock_survives_a_failover() {
+    run_test(async {
+        let mut versions = Versions::start(TRANSFER_REVISION - 1).await?;
+        for id in 1..=3 {
+            versions.restart(id, NEW).await?;
+        }
+        let builder = LockClient::builder(versions.cluster.endpoints()).connect_timeout(DEADLINE);
+        let sender = builder.lease(DEADLINE).connect().await?;
+        // The second attempt shows that the first one has released the lock, and has not upgraded the cluster.
+        for _ in 0..2 {
+            let ticket = sender.acquire_timeout("a", Mode::Exclusive, DEADLINE).await?.transfer(TRANSFER_MAX).await;
+            assert!(ticket.as_ref().is_err_and(|error| error.to_string().contains("lockctl upgrade")), "{ticket:?}");
+        }
+        until(async || {
+            let primary = versions.cluster.endpoint(versions.primary_with(|_| true).await.id);
+            Operator::upgrade_at(&primary.parse().expect("an endpoint"), None).await.ok()
+        })
+        .await;
+
+        let guard = sender.acquire("a", Mode::Exclusive).await?;
+        let (token, ticket) = (guard.token(), guard.transfer(TRANSFER_MAX).await.expect("a ticket"));
+        let primary = versions.primary_with(|_| true).await.id;
+        versions.cluster.stop(primary, Blow::Kill).await?;
+        let worker = versions.connect().await?;
+        assert!(worker.claim(&ticket).await.expect("the lock is parked").token() > token);
         Ok(())
     });
 }

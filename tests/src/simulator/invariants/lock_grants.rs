@@ -32,13 +32,13 @@ pub(crate) struct HeldGrants {
     /// Locks of living sessions.
     pub(super) held: BTreeMap<LockName, BTreeMap<SessionId, HeldGrant>>,
     /// Grants ended by force that the holder has not confirmed.
-    unconfirmed: BTreeMap<(SessionId, LockName), (FencingToken, RequestNumber)>,
+    pub(super) unconfirmed: BTreeMap<(SessionId, LockName), (FencingToken, RequestNumber)>,
     /// Grants ended by force without waiting for the holder. Its guards may look valid for a while.
     voided: BTreeSet<(SessionId, LockName, FencingToken)>,
     /// Sessions that were evicted without waiting. All their grants count as voided.
     pub(super) voided_sessions: BTreeSet<SessionId>,
     /// Executed requests. A repeated request changes nothing.
-    done: BTreeSet<(SessionId, RequestNumber)>,
+    pub(super) done: BTreeSet<(SessionId, RequestNumber)>,
 }
 
 impl HeldGrants {

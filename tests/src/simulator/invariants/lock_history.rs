@@ -122,8 +122,20 @@ impl World {
         history.add_end(session.0, last_valid.unwrap_or(self.now), Some(self.now));
     }
 
+    fn record_tickets(&mut self) {
+        let (truth, tickets) = (&mut self.invariants.locks, self.locks.tickets.lock());
+        let is_forced = |from| truth.parkings.values().any(|parking| parking.is_forced && parking.from.0 == from);
+        for (name, transfer) in tickets.transfers.iter().filter(|(_, transfer)| !is_forced(transfer.from)) {
+            truth.history.history.add_transfer(name.as_str(), *transfer);
+        }
+        tickets.claims.iter().for_each(|(name, claim)| truth.history.history.add_claim(name.as_str(), *claim));
+        let guards = tickets.claims.iter().filter(|(_, claim)| claim.token.is_some()).count();
+        self.invariants.counters.add("guards from tickets", guards as u64);
+    }
+
     /// Judges the history at the end of the run.
     pub(crate) fn judge_lock_history(&mut self) -> Check {
+        self.record_tickets();
         let LockHistory { history, guards } = &self.invariants.locks.history;
         if !guards.is_empty() {
             return Err(Violation::new("a closed session leaves nothing", format!("{guards:?}")));

@@ -77,7 +77,8 @@ impl Invariants {
         let leases = &mut self.locks.leases;
         for (session, lease) in &leases.of {
             let nonce = self.locks.sessions.get(session).copied().unwrap_or_default();
-            let lives = seen.machine.is_opened_by(*session, nonce);
+            let lives = seen.machine.is_opened_by(*session, nonce)
+                || (self.locks.parkings.contains_key(session) && seen.machine.lives(*session));
             if lives != (lease.deadline_us > time_us) {
                 let detail = format!("session {session} lives: {lives}, at {time_us} µs with {lease:?}");
                 return Err(Violation::new("a session lives exactly as long as its lease", detail));

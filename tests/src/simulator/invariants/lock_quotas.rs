@@ -12,6 +12,8 @@ use super::{Check, Invariants, ensure};
 
 /// Lock entries of a place in a queue, and of a permit.
 const PLACE_ENTRIES: u64 = 4;
+/// Lock entries of a parked lock.
+const PARKED_ENTRIES: u64 = 8;
 /// Lock entries of a short value.
 const VALUE_ENTRIES: u64 = 2;
 
@@ -19,7 +21,7 @@ const VALUE_ENTRIES: u64 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
     /// Owner of each session that has one, also after its end.
-    owners: BTreeMap<SessionId, String>,
+    pub(super) owners: BTreeMap<SessionId, String>,
     /// Use of each owner after the previous op.
     used: BTreeMap<String, Amounts<u64>>,
     /// Requests that a quota has refused. A repetition gets the same answer.
@@ -66,6 +68,19 @@ impl Invariants {
         }
         self.locks.quotas.used = after;
         Ok(())
+    }
+
+    /// Checks a transfer or claim. Call this before [`Invariants::quotas_hold`].
+    pub(super) fn entries_stay_within(&self, seen: &Seen<'_>, session: SessionId, quota: Option<u64>) -> Check {
+        let Quotas { owners, used, .. } = &self.locks.quotas;
+        let (Some(owner), Some(quota)) = (owners.get(&session).filter(|owner| !owner.is_empty()), quota) else {
+            return Ok(());
+        };
+        let most = used.get(owner).map_or(quota, |before| before.lock_entries.max(quota));
+        let is_within = seen.machine.usage(None).all(|(of, after)| of != owner || after.lock_entries <= most);
+        ensure(is_within, "no op brings its owner above the quota", || {
+            format!("op {}: '{owner}' exceeds {most}", seen.op)
+        })
     }
 
     fn demand<'a>(&'a self, op: &'a Op, reply: &Reply) -> Option<Demand<'a>> {
@@ -144,10 +159,12 @@ impl Invariants {
             let held: u64 = held.map(|held| 1 + u64::from(held.value.is_some()) * VALUE_ENTRIES).sum();
             let waits = truth.queues.values().flatten().filter(|waiting| waiting.session == session).count();
             let entries = held + (waits + truth.permits.count_of(session)) as u64 * PLACE_ENTRIES;
+            let is_parking = truth.parkings.contains_key(&session);
+            let entries = if is_parking { PARKED_ENTRIES } else { entries };
             let is_right = owned.lock_entries == entries || !truth.sessions.contains_key(&session);
             ensure(is_right, RULE, || format!("op {}: {owned:?} has {entries} entries", seen.op))?;
             let sum = used.entry(truth.quotas.owners.get(&session).cloned().unwrap_or_default()).or_default();
-            sum.sessions += 1;
+            sum.sessions += u64::from(!is_parking);
             sum.lock_entries += owned.lock_entries;
         }
         truth.runs.values().for_each(|run| used.entry(run.owner.clone()).or_default().marks += 1);

@@ -20,6 +20,7 @@ use super::lock_quotas::Quotas;
 use super::lock_recovery::HooksEnded;
 use super::lock_retained::Retained;
 use super::lock_runs::LatestRun;
+use super::lock_transfers::Parking;
 use super::lock_watches::WatchTruth;
 use super::{Check, Invariants, Run, Violation, ensure};
 use crate::simulator::variants::name_of;
@@ -71,6 +72,8 @@ pub(crate) struct LockTruth {
     pub(crate) sessions: BTreeMap<SessionId, u128>,
     /// Living sessions that an operator has evicted.
     pub(super) evicted: BTreeSet<SessionId>,
+    /// All parking sessions, also after their end.
+    pub(super) parkings: BTreeMap<SessionId, Parking>,
     /// Sessions that ended since the last look.
     pub(crate) ended: Vec<SessionId>,
     /// Grants since the last look.
@@ -132,11 +135,27 @@ impl Invariants {
         if let Ok(added) = AddedOp::decode(seen.command) {
             self.counters.hit(name_of(&added));
             self.locks.has_level_7 = true;
-            let AddedOp::BeginRunAt { run, owner, quota, .. } = added else {
-                let detail = || format!("{added:?}: {:?}", seen.effects);
-                return ensure(seen.effects.is_empty(), "a raise or a new level changes no lock", detail);
-            };
-            (op, is_timed) = (Ok(Op::BeginRun { run, owner, quota }), true);
+            is_timed = matches!(added, AddedOp::BeginRunAt { .. });
+            op = Ok(match (added, Reply::decode(seen.reply)) {
+                (AddedOp::BeginRunAt { run, owner, quota, .. }, _) => Op::BeginRun { run, owner, quota },
+                (
+                    AddedOp::Transfer { session, floor, request, digest, within_ms, quota },
+                    Ok(Reply::Outcome(outcome)),
+                ) => {
+                    self.entries_stay_within(seen, session, quota)?;
+                    self.transferred(seen, session, &request, (digest, within_ms), &outcome)?;
+                    Op::Request { session, floor, request }
+                }
+                (AddedOp::Claim { session, floor, request, digest, quota }, Ok(Reply::Outcome(outcome))) => {
+                    self.entries_stay_within(seen, session, quota)?;
+                    self.claimed(seen, session, &request, digest, &outcome)?;
+                    Op::Request { session, floor, request }
+                }
+                (added, _) => {
+                    let detail = || format!("{added:?}: {:?}", seen.effects);
+                    return ensure(seen.effects.is_empty(), "a raise or a new level changes no lock", detail);
+                }
+            });
         }
         let (Ok(op), Ok(reply)) = (op, Reply::decode(seen.reply)) else {
             return Err(Violation::new("ops and replies decode", format!("op {}: {:?}", seen.op, seen.command)));
@@ -177,7 +196,8 @@ impl Invariants {
                 self.marks_deleted(prefix, after.as_ref(), deleted.count)?
             }
             (Op::Evict { session, now }, Reply::Evicted { answer, .. }) => {
-                self.evicted(seen, *session, *now, *answer)?
+                self.parking_forced(seen, *session)?;
+                self.evicted(seen, *session, *now || self.locks.parkings.contains_key(session), *answer)?
             }
             (Op::Withdraw { session, request }, Reply::Outcome(outcome)) => {
                 self.withdrawn(*session, request, outcome)?
@@ -211,6 +231,7 @@ impl Invariants {
             (Op::ForceRelease(force), Reply::Forced(ended)) => {
                 self.force_refused(&force.name, force.token, false)?;
                 self.forced(seen, force, ended)?;
+                ended.iter().try_for_each(|grant| self.parking_forced(seen, grant.session))?;
             }
             (Op::ForceRelease(force), Reply::Refused(_)) => self.force_refused(&force.name, force.token, true)?,
             (Op::ForceKept { name, token }, Reply::Forced(ended)) => self.kept_forced(name, *token, ended)?,
@@ -354,9 +375,7 @@ impl Invariants {
     /// Removes the sessions that this op ended, with their grants and waiters, and notes which locks
     /// they retain.
     fn note_ends(&mut self, machine: &Machine, op: &Op) {
-        let ended =
-            |(session, nonce): (&SessionId, &u128)| (!machine.is_opened_by(*session, *nonce)).then_some(*session);
-        let ended: Vec<SessionId> = self.locks.sessions.iter().filter_map(ended).collect();
+        let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.lives(*it)).collect();
         for session in &ended {
             self.locks.sessions.remove(session);
             let times = (machine.service_time_us(), self.locks.leases.lease_us(*session));

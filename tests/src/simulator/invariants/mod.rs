@@ -47,6 +47,7 @@
 //!   `lock_clients`.
 //! - Retained locks become free after recovery and lock delay, or by force (L25): `lock_retained`.
 //! - One living session at a time recovers a dead one (L25): `lock_recovery`.
+//! - A parked lock goes only to the first claim with its secret (L40): `lock_transfers`.
 //! - Query answers match the state (queries): `lock_queries`.
 //! - A watcher gets every change once and in order (L26): `lock_watches`.
 //! - Each request is executed at most once (L20): `lock_requests`.
@@ -87,6 +88,7 @@ mod lock_sessions;
 mod lock_sets;
 mod lock_time;
 mod lock_tokens;
+mod lock_transfers;
 mod lock_truth;
 mod lock_watches;
 mod members;

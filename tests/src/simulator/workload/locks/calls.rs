@@ -160,7 +160,10 @@ impl World {
             return;
         }
         match asking {
-            Asking::Submission(submission) => self.on_submission(Submitter::Call(call), member, submission),
+            Asking::Submission(submission) => {
+                let tickets = self.tickets_of_stranger(&submission);
+                self.on_submission(Submitter::Call(call), member, submission, &tickets);
+            }
             Asking::Watch(question) => self.on_watch_question(member, call, question),
             Asking::Added(op) => self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other)),
             Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {

@@ -5,8 +5,11 @@
 //! and a request may be executed after its connection has ended.
 
 use lock_client::cores::BatchId;
-use lock_protocol::{Outcome, ReadLocks, RecoveryReport, Refusal, SessionId, SessionOptions, Submission};
+use lock_protocol::{
+    Outcome, ReadLocks, RecoveryReport, Refusal, RequestNumber, SessionId, SessionOptions, Submission, TicketUse,
+};
 use lock_server::machine::Op;
+use lock_server::primary::commands::Tickets;
 use lock_server::primary::{SWEEP_PAUSE, answers};
 use rsm::{Input, MemberId, Rejection, Tag};
 
@@ -88,8 +91,8 @@ impl World {
                 self.submit_op(id, index, &Op::End { session, end }, Asked::Close(id, session));
             }
             Packet::Report(report) => self.submit_op(id, index, &Op::Recovery(report), Asked::Report(id, report)),
-            Packet::Submit(batch, submission) => {
-                self.on_submission(Submitter::Line(id, submission.session, batch), index, submission)
+            Packet::Submit(batch, submission, tickets) => {
+                self.on_submission(Submitter::Line(id, submission.session, batch), index, submission, &tickets)
             }
             Packet::Hello => self.send_on(id, false, Packet::Welcome),
             Packet::Attach(proofs) => self.on_attach(id, (index, run), &proofs),
@@ -138,13 +141,26 @@ impl World {
         self.deliver(index, Input::Submit { tag, command, urgent });
     }
 
-    pub(super) fn on_submission(&mut self, of: Submitter, index: usize, submission: Submission) {
+    pub(super) fn on_submission(
+        &mut self,
+        of: Submitter,
+        index: usize,
+        submission: Submission,
+        tickets: &[(RequestNumber, TicketUse)],
+    ) {
         if let Err(refusal) = answers::bounded(&submission) {
             return self.answer_submitter(of, Err(refusal));
         }
         let Submission { session, floor, requests } = submission;
-        let ops = requests.into_iter().map(|request| self.under_rules(Op::Request { session, floor, request }));
-        let (commands, denied): (Vec<_>, _) = ops.map(|op| (op.encode(), matches!(op, Op::Withdraw { .. }))).unzip();
+        let tickets = Tickets::new(&requests, tickets).expect("each ticket has its request");
+        let command = |request| {
+            let added = tickets.op(session, floor, &request, self.locks.rules.quota.lock_entries);
+            match self.under_rules(Op::Request { session, floor, request }) {
+                op @ Op::Withdraw { .. } => (op.encode(), true),
+                op => (added.map_or_else(|| op.encode(), |added| added.encode()), false),
+            }
+        };
+        let (commands, denied): (Vec<_>, _) = requests.into_iter().map(command).unzip();
         let Some(process) = self.members[index].process.as_mut() else { return };
         process.edge.last_submission += 1;
         let number = process.edge.last_submission;

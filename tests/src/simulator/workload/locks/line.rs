@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use lock_client::cores::BatchId;
 use lock_protocol::{
-    KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, SessionEnd, SessionId,
-    SessionNotices, SessionProof, SessionWaits, Submission,
+    KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, TicketUse,
 };
 
 use super::LockEvent;
@@ -27,7 +27,7 @@ pub(crate) enum Packet {
     Welcome,
     Open(OpenWith),
     Opened(Result<Opened, Refusal>),
-    Submit(BatchId, Submission),
+    Submit(BatchId, Submission, Vec<(RequestNumber, TicketUse)>),
     Submitted(SessionId, BatchId, Result<Vec<Outcome>, Refusal>),
     Attach(Vec<SessionProof>),
     Attached(Result<Vec<bool>, Refusal>),

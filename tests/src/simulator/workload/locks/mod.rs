@@ -31,6 +31,7 @@ mod session;
 mod feature_plan;
 mod strangers;
 mod teams;
+mod transfers;
 pub(crate) mod users;
 mod vault;
 mod watchers;
@@ -70,6 +71,7 @@ pub(crate) struct LockWorld {
     strangers: Vec<Stranger>,
     watchers: Vec<Watcher>,
     calls: Calls,
+    pub(crate) tickets: transfers::SharedTickets,
     runs: ClientRun,
     /// The end of the run: the first user of each client acquires each lock once more.
     probing: bool,

@@ -51,6 +51,8 @@ pub(crate) struct LockPlan {
     pub(crate) pause_us: (u64, u64),
     /// See [`Options::storm`](crate::simulator::Options::storm).
     pub(crate) has_storm: bool,
+    /// Whether users and strangers transfer and claim locks.
+    pub(crate) has_transfers: bool,
     pub(crate) others: OthersPlan,
     pub(crate) features: FeaturePlan,
     pub(crate) watches: WatchPlan,
@@ -156,6 +158,8 @@ impl LockPlan {
             away_us: (1_000, dice.spread((20_000, 4_000_000))),
             pause_us: (1_000, dice.spread((20_000, lease_ms * 3_000))),
             has_storm: false,
+            // The list of known bugs relies on the runs of the first seeds.
+            has_transfers: seed > 20 && seed % 5 == 4,
             others,
             features,
             watches: WatchPlan::draw(seed),

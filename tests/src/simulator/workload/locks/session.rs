@@ -249,12 +249,14 @@ impl World {
         let clocks = it.clock.read(now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
         let service = opened.line();
+        let tickets =
+            if let ClerkEffect::SubmitTickets { tickets, .. } = &effect { tickets.clone() } else { Vec::new() };
         match effect {
-            ClerkEffect::Submit { batch, submission } => {
+            ClerkEffect::Submit { batch, submission } | ClerkEffect::SubmitTickets { batch, submission, .. } => {
                 let Opened { session, conduct, .. } = opened;
                 conduct.submits(session, &submission)?;
                 self.invariants.sets_are_of_what_was_given_back(session, conduct, &submission)?;
-                self.send_up(service, Packet::Submit(batch, submission));
+                self.send_up(service, Packet::Submit(batch, submission, tickets));
             }
             ClerkEffect::Attach(proofs) => {
                 if proofs.iter().any(|proof| proof.session == opened.session.id()) && opened.conduct.attaches() {

@@ -148,6 +148,11 @@ impl World {
     }
 
     fn user_wants(&mut self, client: usize, user: usize) -> Check {
+        if let Some(claim) = self.draw_claim(client) {
+            self.locks.clients[client].users[user].attempt += 1;
+            self.user_waits(client, user, claim);
+            return self.client_goes_on(client);
+        }
         let Some(set) = self.draw_locks(client, user) else { return Ok(()) };
         let it = &mut self.locks.clients[client];
         let Some(opened) = it.state.opened() else { return Ok(()) };
@@ -315,7 +320,7 @@ impl World {
         if !is_valid {
             self.invariants.counters.hit("guards found dead by their users");
         }
-        if self.user_changes_mode(client, user)? {
+        if self.user_transfers(client, user) || self.user_changes_mode(client, user)? {
             return self.client_goes_on(client);
         }
         if self.locks.probing && user == 0 && is_valid {
