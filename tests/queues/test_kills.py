@@ -26,9 +26,9 @@ CLAIMS_PER_KILL = 200
 
 
 def lockctl(command: str) -> str:
-    return subprocess.run(
-        ["lockctl", "--json", command], stdout=subprocess.PIPE, text=True
-    ).stdout
+    """Returns the JSON, or nothing while the cluster does not serve."""
+    done = subprocess.run(["lockctl", "--json", command], stdout=subprocess.PIPE)
+    return "" if done.returncode else done.stdout.decode()
 
 
 def compete(client: Client, broker: Redis) -> None:
@@ -50,7 +50,7 @@ def has_claims(count: int) -> bool:
 
 def kill_primary(cluster: Cluster) -> bool:
     status = json.loads(lockctl("status") or "{}")
-    if not status.get("serving"):
+    if not status:
         return False
     cluster.stop_member(status["view"]["primary"])
     cluster.start_member(status["view"]["primary"])
