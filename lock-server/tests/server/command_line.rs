@@ -366,7 +366,7 @@ fn dev_warns_if_its_directory_was_created_with_other_flags() {
     };
     assert_eq!(stderr_with(ports[0]), "");
     let warning = stderr_with(ports[1]);
-    assert!(warning.contains(&format!("was created with '--replicas 1 --base-port {}'", ports[0])), "{warning}");
+    assert!(warning.contains(&format!("has served with '--replicas 1 --base-port {}'", ports[0])), "{warning}");
     assert_eq!(stderr_with(ports[0]), "");
 }
 

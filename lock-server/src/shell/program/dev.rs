@@ -6,7 +6,7 @@
 //! container, a TCP address of the container could do that, because ports can be mapped to other numbers. So with
 //! `--insecure-listen-anywhere`, the members have Unix sockets, and this process forwards one port to the primary.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 /// Longest wait for a member's status.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// File in the data directory with the flags of the first start at which all members served.
+const FIRST_FLAGS: &str = "first-flags";
 
 struct Cluster {
     dir: PathBuf,
@@ -71,9 +73,6 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     drop((ports, metrics));
     let (mut endpoints, metrics) = addresses;
     let dir = DataDir::new(&PROGRAM, "--data-dir", flags.data_dir.as_deref())?;
-    if flags.data_dir.is_some() {
-        compare_with_first_start(flags, dir.path())?;
-    }
     if open_port.is_some() {
         endpoints.extend((1..=flags.replicas).map(|id| Endpoint::Unix(dir.path().join(format!("{id}.sock")))));
     }
@@ -90,32 +89,6 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     result
 }
 
-/// Records the flags that determine the member list of a new cluster, and warns if a later start
-/// has other flags. That is not an error, because a majority of the members may still serve.
-fn compare_with_first_start(flags: &DevFlags, dir: &Path) -> Result<(), String> {
-    let current = if flags.insecure_listen_anywhere {
-        format!("--replicas {} --insecure-listen-anywhere --data-dir {}", flags.replicas, dir.display())
-    } else {
-        format!("--replicas {} --base-port {}", flags.replicas, flags.base_port)
-    };
-    let record = dir.join("first-flags");
-    if !(1..=flags.replicas).any(|id| dir.join(format!("member-{id}")).exists()) {
-        return std::fs::write(&record, current)
-            .map_err(|error| format!("{}: {error}; choose another --data-dir", record.display()));
-    }
-    // A directory of version 0.1.3 or older has no record.
-    if let Ok(first) = std::fs::read_to_string(&record)
-        && first != current
-    {
-        PROGRAM.warn(&format!(
-            "the cluster in {} was created with '{first}' and keeps its member list, so it may not serve with \
-             '{current}'; use the first flags or an empty --data-dir",
-            dir.display()
-        ));
-    }
-    Ok(())
-}
-
 impl Cluster {
     async fn run(
         &mut self,
@@ -123,6 +96,7 @@ impl Cluster {
         open_port: Option<OpenPort>,
         signals: &mut StopSignals,
     ) -> Result<ExitCode, String> {
+        self.warn_about_changed_flags(flags);
         for id in 1..=self.endpoints.len() {
             let mut arguments = self.arguments(id);
             arguments.extend(flags.tokens.map(|tokens| format!("--tokens={tokens}")));
@@ -132,6 +106,7 @@ impl Cluster {
             statuses = self.wait_until_all_serve() => statuses?,
             status = signals.next() => return Ok(status),
         };
+        self.record_first_flags(flags)?;
         if let Some(open_port) = open_port {
             let members = self.endpoints.clone();
             open_port.forward(move || socket_of_primary(members.clone()));
@@ -156,6 +131,37 @@ impl Cluster {
         let result = self.processes.watch(signals, exec, flags.restart).await;
         drop(page);
         result
+    }
+
+    /// The flags that determine the number of members and their addresses.
+    fn member_list_flags(&self, flags: &DevFlags) -> String {
+        if flags.insecure_listen_anywhere {
+            format!("--replicas {} --insecure-listen-anywhere --data-dir {}", flags.replicas, self.dir.display())
+        } else {
+            format!("--replicas {} --base-port {}", flags.replicas, flags.base_port)
+        }
+    }
+
+    fn record_first_flags(&self, flags: &DevFlags) -> Result<(), String> {
+        let file = self.dir.join(FIRST_FLAGS);
+        if file.exists() {
+            return Ok(());
+        }
+        std::fs::write(&file, self.member_list_flags(flags)).map_err(|error| format!("{}: {error}", file.display()))
+    }
+
+    /// Changed flags are not an error, because a majority of the members may still serve.
+    fn warn_about_changed_flags(&self, flags: &DevFlags) {
+        let current = self.member_list_flags(flags);
+        if let Ok(first) = std::fs::read_to_string(self.dir.join(FIRST_FLAGS))
+            && first != current
+        {
+            PROGRAM.warn(&format!(
+                "the cluster in {} has served with '{first}' and keeps its member list, so it may not serve with \
+                 '{current}'; use the earlier flags or an empty --data-dir",
+                self.dir.display()
+            ));
+        }
     }
 
     /// Executes the commands of `--control` until the end of stdin.
