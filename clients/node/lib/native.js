@@ -37,7 +37,8 @@ function load() {
     if (cause) {
       throw new Error(
         `plumeria: the native module does not load on ${name}. Install the optional dependency plumeria-${name}, in the ` +
-          'version of plumeria. A bundler must copy the file plumeria.node, or treat the package as external.',
+          'version of plumeria, if plumeria comes from a registry. ' +
+          'A bundler must copy the file plumeria.node, or treat the package as external.',
         { cause: new AggregateError([cause, error]) },
       );
     }
