@@ -2,6 +2,7 @@
 
 mod caching;
 mod hot;
+mod loan;
 pub(crate) mod promises;
 pub(crate) mod sharing;
 mod slow;

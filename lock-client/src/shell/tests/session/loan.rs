@@ -1,0 +1,22 @@
+//! Repeated uses of a cached lock need no mutex.
+
+use super::*;
+
+#[test]
+fn finishing_a_guard_keeps_the_loan_like_a_drop() {
+    script(|mut script| {
+        script.use_lock(5);
+        // Counts the operations on mutexes and atomics in the third of three uses.
+        let mut operations = |end: fn(LockGuard)| {
+            let counts = [(); 3].map(|()| {
+                let before = shuttle::current::context_switches();
+                script.guards.remove(&'a').expect("the cached lock").into_iter().for_each(end);
+                let count = shuttle::current::context_switches() - before;
+                script.acquire(Exclusive, 'a');
+                count
+            });
+            counts[2]
+        };
+        assert_eq!(operations(|guard| drop(guard.finish())), operations(drop));
+    });
+}
