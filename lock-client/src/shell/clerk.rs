@@ -30,7 +30,7 @@ use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::line::Line;
 use crate::shell::connection::search::{OpenedSession, Search};
 use crate::shell::drop_wait::mark_clerk;
-use crate::shell::inbox::{Inbox, ShortPath, in_turn};
+use crate::shell::inbox::{Inbox, ShortPath};
 use crate::shell::parts::SessionParts;
 use crate::shell::shared::ClerkContext;
 use crate::shell::state::Observer;
@@ -177,7 +177,7 @@ async fn run(
     task.begin(start, Ok(opened));
     let (mut opens, mut event) = (FuturesUnordered::new(), None);
     loop {
-        let ended = in_turn(|| task.turn(event.take(), &link.cluster));
+        let ended = task.turn(event.take(), &link.cluster);
         if task.served.is_empty() && opens.is_empty() {
             link.refuse(joins);
             // The runtime must run once more to close all sockets. Handles can keep it for a long time.

@@ -1,8 +1,6 @@
-//! How the users of a session and its clerk wake each other.
+//! How the users of a session reach its clerk.
 
-use std::cell::RefCell;
 use std::sync::{Arc, Weak};
-use std::task::{Wake, Waker};
 
 use lock_protocol::SessionId;
 
@@ -47,36 +45,6 @@ impl Inbox {
         for (session, is_listed) in self.listed.lock().drain(..) {
             is_listed.swap(false, Ordering::SeqCst);
             each(session);
-        }
-    }
-}
-
-thread_local! {
-    /// Exists during a turn of the clerk.
-    static WAKE_UPS: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
-}
-
-/// Runs one turn of the clerk, and then the wake-ups of [`after_turn`].
-pub(crate) fn in_turn<T>(turn: impl FnOnce() -> T) -> T {
-    WAKE_UPS.set(Some(Vec::new()));
-    let result = turn();
-    WAKE_UPS.take().into_iter().flatten().for_each(Waker::wake);
-    result
-}
-
-/// Wakes a user, but not during a turn of the clerk. The user often gets the clerk's CPU at once, and would
-/// find the short path locked. Its answer is not delayed, so a timeout during the turn finds it (C6).
-pub(crate) fn after_turn(user: &Waker) -> Waker {
-    Arc::new(AfterTurn(user.clone())).into()
-}
-
-struct AfterTurn(Waker);
-
-impl Wake for AfterTurn {
-    fn wake(self: Arc<Self>) {
-        let delayed = WAKE_UPS.try_with(|later| later.borrow_mut().as_mut().map(|later| later.push(self.0.clone())));
-        if delayed != Ok(Some(())) {
-            self.0.wake_by_ref();
         }
     }
 }

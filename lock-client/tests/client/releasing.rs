@@ -88,18 +88,21 @@ impl Wake for Stop {
 }
 
 #[tokio::test]
-async fn c2_a_user_writes_its_release_while_the_thread_that_woke_it_stands_still() {
+async fn c2_a_user_writes_its_release_while_the_clerk_stands_still_between_turns() {
     let cluster = Cluster::start(1);
-    let (client, other) = (connect(&cluster).await, connect(&cluster).await);
-    let (guard, wanted) = (take(&client, "l").await, take(&other, "wanted").await);
-    let (stop, mut waiting) = (Arc::new(Stop(std::sync::Barrier::new(2))), client.acquire("wanted", Exclusive).boxed());
+    let client = connect(&cluster).await;
+    let (guard, _busy) = (take(&client, "l").await, take(&client, "busy").await);
+    let stop = Arc::new(Stop(std::sync::Barrier::new(2)));
+    // The clerk's thread runs the timers between its turns.
+    let (_other, resume) = stop_in_a_turn(&cluster, &client, None).await;
+    let mut waiting = client.acquire_timeout("busy", Exclusive, Duration::from_millis(10)).boxed();
     assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&stop)))).is_pending());
-    wanted.release();
+    drop(resume);
     stop.0.wait();
     assert!(guard.finish_uncached().is_done());
     until("the release", || cluster.control.holders("l") == 0).await;
     stop.0.wait();
-    assert!(waiting.await.expect("the lock").is_valid());
+    assert!(waiting.await.is_err());
 }
 
 #[tokio::test]

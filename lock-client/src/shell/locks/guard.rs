@@ -15,7 +15,6 @@ use crate::error::{AcquireError, PublishError, QueryError};
 use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
-use crate::shell::inbox::after_turn;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
@@ -275,8 +274,7 @@ impl Future for Waiting {
     type Output = Result<LockGuard, Option<AcquireError>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let waker = after_turn(context.waker());
-        let key = ready!(Pin::new(&mut self.answer).poll(&mut Context::from_waker(&waker))).map_err(|_| None)??;
+        let key = ready!(Pin::new(&mut self.answer).poll(context)).map_err(|_| None)??;
         self.waiter = None;
         Poll::Ready(Ok(LockGuard::new(&self.local, key, self.cache_mode)))
     }

@@ -9,7 +9,6 @@ use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
 
 use crate::core::permits::{PermitState, Release};
 use crate::error::AcquireError;
-use crate::shell::inbox::after_turn;
 use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
 use crate::shell::validity::{self, Loss, Validity};
@@ -53,7 +52,7 @@ impl PermitRequest {
             match (permits.state(self.acquire), term) {
                 (None | Some(PermitState::Asked | PermitState::Queued), _)
                 | (Some(PermitState::Granted { .. }), None) => {
-                    permits.wait(self.acquire, after_turn(context.waker()));
+                    permits.wait(self.acquire, context.waker().clone());
                     Poll::Pending
                 }
                 (Some(state), term) => Poll::Ready(Ok((state.clone(), term.unwrap_or_default()))),
