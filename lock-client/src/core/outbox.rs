@@ -154,13 +154,6 @@ impl Outbox {
         }
     }
 
-    /// Removes a request that is in no batch, even if a server may have executed it.
-    pub(super) fn remove_unsent(&mut self, number: RequestNumber) -> Option<Command> {
-        self.unsent.take(&number)?;
-        self.doubtful.remove(&number);
-        self.unanswered.remove(&number)
-    }
-
     /// The first transfer or claim that is in no batch.
     pub(super) fn unsent_ticket(&self) -> Option<RequestNumber> {
         self.tickets.uses.keys().copied().find(|number| self.unsent.contains(number))
@@ -169,7 +162,9 @@ impl Outbox {
     /// Answers that request in place of a server, and returns it.
     pub(super) fn deny_unsent_ticket(&mut self, reason: &str) -> Option<(Request, Outcome)> {
         let number = self.unsent_ticket()?;
-        let request = Request { number, command: self.remove_unsent(number)? };
+        self.unsent.remove(&number);
+        self.doubtful.remove(&number);
+        let request = Request { number, command: self.unanswered.remove(&number)? };
         let outcome = Outcome::Denied { reason: reason.to_owned() };
         self.tickets.on_outcome(&request, &outcome);
         Some((request, outcome))

@@ -5,7 +5,7 @@
 //!
 //! A *claimer* is a waiter with a secret. Claimers wait ahead of all other waiters. **A claimer gets only the
 //! grant that its secret has obtained, and that grant serves no other user before it.** So a ticket gives at
-//! most one guard. A refused claim leaves the session's place in the server's queue as it was.
+//! most one guard. A claim that fails leaves the session's place in the server's queue as it was.
 
 use lock_protocol::{Command, FencingToken, Mode, Outcome, RequestNumber, TicketSecret, TicketUse};
 
@@ -70,8 +70,9 @@ impl<W> CachedLock<W> {
     pub(super) fn advance_claims(&mut self, step: &mut Step<'_, W>) {
         if let State::Claiming(claim) = self.state
             && self.claimer(claim.secret).is_none()
+            && step.outbox.withdraw(claim.number)
         {
-            self.abandon_claim(claim, step);
+            self.resume_waiting(claim, step);
         }
         loop {
             match (self.waiters.front().map(|front| &front.want), &self.state) {
@@ -86,20 +87,6 @@ impl<W> CachedLock<W> {
             }
             step.effects.extend(self.waiters.pop_front().map(|claimer| Effect::Spent { waiter: claimer.waiter }));
             self.serve(step);
-        }
-    }
-
-    /// A claim without a claimer would spend its ticket for nothing, so it leaves the outbox unless it is in flight.
-    fn abandon_claim(&mut self, claim: Claim, step: &mut Step<'_, W>) {
-        if step.outbox.withdraw(claim.number) {
-            self.resume_waiting(claim, step);
-        } else if step.outbox.remove_unsent(claim.number).is_some() {
-            step.outbox.tickets.uses.remove(&claim.number);
-            // An earlier primary may have executed the claim, so the queued acquire is in doubt, too.
-            let mut cancel = |acquire| step.outbox.send(Command::Cancel { name: self.name.clone(), acquire });
-            // The lock waits for the answers to both cancels.
-            let acquire = claim.queued.map(|(acquire, _)| cancel(acquire));
-            self.state = State::Cancelling { acquire, cancel: Some(cancel(claim.number)) };
         }
     }
 

@@ -126,20 +126,6 @@ fn a_cancelled_claim_is_withdrawn_if_it_was_not_sent() {
 }
 
 #[test]
-fn a_claim_that_is_abandoned_during_an_outage_is_cancelled_instead_of_repeated() {
-    let mut client = queued();
-    let id = claim(&mut client, 'c', 1);
-    client.outbox.take();
-    client.outbox.on_disconnected();
-    client.leave(id);
-    assert_eq!(client.sent_texts(), ["cancel 1", "cancel 2"]);
-    client.outcome(4, Outcome::Gone);
-    assert!(client.sent().is_empty());
-    client.outcome(3, Outcome::Gone);
-    assert_eq!(client.sent_texts(), ["acquire exclusive"]);
-}
-
-#[test]
 fn the_grant_of_a_cancelled_claim_goes_only_to_a_claimer_with_the_same_ticket() {
     for (secret, served, sent) in [(1, vec!['d'], vec![]), (2, vec![], vec!["release 9"])] {
         let mut client = Script::new();
