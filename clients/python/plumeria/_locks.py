@@ -37,7 +37,7 @@ class Held(_native.Held):
     def transfer(self, within: float) -> str:
         """Ends this use, parks the lock, and returns the ticket for `Client.claim`.
 
-        Leaving the block or calling `release` afterwards has no effect.
+        The end of the block then has no effect, and an `acquire` needs no `release`.
 
         Args:
             within: Seconds for which the lock waits for its claim, at most 3600.
