@@ -154,7 +154,15 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
         let transferred = || request.transferred.lock();
         let ended = released
             .end(request, name, |holds| own(holds, this, caller))
-            .or_else(|| transferred().remove(&caller).then_some(false))
+            .or_else(|| transferred().remove(&caller).then_some(false));
+        let may_mean_transfer = ended.is_none() && !transferred().is_empty();
+        if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
+            let advice = "give each use its own lock object";
+            let message = format!("this release may mean a transferred use of '{name}' or a later one; {advice}");
+            released.fail(about(name, NotHeld::new_err(message)));
+            continue;
+        }
+        let ended = ended
             .or_else(|| released.end(request, name, |holds| handed_over(holds, this)))
             .or_else(|| transferred().pop_first().map(|_| false));
         match ended {

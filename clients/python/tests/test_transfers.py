@@ -64,6 +64,22 @@ def test_a_release_after_a_transfer_leaves_a_later_holder_alone(
         lock.release()
 
 
+def test_a_release_for_others_does_not_choose_between_a_transfer_and_a_later_use(
+    client: Client, name: str
+) -> None:
+    lock = client.lock(name)
+
+    def use_twice() -> None:
+        lock.acquire()
+        lock.held.transfer(within=0.001)
+        lock.acquire()
+
+    in_thread(use_twice).result(PATIENCE)
+    with pytest.raises(plumeria.NotHeld, match="its own lock object"):
+        lock.release()
+    assert lock.locked()
+
+
 def test_a_transfer_needs_no_release(client: Client, name: str) -> None:
     lock = client.lock(name)
     lock.acquire()
