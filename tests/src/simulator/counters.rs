@@ -92,6 +92,7 @@ const MUST_BE_REACHED: &[&str] = &[
     "outcomes refused",
     "packets held back and delivered",
     "parked locks ended by force",
+    "parked locks expired",
     "pauses",
     "pauses of clients",
     "paxos refusals",

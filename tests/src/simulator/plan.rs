@@ -262,7 +262,7 @@ impl Plan {
         if workload == Workload::Locks {
             plan.clock_rate = plan.locks.clock_rate;
             plan.ballast_bytes = 0;
-            plan.make_room_for_transfers();
+            plan.make_room_for_transfers(seed);
             // Leases rely on clocks with about the right rate.
             plan.faults.retain(|fault| *fault != Fault::ClockJump);
         }

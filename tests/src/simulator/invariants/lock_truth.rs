@@ -377,6 +377,8 @@ impl Invariants {
     fn note_ends(&mut self, machine: &Machine, op: &Op) {
         let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.lives(*it)).collect();
         for session in &ended {
+            let is_unclaimed = matches!(op, Op::Tick { .. }) && self.locks.parkings.contains_key(session);
+            self.counters.add("parked locks expired", u64::from(is_unclaimed));
             self.locks.sessions.remove(session);
             let times = (machine.service_time_us(), self.locks.leases.lease_us(*session));
             let exclusive = self.locks.held_grants.exclusive_of(*session);

@@ -43,9 +43,10 @@ impl SharedTickets {
 
 impl Plan {
     /// In most runs, faults and other features leave few single exclusive guards that a user could transfer.
-    pub(crate) fn make_room_for_transfers(&mut self) {
+    /// A fifth of the runs with transfers still keeps its plan, so that transfers also meet frequent faults.
+    pub(crate) fn make_room_for_transfers(&mut self, seed: u64) {
         let locks = &mut self.locks;
-        if locks.has_transfers {
+        if locks.has_transfers && seed % 25 != 9 {
             self.bootstraps_in_peace = true;
             (self.fault_every_us, locks.fault_every_us) = (FAULT_EVERY_US, FAULT_EVERY_US);
             (locks.shared, locks.features.sets) = (locks.shared / 4, locks.features.sets / 4);
