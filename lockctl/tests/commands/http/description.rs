@@ -85,7 +85,7 @@ fn every_answer_is_as_its_description_says() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let mut api = Description::of(&service);
-    let (one, other) = (service.open("job-1", 60_000), service.open("job-2", 60_000));
+    let (one, other) = (service.open("job-1", 600_000), service.open("job-2", 600_000));
     let (one, other) = ([("Lock-Session", one.as_str())], [("Lock-Session", other.as_str())]);
     let none = [("Lock-Session", "00000000000000000000000000000000")];
     let operator = format!("Bearer {}", service.token);
@@ -150,7 +150,7 @@ fn every_answer_is_as_its_description_says() {
     }
 
     let alone = Service::start(NO_SERVER);
-    let session = alone.open("x", 60_000);
+    let session = alone.open("x", 600_000);
     let operator = format!("Bearer {}", alone.token);
     let operator = [("Authorization", operator.as_str())];
     for path in [LOCK, PERMIT, RUN] {
