@@ -99,6 +99,7 @@ def check_events() -> None:
         {event.order: event for event in events(kind)}
         for kind in ["transferring", "parked", "claimed", "asking", "rival"]
     )
+    assert rival.keys() == asking.keys(), "a rival has not got its lock"
     twice = len(events("claimed")) - len(claimed)
     unclaimed = parked.keys() - claimed.keys()
     early = [

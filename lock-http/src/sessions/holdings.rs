@@ -113,6 +113,7 @@ impl<G: Grant> Holdings<G> {
         match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
             Some(Lock::Granted(grant, promise)) if !promise.knows_loss(sent) => self.end_as_lost(item, grant.token()),
+            Some(Lock::Transferred(_)) => {}
             _ => self.forget(item, effects),
         }
     }

@@ -139,7 +139,11 @@ impl<G: Grant> Session<G> {
         effects: &mut Vec<Effect<G>>,
     ) -> Result<WaitId, Refusal> {
         if let Some(item) = self.waits.iter().flat_map(|wait| &wait.wanted.items).find(|it| wanted.items.contains(it)) {
-            return Err(Refusal::Conflict(format!("another request of this session waits for {item}")));
+            let reason = format!("another request of this session waits for {item}");
+            return Err(match wanted.terms {
+                Terms::Claim { .. } => Refusal::Unavailable(format!("{reason}; repeat the claim when it has ended")),
+                _ => Refusal::Conflict(reason),
+            });
         }
         self.holdings.make_room(self.waited_for() + wanted.items.len())?;
         self.last_wait.number += 1;

@@ -115,7 +115,7 @@ async fn run_locked(
         ended = Ok((failure.exit, failure.exit == exit::LOST));
     }
     if matches!(ended, Ok((exit::OK, false)))
-        && let Err(failure) = tickets::transfer(&options.tickets, &mut held).await
+        && let Err(failure) = tickets::transfer(&options.tickets, &options.names, &mut held).await
     {
         say(&format!("the command has succeeded, but {}", failure.line));
         ended = Ok((failure.exit, failure.exit == exit::LOST));

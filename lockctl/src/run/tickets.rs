@@ -29,7 +29,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
             return Err(Failure::usage("a ticket passes only one lock: write one name"));
         }
     }
-    transfer.as_deref().map(new_file).transpose().map_err(Failure::usage)?;
+    transfer.as_deref().map(|path| new_file(path, names)).transpose().map_err(Failure::usage)?;
     let (source, text) = match (claim, claim_env) {
         (Some(path), _) => (format!("--claim {}", path.display()), input::read_text(path, FILE_MAX_BYTES)),
         (None, Some(name)) => {
@@ -46,10 +46,10 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
 }
 
 /// Parks the lock and writes its ticket, if the options ask for that.
-pub(super) async fn transfer(options: &TicketOptions, held: &mut HeldLocks) -> Result<(), Failure> {
+pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: &mut HeldLocks) -> Result<(), Failure> {
     let (Some(path), Some(within)) = (&options.transfer, options.within) else { return Ok(()) };
     let failed = |status, problem| Failure::new(status, format!("the lock was not transferred: {problem}"));
-    let mut file = new_file(path).map_err(|problem| failed(exit::SYSTEM, problem))?;
+    let mut file = new_file(path, names).map_err(|problem| failed(exit::SYSTEM, problem))?;
     let (ticket, result) = match held.transfer(within).await {
         Ok(ticket) => (ticket, Ok(())),
         Err(TransferError::Unknown(ticket)) => {
@@ -67,8 +67,8 @@ pub(super) async fn transfer(options: &TicketOptions, held: &mut HeldLocks) -> R
     result
 }
 
-/// Starts the file for a ticket. It replaces only a regular file that is empty or has a ticket.
-fn new_file(path: &Path) -> Result<NewFile, String> {
+/// Starts the file for a ticket. It replaces only a regular file that is empty or has a ticket of the same lock.
+fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
     let refused = |problem: &str| format!("--transfer {}: {problem}", path.display());
     let existing = input::path(path.as_os_str())?.symlink_metadata();
     let is_other = path == "-" || path.to_string_lossy().ends_with('/');
@@ -77,8 +77,8 @@ fn new_file(path: &Path) -> Result<NewFile, String> {
     }
     if existing.is_ok() {
         let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| refused(&problem))?;
-        if !matches!(text.parse::<Ticket>(), Ok(_) | Err(TicketError::Empty)) {
-            return Err(refused("the file contains something other than a ticket; name a new file"));
+        if !text.trim().is_empty() && !text.parse::<Ticket>().is_ok_and(|old| names.contains(old.name())) {
+            return Err(refused("the file contains something other than a ticket of this lock; name a new file"));
         }
     }
     NewFile::new(path, 0o600).map_err(|error| refused(&error.to_string()))

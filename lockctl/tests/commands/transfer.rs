@@ -61,6 +61,7 @@ fn a_mistake_is_refused_before_the_ticket_is_used() {
         ("--claim ticket --transfer next a", "--within"),
         ("--claim ticket --transfer next --within 2h a", "1h"),
         ("--claim ticket --transfer notes --within 1m a", "name a new file"),
+        ("--transfer ticket --within 1m b", "name a new file"),
         ("--claim ticket --transfer link --within 1m a", "regular file"),
         ("--claim ticket --transfer - --within 1m a", "regular file"),
         ("--claim ticket --transfer missing/next --within 1m a", "missing/next"),

@@ -24,6 +24,8 @@ fn a_ticket_works_once_ahead_of_the_queue_and_repeated_requests_get_the_same_ans
     until("it waits", || service.waiters("locks", "a") == ["other"]);
     let (status, ticket) = service.of(&web, "POST", TRANSFER);
     assert_eq!(status, 200, "{ticket}");
+    assert_eq!(claim(&service, &other, &ticket).0, 503, "its acquire still waits");
+    assert_ne!(service.of(&web, "POST", "/v1/locks?name=a").0, 200);
     assert_eq!(service.of(&web, "DELETE", "/v1/locks?name=a").0, 200);
     assert_eq!(service.of(&web, "POST", TRANSFER), (200, ticket.clone()));
     assert_eq!(service.of(&web, "PUT", "/v1/session").1, json!({ "held": [], "lost": [] }));
@@ -35,7 +37,7 @@ fn a_ticket_works_once_ahead_of_the_queue_and_repeated_requests_get_the_same_ans
     for session in [&worker, &service.open("second", 600_000)] {
         assert_eq!(claim(&service, session, &ticket).0, 409);
     }
-    assert_eq!(service.waiters("locks", "a"), ["other"]);
+    until("it still waits", || service.waiters("locks", "a") == ["other"]);
     assert_eq!(service.of(&worker, "DELETE", "/v1/locks?name=a").0, 200);
     assert!(Some(service.acquire(&other, "a")) > tokens[0]);
     assert_eq!(claim(&service, &worker, &delivery).0, 409);
