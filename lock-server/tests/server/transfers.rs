@@ -2,7 +2,7 @@
 
 use lock_protocol::{
     AddedAnswer, AddedCall, Command, Outcome, Query, QueryAnswer, Refusal, Request, RequestNumber, SessionId,
-    Submission, TicketSecret, TicketUse,
+    Submission, Ticket, TicketSecret, TicketUse,
 };
 
 use crate::cluster::metrics::wait_for;
@@ -112,5 +112,23 @@ fn a_transfer_and_a_claim_each_take_one_op() {
             let claimed = token(&user.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
             ops.push(claimed.0 - std::mem::replace(&mut held, claimed).0);
         }
+    });
+}
+
+#[test]
+fn an_acquire_of_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_log() {
+    run(async {
+        let (mut secured, _) = start("rule = [{ client = 'shop', may = ['acquire'] }]");
+        let mut user = User::open(&secured, "shop", 1).await;
+        assert_eq!(user.park(&secured, "a/1", 600_000).await, Ok(PARKED));
+        let ticket = Ticket::new(1, name("a/1"), SECRET).to_string();
+        let denied = Outcome::Denied { reason: "this name is a ticket: claim it".into() };
+        assert_eq!(user.client.acquire(user.session, 3, &ticket).await, Ok(denied));
+        assert!(matches!(user.client.acquire(user.session, 4, "plt1_other").await, Ok(Outcome::Granted { .. })));
+        user.number = 4;
+        assert!(matches!(user.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Granted { .. })));
+        secured.cluster.kill(1);
+        assert_eq!(damage(&secured.cluster.data_dir(1), ticket.as_bytes()), 0);
+        assert!(damage(&secured.cluster.data_dir(1), b"plt1_other") > 0, "the search finds other names");
     });
 }

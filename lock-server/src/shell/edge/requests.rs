@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use lock_protocol::{
-    Command, Outcome, Refusal, Request, RequestNumber, Submission, TEAM_REVISION, TRANSFER_REVISION, TicketUse,
+    Command, Mode, Outcome, Refusal, Request, RequestNumber, Submission, TEAM_REVISION, TRANSFER_REVISION, Ticket,
+    TicketUse,
 };
 use rsm::Handle;
 use tracing::Instrument;
@@ -42,6 +43,7 @@ impl Service {
         let tickets = Tickets::new(&requests, uses)?;
         self.check_owner(session).await?;
         let mut denied = self.caller.restrict(&mut requests);
+        deny_tickets_as_names(&mut requests, &mut denied);
         self.deny_permits(&requests, &mut denied).await?;
         if !uses.is_empty() && !edge.uses_revision(TRANSFER_REVISION) {
             Box::pin(self.deny_tickets(&requests, &tickets, &mut denied)).await?;
@@ -140,6 +142,19 @@ impl Service {
         let commands = vec![commands::within_limit(command)?];
         let submit = |handle: &Handle, mut commands: Vec<Vec<u8>>| handle.submit(commands.remove(0), false);
         self.with_room(lane, commands, lane == Lane::Release, submit).await?.map_err(answers::refusal_of)
+    }
+}
+
+/// An acquire of a ticket's text would succeed, but would not get the parked lock.
+fn deny_tickets_as_names(requests: &mut [Request], denied: &mut [Option<Outcome>]) {
+    for (Request { command, .. }, denied) in requests.iter_mut().zip(denied) {
+        if !matches!(command, Command::Acquire { .. } | Command::AcquireAll { .. }) {
+            continue;
+        }
+        let Some(ticket) = command.names().find_map(|name| name.as_str().parse::<Ticket>().ok()) else { continue };
+        // A denied request enters the log as a withdrawal, which must not contain the secret.
+        *command = Command::Acquire { name: ticket.name().clone(), mode: Mode::Exclusive };
+        *denied = Some(Outcome::Denied { reason: "this name is a ticket: claim it".into() });
     }
 }
 
