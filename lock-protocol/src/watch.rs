@@ -3,8 +3,9 @@
 //! A client first reads the state page by page ([`ReadLocks`]). The first page has a
 //! [`WatchPosition`]. From this position on, the client fetches the changes ([`FetchChanges`]).
 //! Each change has the number of its op. The server keeps only the latest changes. If it has dropped
-//! the client's next change, it answers [`Changes::Lost`], and the client reads the state again. This happens to a slow client, and after a change of the primary. So a client always
-//! knows when it has missed a change, and the server needs no more memory for a slow client.
+//! the client's next change, it answers [`Changes::Lost`], and the client reads the state again. This
+//! happens to a slow client, and after a change of the primary. So a client always knows when it has
+//! missed a change, and the server needs no more memory for a slow client.
 //!
 //! [`WatchedLock::apply`] applies a change to the state of a lock. Each page shows the state after
 //! an op of its own, so it can already contain some of the changes. The client must skip a change

@@ -1,7 +1,8 @@
 //! The wait until a release has left the process (C2).
 //!
 //! If the connection is free, the user has written the release itself. Otherwise the clerk's thread does that,
-//! which can wait long for a core on a busy host. It also holds a release back while several submissions have no answer.
+//! which can wait long for a core on a busy host. It also holds a release back while several
+//! submissions have no answer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

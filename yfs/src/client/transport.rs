@@ -1,7 +1,8 @@
 //! HTTP for the S3 client, with a timeout that measures missing progress.
 //!
 //! A request fails if no byte is sent or received for a while. So a large request on a slow link can finish,
-//! and a request that hangs is noticed early. An upload also gets the time that `uplink.rs` expects it to spend in buffers.
+//! and a request that hangs is noticed early. An upload also gets the time that `uplink.rs` expects it
+//! to spend in buffers.
 
 use std::convert::Infallible;
 use std::io;

@@ -72,7 +72,8 @@ struct Inner {
     is_rejected: AtomicBool,
 }
 
-/// Time of the last change of content or permissions (s, ns), inode and size of a file. `None` if it cannot be examined.
+/// Time of the last change of content or permissions (s, ns), inode and size of a file. `None` if it
+/// cannot be examined.
 type Stamp = Option<(i64, i64, u64, u64)>;
 
 /// A client, identified by the names in its certificate.

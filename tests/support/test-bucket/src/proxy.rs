@@ -1,6 +1,7 @@
 //! An HTTP proxy that disturbs the requests to an S3 server.
 //!
-//! It passes the heads of requests on unchanged, so their signatures stay valid. A rule chooses the fault of each request.
+//! It passes the heads of requests on unchanged, so their signatures stay valid. A rule chooses the
+//! fault of each request.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
