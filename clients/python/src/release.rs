@@ -157,7 +157,7 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
             .or_else(|| transferred().remove(&caller).then_some(false));
         let may_mean_transfer = ended.is_none() && !transferred().is_empty();
         if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
-            let advice = "give each use its own lock object";
+            let advice = "the lock is still held, so give each use its own lock object";
             let message = format!("this release may mean a transferred use of '{name}' or a later one; {advice}");
             released.fail(about(name, NotHeld::new_err(message)));
             continue;

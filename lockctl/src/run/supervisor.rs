@@ -226,7 +226,10 @@ impl Supervisor<'_> {
             self.wants_terminal = false;
             self.command.resume();
         } else if !replace(&mut self.reported.terminal, true) {
-            say(NO_TERMINAL);
+            say(match self.terminal {
+                Some(_) => NO_TERMINAL,
+                None => "the command waits for the terminal: redirect its input, or use a shell in this PID namespace",
+            });
         }
     }
 
