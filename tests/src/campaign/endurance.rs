@@ -23,6 +23,8 @@ const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
 const DELAYS_PER_ROUND: u64 = 20;
 /// Smallest and largest step of the time of day, in seconds.
 const STEP_S: (u64, u64) = (1, 1 << 25);
+/// The same with TLS. A host refuses the certificates if its clock is over an hour behind their creation.
+const STEP_WITH_TLS_S: (u64, u64) = (1, 1 << 11);
 /// Flushes and round trips that a failover, a new session and a grant may take together, in
 /// addition to [`DEADLINE`].
 const FLUSHES_MAX: u32 = 40;
@@ -114,7 +116,8 @@ impl Scene<'_> {
             }
             _ => {
                 let node = if fault == Fault::ClientClockStep { client_node(slot) } else { member_node(member) };
-                let seconds = self.dice.spread(STEP_S).cast_signed() * *self.dice.pick(&[1, 1, -1]);
+                let range = if self.cluster.tls().is_some() { STEP_WITH_TLS_S } else { STEP_S };
+                let seconds = self.dice.spread(range).cast_signed() * *self.dice.pick(&[1, 1, -1]);
                 self.hosts.step_clock(node, seconds)?;
                 self.note(&format!("the time of day of node {node} steps by {seconds} s"));
                 Ok(vec![Undo::ResetClock(node)])
