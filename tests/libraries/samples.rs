@@ -174,8 +174,8 @@ fn calls_in(line: &str) -> Vec<Vec<String>> {
                 .take_while(|word| !matches!(**word, "--" | "--exec") && !word.starts_with(['|', '&', ';', '>', '<']));
             let values = arguments.map(|word| if word.contains('$') { "1" } else { word.trim_end_matches([')', ']']) });
             let text = values.collect::<Vec<_>>().join(" ");
-            // Every second part stands between single quotes, so it is one argument.
-            let parts = text.split('\'').zip([' ', '\''].into_iter().cycle());
+            // Every second part stands between quotes, so it is one argument.
+            let parts = text.split(['\'', '"']).zip([' ', '\''].into_iter().cycle());
             let values = parts.flat_map(|(part, separator)| part.split(separator)).filter(|word| !word.is_empty());
             calls.push([program].into_iter().chain(values).map(str::to_owned).collect());
         }
