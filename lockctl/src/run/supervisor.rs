@@ -228,7 +228,7 @@ impl Supervisor<'_> {
         } else if !replace(&mut self.reported.terminal, true) {
             say(match self.terminal {
                 Some(_) => NO_TERMINAL,
-                None => "the command waits for the terminal: redirect its input, or use a shell in this PID namespace",
+                None => "the command is stopped because it wants the terminal: redirect its input and output",
             });
         }
     }
