@@ -77,6 +77,8 @@ pub struct Level {
     pub has_rejected_tls: bool,
     /// The prefixes that the calling client may list, sorted. None of them begins with another one.
     pub listable_prefixes: Vec<String>,
+    /// Whether this member's setting `tokens` allows clock tokens.
+    pub wants_clock_tokens: bool,
 }
 
 /// A request or response of a tarpc service, or an added one. The former keeps its bytes.

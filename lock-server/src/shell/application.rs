@@ -97,6 +97,7 @@ impl LockApplication {
         let mut level = Level::default();
         level.oldest_version = features::first_version_with(self.machine.needed_revision()).into();
         level.has_clock_tokens = self.machine.has_clock_tokens();
+        level.wants_clock_tokens = self.settings.wants_clock_tokens();
         level.can_upgrade = self.upgrade_op(majority_time_us).is_some();
         level.warning = self.outlets.pulse.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
         level

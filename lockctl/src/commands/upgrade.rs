@@ -1,10 +1,11 @@
 //! `lockctl upgrade`: enables the features that older versions of the server lack.
 
-use lock_client::{Operator, Refusal};
+use lock_client::{Operator, Refusal, Tls};
 
 use crate::cluster::level::Level;
 use crate::cluster::observer::gather;
 use crate::cluster::session::operator;
+use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::{layout, print, print_json};
@@ -14,16 +15,13 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
     if !is_confirmed {
         return Err(Failure::usage(
             "an upgrade cannot be undone: older versions refuse the cluster, and fencing tokens get 16 digits \
-             unless the primary has the setting tokens = counter; confirm it with --yes",
+             unless the members have the setting tokens = counter; confirm it with --yes",
         ));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
     // error message if the cluster has no primary.
     operator(common).await?;
-    let answer = match gather(common).await.primary().and_then(|primary| primary.parse().ok()) {
-        Some(primary) => Operator::upgrade_at(&primary, common.tls.as_ref()).await,
-        None => Err(Refusal::ViewChanging),
-    };
+    let answer = upgrade(&gather(common).await, common.tls.as_ref()).await;
     let level = Level::from(answer.map_err(|refusal| match refusal {
         Refusal::Invalid(why) => Failure::usage(why),
         Refusal::Denied(why) => Failure::new(exit::DENIED, why),
@@ -31,4 +29,24 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
     })?);
     if common.json { print_json(&level) } else { print(&layout(false).wrap(&level.to_string())) }?;
     Ok(exit::OK)
+}
+
+/// The primary's setting `tokens` decides, and clock tokens cannot be undone. So the members must agree on it first.
+async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Level, Refusal> {
+    let primary = cluster.primary().and_then(|primary| primary.parse().ok()).ok_or(Refusal::ViewChanging)?;
+    let (mut clock, mut counter) = (Vec::new(), Vec::new());
+    for (id, address) in cluster.answered() {
+        let level = Operator::level_at(&address.parse().map_err(|_| Refusal::Unknown)?, tls).await?;
+        if level.has_clock_tokens {
+            return Operator::upgrade_at(&primary, tls).await;
+        }
+        if level.wants_clock_tokens { &mut clock } else { &mut counter }.push(format!("member {id}"));
+    }
+    if !clock.is_empty() && !counter.is_empty() {
+        let (clock, counter) = (clock.join(", "), counter.join(", "));
+        return Err(Refusal::Invalid(format!(
+            "the setting tokens differs (clock on {clock}; counter on {counter}): give all members the same value"
+        )));
+    }
+    Operator::upgrade_at(&primary, tls).await
 }

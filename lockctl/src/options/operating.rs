@@ -101,9 +101,10 @@ Examples:
 
 pub(crate) const UPGRADE: &str = "\
 Run this command when all members have the new version and are connected.
-Afterwards, a job whose schedule changes runs at its next start.
+Afterwards, clients can transfer locks, and a job whose schedule changes runs at
+its next start.
 
-The command also enables clock tokens, unless the primary has the setting
+The command also enables clock tokens, unless the members have the setting
 tokens = counter. Fencing tokens then jump to the time of day in microseconds,
 and keep rising even after a loss of data. Check first that your programs store
 tokens in 64 bits, such as a BIGINT column. Held locks keep their tokens.

@@ -179,3 +179,26 @@ fn a_failed_run_without_a_mark_is_shown_with_its_schedule_and_does_not_look_done
     assert_eq!(json!([job["outcome"], job["status"], job["marked"], job["hung"]]), json!(["failed", 1, false, false]));
     assert_eq!(server.json(&["inspect", "job"])["job"], *job);
 }
+
+#[test]
+fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
+    let mut cluster = test_cluster::Launcher::stopped(3);
+    cluster.extra.iter_mut().for_each(|flags| flags.push("--tokens=counter".into()));
+    (1..=3).for_each(|id| cluster.spawn(id));
+    let endpoint = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let is_in_sync = || output(&endpoint, &["status"]).1.contains("3 of 3 members in sync");
+    until("the cluster serves", is_in_sync);
+    let steps = [
+        (1, 2, "clock on member 1; counter on member 2, member 3"),
+        (2, 2, "clock on member 1, member 2; counter on member 3"),
+        (3, 0, "clock tokens"),
+    ];
+    for (id, status, text) in steps {
+        cluster.kill(id);
+        cluster.extra[id - 1].pop();
+        cluster.spawn(id);
+        until("the member is back", is_in_sync);
+        let (exit, stdout, stderr) = output(&endpoint, &["upgrade", "--yes"]);
+        assert!(exit == status && (stdout.contains(text) || stderr.contains(text)), "{exit}: {stdout}{stderr}");
+    }
+}
