@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
-from typing import Generic, Literal, NamedTuple, TypeVar
+from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
 
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
@@ -84,6 +84,9 @@ def periods_of(
 ) -> Every | Between:
     """Reads the arguments of `run_once`."""
     if period is not None and start is None and end is None:
+        for what, value in (("period", period), ("offset", offset)):
+            if not isinstance(value, (SupportsFloat, SupportsIndex)):
+                raise TypeError(f"the {what} must be in seconds, not {value!r}")
         return Every(period, offset)
     if period is not None or offset or start is None or end is None:
         raise TypeError("run_once() takes either period and offset, or start and end")

@@ -177,3 +177,8 @@ def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
         with pytest.raises(TypeError):
             client.run_once(name, job, **ONCE)
     assert client.run_once(name, repr, **ONCE).status == "ran"
+
+
+def test_a_period_that_is_no_number_is_named(client):
+    with pytest.raises(TypeError, match="the period must be in seconds, not '1h'"):
+        client.run_once("a", never, period="1h")
