@@ -234,14 +234,19 @@ fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
 #[ignore = "slow, so tests/long runs it"]
 fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
     let Some((mut cluster, server)) = with_bucket() else { return };
+    // The copy has its own lock server. Otherwise it would recover the original's dead mount in the wrong store.
+    let folders = [["store-1", "other-store"], ["locks-1", "other-locks"]];
     let swap = |dir: &Path| {
-        let [used, other] = ["store-1", "other"].map(|name| dir.join(name));
-        rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
-            .expect("exchanged");
+        for [used, other] in folders.map(|pair| pair.map(|name| dir.join(name))) {
+            rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
+                .expect("exchanged");
+        }
     };
     write(&cluster.mount(1), 0..2);
     cluster.crash_and_restart(|dir| {
-        assert!(Command::new("cp").args(["-a", "store-1", "other"]).current_dir(dir).status().expect("run").success());
+        for pair in folders {
+            assert!(Command::new("cp").arg("-a").args(pair).current_dir(dir).status().expect("run").success());
+        }
     });
     write(&cluster.mount(1), 2..5);
     cluster.crash_and_restart(swap);
