@@ -72,7 +72,7 @@ pub(crate) fn one_bad_answer_is_not_damage(setup: Setup) {
 /// `JOURNAL_FAULT_SECONDS` sets the duration.
 pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut setup: Setup) {
     let seconds = std::env::var("JOURNAL_FAULT_SECONDS").map_or(20, |text| text.parse().expect("a number"));
-    let (proxy, seed) = (Proxy::before(&setup.storage), rand::random());
+    let (proxy, seed) = (Proxy::before(&setup.storage), test_size::seed());
     proxy.fail_at_random(seed, 40, &Fault::TRANSIENT);
     // The tellers use this address, and the audit uses the store that the setup has opened.
     (setup.storage, setup.has_faults) = (proxy.endpoint(), true);

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use lock_journal::object_store::ObjectStoreExt;
 use lock_journal::object_store::path::Path;
 use lock_journal::{Bytes, Error, Journal};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tempfile::TempDir;
 
@@ -18,7 +20,8 @@ use crate::setup::{LONG_LEASE, Setup, files, open_store};
 async fn flip(setup: &Setup, path: &Path) -> Bytes {
     let good = setup.store.get(path).await.expect("it exists").bytes().await.expect("read");
     let mut bad = good.to_vec();
-    bad[rand::random_range(0..good.len())] ^= 1 << rand::random_range(0..8);
+    let mut random = StdRng::seed_from_u64(test_size::seed());
+    bad[random.random_range(0..good.len())] ^= 1 << random.random_range(0..8);
     setup.store.put(path, bad.into()).await.expect("written");
     good
 }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_journal::Journal;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use test_size::short_or_long;
 
@@ -38,7 +40,8 @@ pub(crate) struct Plan {
 pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOnce()) {
     let names: Vec<_> = (0..banks).map(|bank| format!("{}-{bank}", setup.name)).collect();
     let outputs: Vec<_> = std::thread::scope(|threads| {
-        let runs: Vec<_> = names.iter().map(|name| threads.spawn(|| disturb(setup, name, plan))).collect();
+        let banks = names.iter().zip(test_size::seed()..);
+        let runs: Vec<_> = banks.map(|(name, seed)| threads.spawn(move || disturb(setup, name, plan, seed))).collect();
         runs.into_iter().map(|run| run.join().expect("no panic")).collect()
     });
     heal();
@@ -48,7 +51,7 @@ pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOn
 }
 
 /// Returns the number of faults, and the output of all tellers.
-fn disturb(setup: &Setup, bank: &str, plan: Plan) -> (usize, Vec<String>) {
+fn disturb(setup: &Setup, bank: &str, plan: Plan, seed: u64) -> (usize, Vec<String>) {
     let end = Instant::now() + plan.at_least;
     let lease = short_or_long(SHORT_LEASE, SHORTEST_LEASE);
     let start = || {
@@ -56,10 +59,12 @@ fn disturb(setup: &Setup, bank: &str, plan: Plan) -> (usize, Vec<String>) {
         teller.send("teller");
         teller
     };
-    let sleep_up_to = |limit: Duration| std::thread::sleep(limit.mul_f64(rand::random()));
+    let mut random = StdRng::seed_from_u64(seed);
     let (mut tellers, mut output): (Vec<_>, Vec<String>) = ((0..TELLERS).map(|_| start()).collect(), Vec::new());
     let mut fault = 0;
     while fault < plan.faults || Instant::now() < end {
+        let victim = random.random_range(0..TELLERS);
+        let mut sleep_up_to = |limit: Duration| std::thread::sleep(limit.mul_f64(random.random()));
         // Every third fault does not wait for progress, so that it can hit a start or a replay.
         if fault % 3 == 2 {
             sleep_up_to(2 * lease);
@@ -77,7 +82,6 @@ fn disturb(setup: &Setup, bank: &str, plan: Plan) -> (usize, Vec<String>) {
             }
             sleep_up_to(Duration::from_millis(100));
         }
-        let victim = rand::random_range(0..TELLERS);
         if fault % 2 == 0 {
             output.extend(tellers.swap_remove(victim).kill());
             tellers.push(start());

@@ -190,10 +190,13 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
     let converged = healed_at.elapsed();
     everybody_is_served(scene, &books).await?;
     let served = probe.count();
-    while probe.count() == served {
+    let is_each_kind_served = || books.open().usage.values().any(|usage| usage.permits > 0 && usage.starts > 0);
+    while probe.count() == served || !is_each_kind_served() {
         sleep(Duration::from_millis(20)).await;
         if healed_at.elapsed() > super::fleet::DEADLINE * 3 {
-            return Err(Failure::Wrong("the faults are over, but a free lock is not granted".into()));
+            return Err(Failure::Wrong(
+                "the faults are over, but a free lock, a permit or a job is not granted".into(),
+            ));
         }
     }
     scene.clients.iter().for_each(|client| client.finish());

@@ -92,13 +92,15 @@ async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
     let cluster = cluster(1);
     let (client, other, has_stopped) = (client(&cluster), client(&cluster), Arc::new(AtomicBool::new(false)));
     let bare = client.lock("bare").await.expect("held");
+    let has_begun = AtomicBool::new(false);
     let block = client.with_lock("a", async |guard| {
+        has_begun.store(true, Ordering::SeqCst);
         guard.lost().await;
         tokio::time::sleep(Duration::from_millis(500)).await;
         has_stopped.store(true, Ordering::SeqCst);
     });
     let close = async {
-        until("the block runs", async || other.inspect("a").await.is_ok_and(|lock| !lock.holders.is_empty())).await;
+        until("the block runs", async || has_begun.load(Ordering::SeqCst)).await;
         let next = async { other.lock(LockSet::new(["a", "bare"])).await.map(|_| has_stopped.load(Ordering::SeqCst)) };
         tokio::join!(client.close(), tokio::time::timeout(Duration::from_secs(10), next))
     };

@@ -13,6 +13,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -98,17 +100,17 @@ impl Session<'_> {
     }
 
     /// Acquires, renews and releases the lock. Returns `None` if the session has ended.
-    fn use_lock(&mut self) -> Option<()> {
+    fn use_lock(&mut self, random: &mut StdRng) -> Option<()> {
         let (acquire, release) = ("/v1/locks?name=busy&wait=2s", "/v1/locks?name=busy");
         let mut is_held = self.ask("POST", acquire)?;
-        if is_held && rand::random_ratio(1, 4) {
+        if is_held && random.random_ratio(1, 4) {
             let late = self.give_up();
             is_held = self.ask("POST", acquire)?;
             self.send("DELETE", release, late)?;
         }
-        for _ in 0..rand::random_range(1..5) {
+        for _ in 0..random.random_range(1..5) {
             if is_held {
-                std::thread::sleep(Duration::from_millis(rand::random_range(0..100)));
+                std::thread::sleep(Duration::from_millis(random.random_range(0..100)));
                 is_held = self.ask("PUT", "/v1/session")?;
             }
         }
@@ -121,6 +123,8 @@ impl Session<'_> {
 #[test]
 fn the_caller_of_the_other_test() {
     let (Ok(url), Ok(file)) = (std::env::var(URL), std::env::var(FILE)) else { return };
+    let number: u64 = file.rsplit('/').next().and_then(|name| name.parse().ok()).expect("the caller's number");
+    let mut random = StdRng::seed_from_u64(test_size::seed() ^ number);
     let (agent, log) = (agent(), File::create(file).expect("created"));
     loop {
         let body = format!(r#"{{"lease_ms": {LEASE_MS}}}"#);
@@ -130,7 +134,7 @@ fn the_caller_of_the_other_test() {
         };
         let id = opened["session"].as_str().expect("an id").to_owned();
         let mut session = Session { agent: &agent, url: &url, log: &log, id, sequence: 0 };
-        while session.use_lock().is_some() {}
+        while session.use_lock(&mut random).is_some() {}
         session.give_up();
     }
 }
@@ -182,13 +186,13 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
     };
     let mut callers: Vec<Process> = (0..CALLERS).map(|number| start(&services[number % 2])).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
-    let mut faults = 0;
+    let (mut faults, mut random) = (0, StdRng::seed_from_u64(test_size::seed()));
     while Instant::now() < end {
-        std::thread::sleep(Duration::from_millis(rand::random_range(100..1200)));
-        let pause = Duration::from_millis(rand::random_range(50..3000));
-        let (which, member) = (rand::random_range(0..CALLERS), rand::random_range(0..3));
+        std::thread::sleep(Duration::from_millis(random.random_range(100..1200)));
+        let pause = Duration::from_millis(random.random_range(50..3000));
+        let (which, member) = (random.random_range(0..CALLERS), random.random_range(0..3));
         faults += 1;
-        let paused = match rand::random_range(0..6) {
+        let paused = match random.random_range(0..6) {
             0 => {
                 let service = &mut services[which % 2];
                 drop(service.process.0.kill());

@@ -3,6 +3,7 @@
 //! `cargo test` makes the short runs. `tests/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
 //! ones.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::panic::Location;
 
@@ -10,6 +11,13 @@ use std::panic::Location;
 pub fn short_or_long<T>(short: T, long: T) -> T {
     let is_long = std::env::var_os("PLUMERIA_LONG_TESTS").is_some_and(|value| !value.is_empty() && value != "0");
     if is_long { long } else { short }
+}
+
+/// Prints and returns a seed, which is fixed in a short run and new in a long one.
+pub fn seed() -> u64 {
+    let seed = short_or_long(1, RandomState::new().hash_one(0));
+    eprintln!("seed {seed}");
+    seed
 }
 
 /// Reports that the calling test cannot make all its checks on this machine. Rust's test harness
