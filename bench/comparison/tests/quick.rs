@@ -19,7 +19,8 @@ fn a_short_comparison_fills_the_tables_of_both_pages() {
     let peers = Path::new(env!("CARGO_TARGET_TMPDIR")).join("peers");
     let fetched = run(Command::new(bench.join("fetch-peers")).arg(&peers));
     // The script has named the missing peers.
-    assert!(fetched == 0 || fetched == MISSING, "fetch-peers ended with {fetched}");
+    let may_skip = std::env::var_os("CI").is_none();
+    assert!(fetched == 0 || (fetched == MISSING && may_skip), "fetch-peers ended with {fetched}");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let [results, page, readme] = ["comparison.jsonl", "page.md", "README.md"].map(|name| dir.path().join(name));
     let mut comparison = Command::new(env!("CARGO_BIN_EXE_comparison"));

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -30,7 +29,7 @@ func check(t *testing.T, err error) {
 
 func skip(t *testing.T, reason string) {
 	t.Helper()
-	if os.Getenv("CI") != "" && !strings.HasSuffix(t.Name(), "/MySQL") {
+	if os.Getenv("CI") != "" {
 		t.Fatal(reason)
 	}
 	fmt.Printf("SKIPPED: %s (%s)\n", t.Name(), reason)

@@ -13,6 +13,7 @@ fn under_random_faults_no_lock_is_held_twice_and_no_update_is_lost() {
     let has_tls = test_size::short_or_long(false, true);
     command.args(["--seed=1", "--members=3", &format!("--tls={has_tls}"), "--network-threads=2"]);
     let stdout = expect_success(command.args(["--evidence", evidence]));
+    stdout.lines().filter_map(|line| line.strip_prefix("SKIPPED: ")).for_each(test_size::skip);
     assert!(stdout.contains("no violation found"), "{stdout}");
     assert_eq!(stdout.contains(" 0 refusals by a quota"), !has_tls, "{stdout}");
     assert!(stdout.contains(" permits, ") && !stdout.contains(" 0 permits") && !stdout.contains(" 0 jobs"), "{stdout}");
