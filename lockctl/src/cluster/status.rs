@@ -141,6 +141,17 @@ impl Cluster {
         self.reports.iter().filter_map(|(address, report)| Some((report.as_ref().ok()?.id, address.clone()))).collect()
     }
 
+    /// Like `answered`, without the processes that the newest view does not list.
+    pub(crate) fn answered_in_view(&self) -> BTreeMap<u64, &str> {
+        let Some(view) = newest_view(&self.reports) else { return BTreeMap::new() };
+        let answer_of = |member: &ViewMember| {
+            let status = report_of(&self.reports, view, member)?;
+            let (address, _) = self.reports.iter().find(|(_, report)| report.as_ref() == Ok(status))?;
+            Some((member.id, address.as_str()))
+        };
+        view.members.iter().filter_map(answer_of).collect()
+    }
+
     /// Each address without an answer, with the reason.
     pub(crate) fn silent_addresses(&self) -> Vec<(String, String)> {
         let silent = self.reports.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)));

@@ -35,7 +35,7 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
 async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Level, Refusal> {
     let primary = cluster.primary().and_then(|primary| primary.parse().ok()).ok_or(Refusal::ViewChanging)?;
     let (mut clock, mut counter) = (Vec::new(), Vec::new());
-    for (id, address) in cluster.answered() {
+    for (id, address) in cluster.answered_in_view() {
         let level = Operator::level_at(&address.parse().map_err(|_| Refusal::Unknown)?, tls).await?;
         if level.has_clock_tokens {
             return Operator::upgrade_at(&primary, tls).await;

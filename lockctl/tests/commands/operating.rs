@@ -12,7 +12,7 @@ use crate::completions::completions;
 use crate::http::caller::Process;
 use crate::job::Job;
 use crate::program::{Lines, NO_SERVER, PATIENCE, lockctl, output, until};
-use crate::server::Server;
+use crate::server::{Server, ThisProgram};
 use crate::watch::{event, watch};
 
 fn words(line: &str) -> Vec<&str> {
@@ -182,7 +182,7 @@ fn a_failed_run_without_a_mark_is_shown_with_its_schedule_and_does_not_look_done
 
 #[test]
 fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
-    let mut cluster = test_cluster::Launcher::stopped(3);
+    let mut cluster = test_cluster::Launcher::<ThisProgram>::stopped(3);
     cluster.extra.iter_mut().for_each(|flags| flags.push("--tokens=counter".into()));
     (1..=3).for_each(|id| cluster.spawn(id));
     let endpoint = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
