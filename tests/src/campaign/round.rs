@@ -195,7 +195,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         sleep(Duration::from_millis(20)).await;
         if healed_at.elapsed() > super::fleet::DEADLINE * 3 {
             return Err(Failure::Wrong(
-                "the faults are over, but a free lock, a permit or a job is not granted".into(),
+                "a free lock is not granted after the faults, or the round had no permit or no job".into(),
             ));
         }
     }

@@ -3,7 +3,6 @@
 //! `cargo test` makes the short runs. `tests/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
 //! ones.
 
-use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::panic::Location;
 
@@ -13,10 +12,13 @@ pub fn short_or_long<T>(short: T, long: T) -> T {
     if is_long { long } else { short }
 }
 
-/// Prints and returns a seed, which is fixed in a short run and new in a long one.
+/// Prints and returns the seed for random faults. It is 1 unless `PLUMERIA_SEED` is set, as `tests/long` does.
+///
+/// # Panics
+/// The variable is not a number.
 pub fn seed() -> u64 {
-    let seed = short_or_long(1, RandomState::new().hash_one(0));
-    eprintln!("seed {seed}");
+    let seed = std::env::var("PLUMERIA_SEED").map_or(1, |seed| seed.parse().expect("PLUMERIA_SEED is a number"));
+    eprintln!("PLUMERIA_SEED={seed}");
     seed
 }
 
