@@ -91,7 +91,12 @@ public class Backup {
         } finally {
             renewer.shutdown();
             renewer.awaitTermination(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
-            ask("DELETE", "session", "");
+            try {
+                ask("DELETE", "session", "");
+            } catch (IOException error) {
+                // This must not hide an exception of the work. The lock becomes free when the lease ends.
+                System.err.println("cannot close the session: " + error);
+            }
         }
     }
 }
