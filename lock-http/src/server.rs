@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +82,10 @@ pub struct Options {
     /// The certificate with which the backend connects. The service reports it if its files become wrong.
     pub cluster_tls: Option<lock_client::Tls>,
 }
+
+// These traits are part of the public API. The compiler cannot derive them for the trait objects inside `Tls`.
+impl UnwindSafe for Options {}
+impl RefUnwindSafe for Options {}
 
 /// Why the service does not start.
 #[derive(Debug, thiserror::Error)]
