@@ -140,6 +140,7 @@ impl Example {
         assert!(token.is_some());
         self.ends(process, Some("backup.log"));
         self.has_released(&expired);
+        fs::remove_dir(self.log()).expect("removed");
     }
 
     fn is_safe(&self) {
@@ -154,6 +155,8 @@ impl Example {
             self.service.force("backup", token);
             take_over(&self.service);
         });
+        self.releases_the_lock_if_its_work_fails();
+        // This part is last, because the service refuses callers until it has a new session with the cluster.
         if short_or_long(false, true) {
             self.stops_before_the_lock_passes_on(|_| {
                 signal(&self.service.process.0, Signal::STOP);
@@ -161,7 +164,6 @@ impl Example {
                 signal(&self.service.process.0, Signal::CONT);
             });
         }
-        self.releases_the_lock_if_its_work_fails();
     }
 }
 
