@@ -116,7 +116,7 @@ fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on()
 fn many_sessions_hold_locks_without_a_thread_each_and_leave_nothing_behind() {
     let server = Server::start();
     let (service, count) = (Service::start(&server.endpoint), short_or_long(300, 10_000));
-    let sessions: Vec<String> = (0..count).map(|_| service.open("job", 600_000)).collect();
+    let sessions: Vec<String> = (0..count).map(|_| service.open("job", 3_600_000)).collect();
     if count == 10_000 {
         assert_eq!(service.ask("POST", "/v1/session", &[], "").0, 429);
     }
