@@ -15,7 +15,7 @@ jobs:
       matrix:
         script: [run, full]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
         with:
