@@ -108,7 +108,7 @@ The command also enables clock tokens, unless the members have the setting
 tokens = counter. Fencing tokens then jump to the time of day in microseconds,
 and keep rising even after a loss of data. Check first that your programs store
 tokens in 64 bits, such as a BIGINT column. Held locks keep their tokens.
-Nothing changes if the members that lockctl can reach differ in this setting.
+The command refuses if the members that it can reach differ in this setting.
 
 Examples:
   lockctl status
