@@ -27,6 +27,7 @@ use std::pin::pin;
 
 use futures::future::{Either, select};
 
+use crate::shell::background::Background;
 use crate::shell::validity;
 use crate::{FencingToken, LockClient};
 
@@ -35,6 +36,15 @@ use crate::{FencingToken, LockClient};
 pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Builder {
     builder.thread = Some(thread.clone());
     builder
+}
+
+/// Starts the thread for hooks that do not use tokio's I/O. Call this before you set the first hook.
+///
+/// A close does not wait for that thread. Without I/O, it has no file descriptor that could outlive the close (C9).
+pub fn start_hooks_without_io(client: &LockClient) {
+    if !client.is_inherited() {
+        client.parts().releaser.start(client.shared(), Background::without_io);
+    }
 }
 
 /// The lock with this name, if blocks run under it.

@@ -154,9 +154,10 @@ class AsyncClient(BaseClient):
         except Unavailable:
             await self._session.join_threads_async()
             raise
+        else:
+            await self._session.join_threads_async()
         finally:
             retire_doorbells()
-        await self._session.join_threads_async()
 
     def _has_other_tasks(self) -> bool:
         hook = self._session.hook

@@ -13,7 +13,7 @@ from typing import ClassVar, Literal, SupportsFloat
 
 from plumeria import _exit, _native
 from plumeria._background import AnyThread, Consumer
-from plumeria._hooks import Hook, HookThread
+from plumeria._hooks import Hook, HookTask, HookThread
 from plumeria._reports import Reporter
 from plumeria.errors import InvalidArgument, LockLost
 
@@ -68,8 +68,11 @@ class Session(_native.Client):
             thread.join(_JOIN_MAX_S)
 
     async def join_threads_async(self) -> None:
-        """Like `join_threads`, without blocking the event loop."""
+        """Like `join_threads`, for an event loop. It also waits for the hook's task."""
         deadline = time.monotonic() + _JOIN_MAX_S
+        task = self.hook.task if isinstance(self.hook, HookTask) else None
+        if task is not None and task.get_loop() is asyncio.get_running_loop():
+            await asyncio.wait([task], timeout=_JOIN_MAX_S)
         while self._other_threads() and time.monotonic() < deadline:
             await asyncio.sleep(_JOIN_POLL_S)
 

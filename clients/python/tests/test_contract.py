@@ -284,6 +284,25 @@ def test_a_closed_client_leaves_no_descriptor_for_a_daemon_to_close(script):
     assert program.finish() == [str(TOKIO_SOCKETS), "0"]
 
 
+def test_the_thread_of_a_hook_has_no_descriptor_that_could_outlive_a_close(script):
+    program = script(f"""{FIRST_USE}
+        import contextlib, stat
+
+        def pollers():
+            # The number of sockets changes with each wait.
+            for number in descriptors():
+                with contextlib.suppress(OSError):
+                    if not stat.S_ISSOCK(os.fstat(number).st_mode):
+                        yield number
+
+        for hook in (None, repr):
+            with plumeria.Client(on_revoke=hook) as client, client.lock(NAME):
+                print(len(list(pollers())))
+    """)
+    _, without_hook, with_hook = program.finish()
+    assert with_hook == without_hook != "0"
+
+
 @pytest.mark.parametrize("forks", [True, False])
 def test_a_new_client_works_after_a_daemon_has_closed_all_descriptors(script, forks):
     program = script(f"""{FIRST_USE}

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use crate::api::client::LockClient;
 use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
+use crate::shell::background::Background;
 use crate::shell::hooks::releaser::Revocation;
 
 impl LockClient {
@@ -32,7 +33,7 @@ impl LockClient {
         Fut: Future<Output = Result<(), FlushError>> + Send + 'static,
     {
         if !self.is_inherited() {
-            self.parts().releaser.start(self.shared());
+            self.parts().releaser.start(self.shared(), Background::new);
             self.parts()
                 .releaser
                 .on_revoke(&self.parts().locks.context, Arc::new(move |revocation| hook(revocation).boxed()));
@@ -59,7 +60,7 @@ impl LockClient {
 
     fn on_event(&self, event: SessionEvent, hook: Arc<dyn Fn() + Send + Sync>) {
         if !self.is_inherited() {
-            self.parts().releaser.start(self.shared());
+            self.parts().releaser.start(self.shared(), Background::new);
             self.parts().releaser.on_event(event, hook);
         }
     }

@@ -14,6 +14,11 @@ impl Background {
         Ok(Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?)))
     }
 
+    /// A runtime that has no file descriptors.
+    pub(crate) fn without_io() -> io::Result<Self> {
+        Ok(Background(Some(tokio::runtime::Builder::new_current_thread().enable_time().build()?)))
+    }
+
     pub(crate) fn runtime(&self) -> &Runtime {
         self.0.as_ref().expect("taken by drop only")
     }

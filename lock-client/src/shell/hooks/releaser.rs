@@ -100,7 +100,7 @@ impl Releaser {
     }
 
     /// Starts the thread unless it runs. Call this before you set a hook.
-    pub(crate) fn start(&self, shared: &Shared) {
+    pub(crate) fn start(&self, shared: &Shared, runtime: fn() -> io::Result<Background>) {
         let Some(work) = unpoisoned(self.unstarted.lock()).take() else { return };
         // A failed start drops its closure, so the work must outlive that.
         let work = Arc::new(Mutex::new(Some(work)));
@@ -108,7 +108,7 @@ impl Releaser {
             let work = unpoisoned(work.lock()).take();
             OptionFuture::from(work.map(|work| work.run())).await;
         };
-        if let Err(error) = spawn(run(Arc::clone(&work))) {
+        if let Err(error) = runtime().and_then(|runtime| spawn(runtime, run(Arc::clone(&work)))) {
             tracing::error!(%error, "the thread for hooks cannot be started: a hook that blocks delays the lease's renewal");
             drop(shared.handle.spawn(run(work)));
         }
@@ -199,8 +199,7 @@ impl Work {
 }
 
 /// Starts the releaser's thread, which ends with the client.
-fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-    let runtime = Background::new()?;
+fn spawn(runtime: Background, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
     let name = "plumeria-releaser".to_owned();
     std::thread::Builder::new().name(name).spawn(move || runtime.runtime().block_on(work)).map(drop)
 }
