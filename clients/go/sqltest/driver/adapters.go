@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"strconv"
+	"strings"
 
 	plumeria "example.org/plumeria/clients/go"
 	"example.org/plumeria/clients/go/gormfence"
@@ -150,7 +151,16 @@ func (h gormHandle) write(balance string) error {
 	return h.db.Model(&account{ID: 7}).Update("balance", must(strconv.Atoi(balance))).Error
 }
 
-func (h gormHandle) exec(statement string) error { return h.db.Exec(statement).Error }
+func (h gormHandle) exec(statement string) error {
+	// Exec would prepare these statements, which MySQL refuses.
+	if name, ok := strings.CutPrefix(statement, "SAVEPOINT "); ok {
+		return h.db.SavePoint(name).Error
+	}
+	if name, ok := strings.CutPrefix(statement, "ROLLBACK TO SAVEPOINT "); ok {
+		return h.db.RollbackTo(name).Error
+	}
+	return h.db.Exec(statement).Error
+}
 
 func (h gormHandle) finish(commits bool) error {
 	if commits {
