@@ -130,6 +130,7 @@ class Members(Case):
         self.team.wait_until(lambda: get("http://localhost:7180/v1/locks")[0] == 200)
         self.assertIn("<html", get("http://localhost:7180/")[1])
         self.assertEqual(get(f"http://{self.team.address('other-plumeria-web')}:7180/")[0], 0)
+        self.team.wait_until(lambda: "\n" in self.team.read("other-plumeria-1.log"))
         json.loads(self.team.read("other-plumeria-1.log").splitlines()[0])
 
         changed = render(values("a"), "other")
