@@ -16,7 +16,7 @@ from plumeria._functions import has_run
 from plumeria._waiting import wait_async
 
 if TYPE_CHECKING:
-    from plumeria._native import Client, Revocation, Revocations
+    from plumeria._native import Client, Operation, Revocation, Revocations
 
 _log = logging.getLogger("plumeria")
 _FAILED = "the revoke hook for %r failed; the client keeps the lock and tries again"
@@ -90,16 +90,20 @@ class HookTask(Hook):
     """Runs the hook of an `AsyncClient` in the event loop that uses the client."""
 
     task: asyncio.Task[None] | None = None
+    _wait: Operation[Revocation | None] | None = None
 
     def start(self, client: Client) -> None:
         """Starts the task if the running event loop has none."""
         loop = asyncio.get_running_loop()
         if self.task is None or self.task.done() or self.task.get_loop() is not loop:
+            # The task of a closed loop never ends, and its wait would block the queue.
+            if self._wait and self.task and self.task.get_loop().is_closed():
+                self._wait.cancel()
             run = self._run(client.revocations())
             self.task = loop.create_task(run, name="plumeria-hook")
 
     async def _run(self, queue: Revocations) -> None:
-        while (revocation := await _next(queue)) is not None:
+        while (revocation := await self._next(queue)) is not None:
             try:
                 with self._call(revocation):
                     result = self._hook(revocation)
@@ -114,10 +118,12 @@ class HookTask(Hook):
             except Exception:
                 _log.exception(_FAILED, revocation.name)
 
-
-async def _next(queue: Revocations) -> Revocation | None:
-    while True:
-        try:
-            return await wait_async(queue.next())
-        except (OSError, MemoryError):
-            await asyncio.sleep(EXHAUSTED_PAUSE_S)
+    async def _next(self, queue: Revocations) -> Revocation | None:
+        while True:
+            try:
+                wait = queue.next()
+                if asyncio.current_task() is self.task:
+                    self._wait = wait
+                return await wait_async(wait)
+            except (OSError, MemoryError):
+                await asyncio.sleep(EXHAUSTED_PAUSE_S)

@@ -303,6 +303,30 @@ def test_the_thread_of_a_hook_has_no_descriptor_that_could_outlive_a_close(scrip
     assert with_hook == without_hook != "0"
 
 
+def test_a_hook_leaves_a_closed_loop_and_its_task_ends_with_the_close(script):
+    program = script("""
+        import asyncio, logging
+
+        # It reports the task that the closed loop has left behind.
+        logging.getLogger("asyncio").disabled = True
+        client = plumeria.AsyncClient(on_revoke=lambda _: print("flushed"))
+
+        async def use():
+            async with client.lock(NAME, timeout=30):
+                pass
+
+        async def close():
+            await client.close()
+            print(len(asyncio.all_tasks()))
+
+        loop = asyncio.new_event_loop()
+        loop.run_until_complete(use())
+        loop.close()
+        asyncio.run(close())
+    """)
+    assert program.finish() == ["flushed", "1"]
+
+
 @pytest.mark.parametrize("forks", [True, False])
 def test_a_new_client_works_after_a_daemon_has_closed_all_descriptors(script, forks):
     program = script(f"""{FIRST_USE}
