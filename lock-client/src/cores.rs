@@ -38,7 +38,7 @@ pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Bu
     builder
 }
 
-/// Starts the thread for hooks that do not use tokio's I/O. Call this before you set the first hook.
+/// Starts the hooks' thread without tokio's I/O, so no hook of this client may use it. Call this before you set a hook.
 ///
 /// A close does not wait for that thread. Without I/O, it has no file descriptor that could outlive the close (C9).
 pub fn start_hooks_without_io(client: &LockClient) {
