@@ -118,7 +118,8 @@ class _Dispatcher:
                 woken.set_result(None)
 
     def close_if_done(self, loop: asyncio.AbstractEventLoop) -> None:
-        if self.is_retired and not self.waiting and self.doorbell.fileno() >= 0:
+        is_unused = not self.waiting or loop.is_closed()
+        if self.is_retired and is_unused and self.doorbell.fileno() >= 0:
             if not loop.is_closed():
                 loop.remove_reader(self.doorbell.fileno())
             self.doorbell.close()

@@ -304,8 +304,8 @@ def test_the_thread_of_a_hook_has_no_descriptor_that_could_outlive_a_close(scrip
 
 
 def test_a_hook_leaves_a_closed_loop_and_its_task_ends_with_the_close(script):
-    program = script("""
-        import asyncio, logging
+    program = script(f"""{FIRST_USE}
+        import logging
 
         # It reports the task that the closed loop has left behind.
         logging.getLogger("asyncio").disabled = True
@@ -323,8 +323,9 @@ def test_a_hook_leaves_a_closed_loop_and_its_task_ends_with_the_close(script):
         loop.run_until_complete(use())
         loop.close()
         asyncio.run(close())
+        print(len(descriptors() - kept))
     """)
-    assert program.finish() == ["flushed", "1"]
+    assert program.finish()[1:] == ["flushed", "1", "0"]
 
 
 @pytest.mark.parametrize("forks", [True, False])
