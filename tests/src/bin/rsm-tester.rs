@@ -50,8 +50,7 @@ fn main() -> ExitCode {
                 drop(std::io::stdout().flush());
                 let verdict = scenario.run(&programs, *way);
                 let outcome = if verdict.failure.is_none() { "ok" } else { "FAILED" };
-                let again = if verdict.attempts > 1 { format!(", run {}", verdict.attempts) } else { String::new() };
-                println!("{outcome:<6} {:.1} s{again}", verdict.took.as_secs_f64());
+                println!("{outcome:<6} {:.1} s", verdict.took.as_secs_f64());
                 if let Some(failure) = verdict.failure {
                     failed += 1;
                     println!("   {failure}\n{}", verdict.last_words);

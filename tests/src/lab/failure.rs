@@ -12,8 +12,7 @@ pub enum Failure {
     /// Something wrong happened, or something required did not happen before a generous deadline.
     Wrong(String),
     /// Something that a healthy cluster does only if the machine stood still for a while, such as
-    /// an unexpected view change or an expired session. It is an error if the machine did not stand
-    /// still.
+    /// an unexpected view change or an expired session. The test fails, too.
     Disturbed(String),
 }
 

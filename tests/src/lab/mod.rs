@@ -16,9 +16,8 @@
 //!
 //! - Messages are not lost or reordered, except by a partition. The simulator covers that.
 //! - Linux only, because each cluster has its own loopback address.
-//! - An unexpected view change fails a scenario unless this process stood still at that time. If
-//!   only one member stood still, for example because of its disk, the scenario fails without an
-//!   error of the servers.
+//! - A member that gets no CPU time for more than 2 s causes a view change. The scenario then fails
+//!   without an error of the servers.
 #![expect(
     clippy::disallowed_methods,
     reason = "these tests run real processes in real time; the bans are for the simulator"

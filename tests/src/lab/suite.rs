@@ -1,26 +1,12 @@
 //! The list of scenarios and how they run.
-//!
-//! A failure that a standstill of the machine can explain ([`Failure::Disturbed`]) is excused only
-//! if this process itself stood still at that time. The scenario then runs again. Errors of the
-//! servers are never excused.
 
-use std::io::Write;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::cluster::{Blow, last_words};
 use super::failure::{Checked, Failure};
 use super::stage::{Programs, Way};
 use super::{beyond, load, quiet};
-
-/// Interval of the check for standstills.
-const WATCH_TICK: Duration = Duration::from_millis(10);
-/// Shortest standstill that excuses a failure. The shortest lease and silence in the lab are 2 s.
-const STANDSTILL: Duration = Duration::from_millis(500);
-/// Largest number of runs of a scenario.
-const ATTEMPTS: u32 = 4;
 
 type Run = fn(Programs, Way) -> Pin<Box<dyn Future<Output = Checked<()>>>>;
 
@@ -104,32 +90,22 @@ pub const SCENARIOS: [Scenario; 23] = [
 pub struct Verdict {
     /// What went wrong.
     pub failure: Option<Failure>,
-    /// Number of runs.
-    pub attempts: u32,
-    /// Total time.
+    /// Time of the run.
     pub took: Duration,
     /// Ends of the members' logs after a failure.
     pub last_words: String,
 }
 
 impl Scenario {
-    /// Runs the scenario in its own runtime. Runs it again if a standstill of the machine explains
-    /// the failure.
+    /// Runs the scenario once, in its own runtime.
     pub fn run(&self, programs: &Programs, way: Way) -> Verdict {
-        let started = now();
-        for attempt in 1.. {
-            let watch = Standstill::since_now();
-            let failure = self.run_once(programs, way).err();
-            let excused = matches!(failure, Some(Failure::Disturbed(_))) && watch.longest() >= STANDSTILL;
-            if !excused || attempt >= ATTEMPTS {
-                let last_words = if failure.is_some() { last_words() } else { String::new() };
-                return Verdict { failure, attempts: attempt, took: started.elapsed(), last_words };
-            }
-        }
-        unreachable!("the loop ends by its return")
+        let started = Instant::now();
+        let failure = self.check(programs, way).err();
+        let last_words = if failure.is_some() { last_words() } else { String::new() };
+        Verdict { failure, took: started.elapsed(), last_words }
     }
 
-    fn run_once(&self, programs: &Programs, way: Way) -> Checked<()> {
+    fn check(&self, programs: &Programs, way: Way) -> Checked<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on((self.run)(programs.clone(), way))
     }
@@ -141,43 +117,4 @@ impl std::fmt::Display for Way {
         let pause = if self.pause.is_zero() { "at once" } else { "after a pause" };
         write!(f, "{blow}, restart {pause}")
     }
-}
-
-/// Longest time for which this process could not run or write a byte.
-struct Standstill {
-    longest_us: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
-}
-
-impl Standstill {
-    fn since_now() -> Self {
-        let (longest_us, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (longest, end) = (Arc::clone(&longest_us), Arc::clone(&over));
-        std::thread::spawn(move || {
-            let mut file = tempfile::tempfile().ok();
-            while !end.load(Ordering::Relaxed) {
-                let before = now();
-                std::thread::sleep(WATCH_TICK);
-                // An unwritable disk is not a standstill.
-                drop(file.as_mut().map(|file| file.write_all(&[0]).and_then(|()| file.sync_data())));
-                let late = before.elapsed().saturating_sub(WATCH_TICK);
-                longest.fetch_max(u64::try_from(late.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
-            }
-        });
-        Standstill { longest_us, over }
-    }
-
-    fn longest(&self) -> Duration {
-        Duration::from_micros(self.longest_us.load(Ordering::Relaxed))
-    }
-}
-
-impl Drop for Standstill {
-    fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-    }
-}
-
-fn now() -> Instant {
-    Instant::now()
 }
