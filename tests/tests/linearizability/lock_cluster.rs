@@ -22,8 +22,6 @@ const FORCED: &str = "lock/0";
 /// Grants between two events.
 const GRANTS: u64 = 200;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Largest number of runs until a history can be decided.
-const RUNS_MAX: u64 = 4;
 
 #[derive(Clone, Default)]
 struct Course {
@@ -184,12 +182,8 @@ fn history() -> History {
 
 #[test]
 fn answers_to_lock_clients_are_linearizable_while_the_primary_is_killed() {
-    // On a slow machine, more operations overlap, and the search may give up.
-    let is_decided = |history: &History| match check(history, View::Users) {
-        Err(violation) if violation.is_undecided() => false,
-        checked => checked.map_or_else(|violation| panic!("{violation}"), |()| true),
-    };
-    let history = (0..RUNS_MAX).map(|_| history()).find(is_decided).expect("a history that can be judged");
+    let history = history();
+    check(&history, View::Users).unwrap_or_else(|violation| panic!("{violation}"));
 
     // The check must be able to fail. Without the end of one guard, the history is invalid.
     let mut text = Vec::new();
