@@ -101,7 +101,7 @@
     <profile>
       <id>lint</id>
       <modules>
-        <module>bench</module>
+        <module>../../bench/libraries/java</module>
         <module>sqltest</module>
       </modules>
       <build>
@@ -135,7 +135,7 @@
     <profile>
       <id>bench</id>
       <modules>
-        <module>bench</module>
+        <module>../../bench/libraries/java</module>
       </modules>
     </profile>
     <profile>

@@ -26,7 +26,7 @@ use crate::systems::{Plumeria, System};
 use crate::workload::runtime;
 
 const WARM_UP: Duration = Duration::from_millis(500);
-const PYTHON_WORKER: &str = include_str!("../../../clients/python/bench/worker.py");
+const PYTHON_WORKER: &str = include_str!("../../libraries/python/worker.py");
 /// Threads of Plumeria that serve clients. Their number grows with the cores.
 const NETWORK_THREADS: &str = "network";
 const COLUMNS: [&str; 7] = [
@@ -180,7 +180,7 @@ impl Workers {
         system: &str,
         endpoints: &str,
     ) -> Result<Vec<Process>> {
-        let script = programs.join("node/bench/worker.mjs").display().to_string();
+        let script = programs.join("node/worker.mjs").display().to_string();
         let (program, first, processes): (_, &[&str], _) = match language {
             "go" => (programs.join("go"), &[], 1),
             "python" => (programs.join("python/bin/python"), &["-c", PYTHON_WORKER], connections),

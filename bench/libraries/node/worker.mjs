@@ -1,7 +1,7 @@
 // The worker program in Node for bench/run worker. It has one connection, and runs only on Plumeria.
 // bench/comparison/src/workers.rs describes its arguments and its output.
 import { createInterface } from 'node:readline';
-import { connect } from '../index.js';
+import { connect } from 'plumeria';
 
 const NAMES = 2000;
 const [endpoints, , work] = process.argv.slice(3);

@@ -5,6 +5,7 @@
     <groupId>org.example.plumeria</groupId>
     <artifactId>plumeria-parent</artifactId>
     <version>0.1.4</version>
+    <relativePath>../../../clients/java</relativePath>
   </parent>
   <artifactId>plumeria-bench</artifactId>
   <description>Benchmark beside Curator</description>

@@ -22,6 +22,7 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+LIBRARY = HERE.parents[2] / "clients/java"
 CLASS_PATH = f"{HERE}/target/plumeria-bench.jar:{HERE}/target/dependency/*"
 # Each row has its key, its title, and the key and name of the figure that it is divided by.
 ROWS = [
@@ -118,8 +119,8 @@ def main() -> None:
         if shutil.which(program) is None:
             sys.exit(f"{program} is not in PATH")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    build = ["mvn", "-q", "-B", "-Pbench", "-pl", "bench", "-am", "package"]
-    subprocess.run(build, cwd=HERE.parent, stdout=sys.stderr, check=True)
+    build = ["mvn", "-q", "-B", "-Pbench", "-pl", ":plumeria-bench", "-am", "package"]
+    subprocess.run(build, cwd=LIBRARY, stdout=sys.stderr, check=True)
 
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))

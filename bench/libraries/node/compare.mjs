@@ -1,5 +1,4 @@
-// Compares the Node library with the Rust client. Needs the installed package, and `lock-server` and `lockctl` in PATH,
-// all built for release. Copy this file into the folder in which the package is installed, and run it there.
+// Compares the Node library with the Rust client. `bench/run node` builds the package and the programs, and runs it.
 
 import { execFileSync } from 'node:child_process';
 import { connect } from 'plumeria';
