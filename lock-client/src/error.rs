@@ -218,7 +218,7 @@ pub enum CloseError {
     SessionLost,
     /// The revoke hook did not succeed for some locks, which the session still holds. Close again,
     /// or abandon.
-    #[error("{count} locks could not be flushed, '{first}' among them; close again, or abandon")]
+    #[error("{count} locks could not be flushed, '{first}' among them: the revoke hook has not succeeded; close again")]
     Unflushed {
         /// Number of these locks.
         count: usize,
