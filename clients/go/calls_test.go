@@ -266,6 +266,18 @@ func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {
 	expect(t, guard.Release(), ErrLost, "maximum hold")
 }
 
+func TestAJobThatALongerPeriodBlocksLogsAWarning(t *testing.T) {
+	var log lines
+	client, now := commonCluster(t).connect(t, Config{Logf: log.logf}), time.Now()
+	// The run, the same period, a gap after the run, a host whose clock is behind, and a shorter period.
+	for i, seconds := range [][2]time.Duration{{0, 3600}, {0, 3600}, {1, 3601}, {-1, 3599}, {1, 61}} {
+		job := Job{Name: t.Name(), Period: Period{now.Add(seconds[0] * time.Second), now.Add(seconds[1] * time.Second)}}
+		equal(t, must(client.RunJob(limited(t), job, func(context.Context, Run) error { return nil }))(t).Ran, i == 0)
+	}
+	log.await(t, "longer period")
+	equal(t, log.count("longer period"), 1)
+}
+
 func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	run := func(start, end time.Time) (JobResult, error) {

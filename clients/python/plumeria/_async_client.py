@@ -17,7 +17,7 @@ from plumeria._async_locks import (
 )
 from plumeria._functions import has_run
 from plumeria._hooks import HookTask
-from plumeria._once import AsyncRun, OnceResult, periods_of
+from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
 from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
 from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
@@ -108,8 +108,7 @@ class AsyncClient(BaseClient):
         max_hold: float | None = None,
     ) -> OnceResult[R]:
         """Like `Client.run_once`, for a coroutine function."""
-        if not callable(job):
-            raise TypeError(f"the job must be callable, not {job!r}")
+        check_job(job)
         periods = periods_of(period, offset, start, end)
         lock, run = self.lock(name, cache=False, max_hold=max_hold), AsyncRun()
         self._session.prepare(takes_lock=True)

@@ -11,7 +11,7 @@ from plumeria._background import has_other_threads
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
 from plumeria._locks import Claim, Lock, LockSet, RLock
-from plumeria._once import OnceResult, Run, periods_of
+from plumeria._once import OnceResult, Run, check_job, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
 from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
@@ -164,8 +164,7 @@ class Client(BaseClient):
             LockLost: The job's lock was lost.
             Unavailable: No primary answered. The period may count as done.
         """
-        if not callable(job):
-            raise TypeError(f"the job must be callable, not {job!r}")
+        check_job(job)
         check_runs_at_once(job)
         periods = periods_of(period, offset, start, end)
         lock, run = self.lock(name, cache=False, max_hold=max_hold), Run()

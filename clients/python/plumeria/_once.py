@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
+import inspect
 from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
 
 from plumeria import _native
@@ -74,6 +75,21 @@ class Between(NamedTuple):
 
     start: float
     end: float
+
+
+def check_job(job: object) -> None:
+    """Refuses a job whose call is known to fail, before it uses up its period."""
+    if not callable(job):
+        raise TypeError(f"the job must be callable, not {job!r}")
+    # Only a function's own code is certain. A decorator can declare other parameters.
+    function = job.__func__ if inspect.ismethod(job) else job
+    if inspect.isfunction(function) and not hasattr(function, "__signature__"):
+        try:
+            inspect.signature(job, follow_wrapped=False).bind(None)
+        except (TypeError, ValueError):
+            raise TypeError(
+                f"the job {job!r} must take one argument, the run"
+            ) from None
 
 
 def periods_of(

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import datetime
+import functools
 import json
 import os
 import time
@@ -173,10 +175,42 @@ def test_a_wrong_argument_is_named(client, call, cause):
 
 
 def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
-    for job in (None, asyncio.sleep):
+    for job in (
+        None,
+        asyncio.sleep,
+        lambda: None,
+        lambda run, other: None,
+        client.close,
+    ):
         with pytest.raises(TypeError):
             client.run_once(name, job, **ONCE)
     assert client.run_once(name, repr, **ONCE).status == "ran"
+
+
+def test_a_decorator_can_supply_further_arguments_of_a_job(client, name):
+    def job(run, factor):
+        return factor
+
+    wrapper = functools.wraps(job)(lambda run: job(run, 2))
+    assert client.run_once(name, wrapper, **ONCE).value == 2
+
+
+def test_a_job_that_a_longer_period_blocks_logs_a_warning(name, caplog):
+    now = datetime.datetime.now(datetime.timezone.utc)
+
+    def run(job, start_s, end_s):
+        start, end = (now + datetime.timedelta(seconds=s) for s in (start_s, end_s))
+        return client.run_once(name, job, start=start, end=end).status
+
+    with plumeria.Client() as client:
+        assert run(repr, 0, 3600) == "ran"
+        # The same period, a gap after the run, and a host whose clock is behind.
+        assert {run(never, 0, 3600), run(never, 1, 3601), run(never, -1, 3599)} == {
+            "done"
+        }
+        assert run(never, 1, 61) == "done"
+        until(lambda: "longer period" in caplog.text)
+    assert caplog.text.count("longer period") == 1
 
 
 def test_a_period_that_is_no_number_is_named(client):

@@ -7,7 +7,11 @@ use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, 
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, Held, Purpose, Sessions, Wait};
+use super::{Error, EventKind, Held, Purpose, Sessions, Wait};
+
+/// Warning for a call whose period lies inside the marked one, and ends earlier.
+const LONGER_PERIOD: &str = "the job is skipped, because a run with a longer period has marked this time; \
+    give each job its own name, or use 'lockctl delete-mark' after a change of the period";
 
 /// A job in one period.
 #[derive(Clone, Debug)]
@@ -67,7 +71,12 @@ impl Sessions {
                 }
                 Turn::Run(held)
             }
-            Once::Done(mark) => Turn::Done(mark),
+            Once::Done(mark) => {
+                if mark.period.from_ms() <= job.period.from_ms() && job.period.until_ms() < mark.period.until_ms() {
+                    self.reporter.report(EventKind::Blocked, format_args!("'{}': {LONGER_PERIOD}", job.name));
+                }
+                Turn::Done(mark)
+            }
             Once::Active(holder) => Turn::Active(holder),
         })
     }

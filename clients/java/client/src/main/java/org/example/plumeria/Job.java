@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Objects;
@@ -190,10 +191,8 @@ public final class Job {
         boolean runs = false;
         try {
             Run run = new Run(guard, start, end, retries);
-            Answers.Party other = run.begin();
-            Turn turn = other == null
-                    ? new Turn(Turn.Status.RUNS, null, run)
-                    : new Turn(Turn.Status.DONE, Party.of(other), null);
+            Answers.Mark other = run.begin();
+            Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
             runs = other == null;
             return turn;
         } finally {
@@ -201,6 +200,15 @@ public final class Job {
                 guard.state.release(true);
             }
         }
+    }
+
+    private Turn skippedFor(Answers.Mark mark) {
+        if (mark.fromMs() <= start.toEpochMilli() && end.toEpochMilli() < mark.untilMs()) {
+            String cause = "' is skipped, because a run with a longer period has marked this time; ";
+            String remedy = "give each job its own name, or use 'lockctl delete-mark' after a change of the period";
+            client.clerk.log(Level.WARNING, "the job '" + name + cause + remedy, null);
+        }
+        return new Turn(Turn.Status.DONE, Party.of(mark.by()), null);
     }
 
     private @Nullable Party activeRun() throws InterruptedException {

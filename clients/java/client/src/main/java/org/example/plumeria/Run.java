@@ -34,12 +34,12 @@ final class Run {
         startedMs = clerk.settings.timeOfDayMs().getAsLong();
     }
 
-    /** Returns the run that has marked the period, or null if the period belongs to this one (L35). */
-    Answers.@Nullable Party begin() throws InterruptedException {
+    /** Returns the mark of another run, or null if the period belongs to this one (L35). */
+    Answers.@Nullable Mark begin() throws InterruptedException {
         Optional<Written> begun = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess));
         isOpen.set(begun.isPresent());
         Written written = begun.isPresent() ? begun.get() : mark(write, marksOnSuccess);
-        return guard.checked(written).takenBy();
+        return guard.checked(written).taken();
     }
 
     void succeed() throws InterruptedException {

@@ -137,7 +137,7 @@ public final class TaskLock implements AutoCloseable {
         try {
             Written answer = guard.ask(Call.setMark(guard.nextWrite(), ms, ms + 1, ms, true));
             // Only a name without a mark can reach the limit on marks.
-            return answer.limit() != null || guard.checked(answer).takenBy() == null;
+            return answer.limit() != null || guard.checked(answer).taken() == null;
         } catch (RefusedException e) {
             // This task needs no mark of its own, so a wrong clock must not stop it.
             guard.state.clerk.log(Level.WARNING, "'" + guard.name() + "' runs without a check of its mark", e);

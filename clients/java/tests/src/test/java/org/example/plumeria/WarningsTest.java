@@ -10,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
@@ -54,6 +55,18 @@ class WarningsTest {
         return LINES.stream()
                 .filter(line -> line.contains("'" + name + "'") && line.contains(text))
                 .count();
+    }
+
+    @Test
+    void aLongerPeriodBlocksAJob(Plumeria client) throws Exception {
+        Instant now = Instant.now();
+        // The run, the same period, a gap after the run, a host whose clock is behind, and a shorter period.
+        for (int[] seconds : new int[][] {{0, 3600}, {0, 3600}, {1, 3601}, {-1, 3599}, {1, 61}}) {
+            client.job("shortened", now.plusSeconds(seconds[0]), now.plusSeconds(seconds[1]))
+                    .runOnce(guard -> {});
+        }
+        awaitLine("shortened", "longer period");
+        assertEquals(1, count("shortened", "longer period"));
     }
 
     @Test

@@ -83,7 +83,7 @@ public final class Answers {
     public record Written(
             boolean isHeld,
             @Nullable String limit,
-            @Nullable Party takenBy) {
+            @Nullable Mark taken) {
         static Written readPublished(Decoder in) throws ProtocolException {
             int variant = in.variant(3);
             return new Written(variant != 1, variant == 2 ? in.text() : null, null);
@@ -119,14 +119,18 @@ public final class Answers {
             }
         }
 
-        private static Party readMark(Decoder in) throws ProtocolException {
+        private static Mark readMark(Decoder in) throws ProtocolException {
             in.text();
-            for (int time = 0; time < 3; time++) {
-                in.number();
-            }
-            return new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null);
+            long fromMs = in.number();
+            long untilMs = in.number();
+            in.number();
+            Party by = new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null);
+            return new Mark(fromMs, untilMs, by);
         }
     }
+
+    /** The marked period of a job in ms since 1970, and the run that has marked it. */
+    public record Mark(long fromMs, long untilMs, Party by) {}
 
     /** A holder, a waiter, or the run that has set a mark. */
     public record Party(

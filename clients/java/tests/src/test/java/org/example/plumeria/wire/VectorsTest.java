@@ -26,6 +26,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.FutureTask;
 import org.example.plumeria.wire.Answers.Changes;
+import org.example.plumeria.wire.Answers.Mark;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Answers.Party;
@@ -47,6 +48,7 @@ class VectorsTest {
     private static final Call.Write WRITE = new Call.Write(7, "a", TOKEN, 3);
     private static final Position POSITION = new Position(-1, 128);
     private static final Party HOLDER = new Party(7, "indexer", "höst", 70000, true, TOKEN, null);
+    private static final Mark MARK = new Mark(1_800_000_000_000L, 1_800_003_600_000L, HOLDER);
     private static final Party WAITER = new Party(7, "indexer", "höst", 70000, false, 0, null);
     private static final Map<String, Call<?>> CALLS = Map.ofEntries(
             Map.entry("open_with", Call.open(NONCE, 15000, "indexer", "höst", 70000, 200)),
@@ -191,7 +193,7 @@ class VectorsTest {
             assertEquals(new Written(false, null, null), answer(call + "/not_held"));
             assertEquals(new Written(true, "full", null), answer(call + "/limit"));
         }
-        assertEquals(new Written(true, null, HOLDER), answer("set_mark/taken"));
+        assertEquals(new Written(true, null, MARK), answer("set_mark/taken"));
         Row row = new Row("a/2", List.of(HOLDER.with(true, "10.0.0.7:80"), HOLDER), List.of(WAITER));
         assertEquals(new Page(200, List.of(row), true, POSITION), answer("read_locks"));
         assertEquals(new Page(200, List.of(), false, null), answer("read_locks/none"));
@@ -208,7 +210,7 @@ class VectorsTest {
         assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew_waits/ended")).refusal().kind);
         assertEquals(new Answers.SessionWaits(-1, 130, List.of(5L, 128L)), answer("list_waits"));
         assertEquals(Optional.of(new Written(true, null, null)), answer("begin_run"));
-        assertEquals(Optional.of(new Written(true, null, HOLDER)), answer("begin_run/taken"));
+        assertEquals(Optional.of(new Written(true, null, MARK)), answer("begin_run/taken"));
         assertEquals(Optional.of(new Written(false, null, null)), answer("begin_run/not_held"));
         assertEquals(Optional.empty(), answer("begin_run/older_member"));
         assertEquals(true, answer("end_run"));
