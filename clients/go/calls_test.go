@@ -266,16 +266,27 @@ func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {
 	expect(t, guard.Release(), ErrLost, "maximum hold")
 }
 
-func TestAJobThatALongerPeriodBlocksLogsAWarning(t *testing.T) {
+func TestAJobThatAnotherScheduleBlocksLogsAWarning(t *testing.T) {
 	var log lines
-	client, now := commonCluster(t).connect(t, Config{Logf: log.logf}), time.Now()
-	// The run, the same period, a gap after the run, a host whose clock is behind, and a shorter period.
-	for i, seconds := range [][2]time.Duration{{0, 3600}, {0, 3600}, {1, 3601}, {-1, 3599}, {1, 61}} {
-		job := Job{Name: t.Name(), Period: Period{now.Add(seconds[0] * time.Second), now.Add(seconds[1] * time.Second)}}
-		equal(t, must(client.RunJob(limited(t), job, func(context.Context, Run) error { return nil }))(t).Ran, i == 0)
+	client, ctx := commonCluster(t).connect(t, Config{Logf: log.logf}), limited(t)
+	work := func(context.Context, Run) error { return nil }
+	// No boundary of these periods falls into the test.
+	const day = 24 * time.Hour
+	now := time.Duration(time.Now().UnixNano())
+	daily, shifted := Schedule{Period: day, Offset: (now - time.Hour) % day}, Schedule{Period: day, Offset: (now + time.Hour) % day}
+	for _, name := range []string{"quiet", "loud"} {
+		equal(t, must(client.RunOnce(ctx, t.Name()+name, daily, work))(t).Ran, true)
 	}
-	log.await(t, "longer period")
-	equal(t, log.count("longer period"), 1)
+	equal(t, must(client.RunOnce(ctx, t.Name()+"quiet", daily, work))(t).Ran, false)
+	gap := Job{Name: t.Name() + "quiet", Period: Period{time.Now(), time.Now().Add(time.Minute)}}
+	equal(t, must(client.RunJob(ctx, gap, work))(t).Ran, false)
+	// A host whose clock is ahead has marked a later period.
+	later := Job{Name: t.Name() + "quiet/later", Period: Period{time.Now().Add(4 * time.Minute), time.Now().Add(time.Hour)}}
+	equal(t, must(client.RunJob(ctx, later, work))(t).Ran, true)
+	equal(t, must(client.RunOnce(ctx, later.Name, Schedule{Period: time.Second}, work))(t).Ran, false)
+	equal(t, must(client.RunOnce(ctx, t.Name()+"loud", shifted, work))(t).Ran, false)
+	log.await(t, `loud" is skipped`)
+	equal(t, log.count("quiet"), 0)
 }
 
 func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {

@@ -82,7 +82,14 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	if err != nil {
 		return Once{}, err
 	}
-	return c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
+	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
+	// Two periods of one schedule are equal or do not overlap.
+	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
+		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
+		c.warn("plumeria: the job %q is skipped, because a run with another period or offset has marked this time; "+
+			"give each job its own name, or use 'lockctl delete-mark' after a change", name)
+	}
+	return once, err
 }
 
 // RunJob is like [Client.RunOnce] for a period with any start and end, such as a month or a local day.
@@ -117,7 +124,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 		}
 	}()
 	guard.isJob = true
-	record := runRecord{client: c, guard: guard, job: job, started: started}
+	record := runRecord{guard: guard, job: job, started: started}
 	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
 		return once, err
 	}
@@ -159,7 +166,6 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 
 // runRecord stores a run in the cluster. While a member has an older version, a run has a mark but no outcome.
 type runRecord struct {
-	client  *Client
 	guard   *Guard
 	job     Job
 	started time.Time
@@ -182,10 +188,6 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 		return nil, err
 	}
 	if taken := answer.Taken; taken != nil {
-		if taken.From.UnixMilli() <= period.Start.UnixMilli() && period.End.UnixMilli() < taken.Until.UnixMilli() {
-			r.client.warn("plumeria: the job %q is skipped, because a run with a longer period has marked this time; "+
-				"give each job its own name, or use 'lockctl delete-mark' after a change of the period", r.job.Name)
-		}
 		return &Mark{Process(taken.Process), Period{taken.From, taken.Until}, taken.Started, taken.Token}, nil
 	}
 	return nil, r.guard.writeError(*answer)

@@ -143,13 +143,18 @@ impl Client {
 
     /// See [`Sessions::run_once`].
     pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
-        self.run_once_for(job, Purpose::Guard)
+        self.run_once_for(job, Purpose::Guard, false)
     }
 
-    /// Like [`Client::run_once`], also for a block.
-    pub fn run_once_for(&self, job: Job, purpose: Purpose) -> impl Future<Output = Result<Turn, Error>> + use<> {
+    /// Like [`Client::run_once`], also for a block or a regular job.
+    pub fn run_once_for(
+        &self,
+        job: Job,
+        purpose: Purpose,
+        is_regular: bool,
+    ) -> impl Future<Output = Result<Turn, Error>> + use<> {
         let sessions = self.sessions();
-        async move { sessions.run_once(&job, purpose).await.map(Turn::from) }
+        async move { sessions.run_once(&job, purpose, is_regular).await.map(Turn::from) }
     }
 
     /// See [`Sessions::inspect`].

@@ -163,8 +163,10 @@ impl Client {
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
+            let is_regular = schedule.period.is_some();
             let job = Job { name, period: schedule.period()?, retry, max_hold: from_ms(max_hold_ms)? };
-            Ok(self.client.run_once_for(job, purpose_of(purpose)).map_ok(move |turn| Decision::keep(turn, &table)))
+            let turn = self.client.run_once_for(job, purpose_of(purpose), is_regular);
+            Ok(turn.map_ok(move |turn| Decision::keep(turn, &table)))
         })
     }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import inspect
+import types
 from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
 
 from plumeria import _native
@@ -79,11 +80,13 @@ class Between(NamedTuple):
 
 def check_job(job: object) -> None:
     """Refuses a job whose call is known to fail, before it uses up its period."""
+    # Only a plain function's own code is certain. A decorator can declare other
+    # parameters, and a proxy can pass for a function in `isinstance`.
+    function = job.__func__ if type(job) is types.MethodType else job
+    is_plain = type(function) is types.FunctionType
     if not callable(job):
         raise TypeError(f"the job must be callable, not {job!r}")
-    # Only a function's own code is certain. A decorator can declare other parameters.
-    function = job.__func__ if inspect.ismethod(job) else job
-    if inspect.isfunction(function) and not hasattr(function, "__signature__"):
+    if is_plain and not hasattr(function, "__signature__"):
         try:
             inspect.signature(job, follow_wrapped=False).bind(None)
         except (TypeError, ValueError):

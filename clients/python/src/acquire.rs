@@ -113,7 +113,8 @@ pub(crate) fn begin_once(
     let (request, object) = (this.get(), this.clone().unbind());
     let period = periods.current().map_err(exception)?;
     let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
-    let turn = request.client.get().client.run_once_for(job, purpose_of_block(this, caller));
+    let is_regular = matches!(periods, Periods::Every { .. });
+    let turn = request.client.get().client.run_once_for(job, purpose_of_block(this, caller), is_regular);
     Ok(Operation::converting(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);

@@ -191,26 +191,34 @@ def test_a_decorator_can_supply_further_arguments_of_a_job(client, name):
     def job(run, factor):
         return factor
 
-    wrapper = functools.wraps(job)(lambda run: job(run, 2))
-    assert client.run_once(name, wrapper, **ONCE).value == 2
+    class Proxy:
+        __class__ = type(job)
+
+        def __getattr__(self, key):
+            return getattr(job, key)
+
+        def __call__(self, run):
+            return job(run, 2)
+
+    wrappers = [functools.wraps(job)(lambda run: job(run, 2)), Proxy()]
+    for number, wrapper in enumerate(wrappers):
+        assert client.run_once(f"{name}/{number}", wrapper, **ONCE).value == 2
 
 
-def test_a_job_that_a_longer_period_blocks_logs_a_warning(name, caplog):
+def test_a_job_that_another_schedule_blocks_logs_a_warning(client, name, caplog):
     now = datetime.datetime.now(datetime.timezone.utc)
-
-    def run(job, start_s, end_s):
-        start, end = (now + datetime.timedelta(seconds=s) for s in (start_s, end_s))
-        return client.run_once(name, job, start=start, end=end).status
-
-    with plumeria.Client() as client:
-        assert run(repr, 0, 3600) == "ran"
-        # The same period, a gap after the run, and a host whose clock is behind.
-        assert {run(never, 0, 3600), run(never, 1, 3601), run(never, -1, 3599)} == {
-            "done"
-        }
-        assert run(never, 1, 61) == "done"
-        until(lambda: "longer period" in caplog.text)
-    assert caplog.text.count("longer period") == 1
+    quiet, loud = f"{name}/quiet", f"{name}/loud"
+    for job in (quiet, loud):
+        assert client.run_once(job, repr, **ONCE).status == "ran"
+    client.run_once(quiet, never, **ONCE)
+    client.run_once(quiet, never, start=now, end=now + datetime.timedelta(minutes=1))
+    # A host whose clock is ahead has marked a later period.
+    start, end = (now + datetime.timedelta(minutes=minutes) for minutes in (4, 5))
+    client.run_once(f"{quiet}/later", repr, start=start, end=end)
+    client.run_once(f"{quiet}/later", never, period=1)
+    client.run_once(loud, never, period=YEAR, offset=(ONCE["offset"] - 3600) % YEAR)
+    until(lambda: f"'{loud}': the job is skipped" in caplog.text)
+    assert quiet not in caplog.text
 
 
 def test_a_period_that_is_no_number_is_named(client):

@@ -119,9 +119,10 @@ impl Client {
     pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
         let period = job.current_period().map_err(|error| error.about(&name))?;
+        let is_regular = matches!(job.periods, Periods::Every(_));
         let job = engine::Job { name, period, retry: job.retry, max_hold: job.max_hold };
         let sessions = self.sessions_outside_hook()?;
-        Ok(match Box::pin(sessions.run_once(&job, nesting::purpose(sessions, [&job.name]))).await? {
+        Ok(match Box::pin(sessions.run_once(&job, nesting::purpose(sessions, [&job.name]), is_regular)).await? {
             Turn::Run(held) if held.begin_block() => Ok(Guard::held(held)),
             Turn::Run(_) => return Err(Error::closed().about(&job.name)),
             Turn::Done(mark) => Err(Outcome::Done(mark)),

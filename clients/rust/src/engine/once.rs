@@ -9,9 +9,9 @@ use super::guard::Guard;
 use super::session::Session;
 use super::{Error, EventKind, Held, Purpose, Sessions, Wait};
 
-/// Warning for a call whose period lies inside the marked one, and ends earlier.
-const LONGER_PERIOD: &str = "the job is skipped, because a run with a longer period has marked this time; \
-    give each job its own name, or use 'lockctl delete-mark' after a change of the period";
+/// Warning for a job that another schedule blocks.
+const OTHER_SCHEDULE: &str = "the job is skipped, because a run with another period or offset has marked this time; \
+    give each job its own name, or use 'lockctl delete-mark' after a change";
 
 /// A job in one period.
 #[derive(Clone, Debug)]
@@ -37,11 +37,11 @@ pub enum Turn {
 }
 
 impl Sessions {
-    /// Decides whether the caller runs the job.
+    /// Decides whether the caller runs the job. `is_regular` says that all its periods have one length and offset.
     ///
     /// # Errors
     /// The caller must not run the job.
-    pub async fn run_once(&self, job: &Job, purpose: Purpose) -> Result<Turn, Error> {
+    pub async fn run_once(&self, job: &Job, purpose: Purpose, is_regular: bool) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
         let attempt = |session: Arc<Session>| async move {
@@ -72,8 +72,9 @@ impl Sessions {
                 Turn::Run(held)
             }
             Once::Done(mark) => {
-                if mark.period.from_ms() <= job.period.from_ms() && job.period.until_ms() < mark.period.until_ms() {
-                    self.reporter.report(EventKind::Blocked, format_args!("'{}': {LONGER_PERIOD}", job.name));
+                // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
+                if is_regular && mark.period != job.period && mark.period.from_ms() < job.period.until_ms() {
+                    self.reporter.report(EventKind::Blocked, format_args!("'{}': {OTHER_SCHEDULE}", job.name));
                 }
                 Turn::Done(mark)
             }

@@ -64,7 +64,7 @@ pub enum EventKind {
     /// The client is closed. This is the last event.
     Closed,
     /// An acquire waits for a block of the client that has lost the same lock and still runs, or passes that block.
-    /// Or the mark of a longer period keeps a job from running.
+    /// This kind also reports a job that the mark of another schedule blocks.
     Blocked,
 }
 

@@ -34,15 +34,26 @@ public final class Job {
     private final String name;
     private final Instant start;
     private final Instant end;
+    /** Whether all periods of the job have one length and offset. */
+    private final boolean isRegular;
+
     private final boolean retries;
     private final LockRequest lock;
 
-    Job(Plumeria client, String name, Instant start, Instant end, boolean retries, LockRequest lock) {
+    Job(
+            Plumeria client,
+            String name,
+            Instant start,
+            Instant end,
+            boolean isRegular,
+            boolean retries,
+            LockRequest lock) {
         checkPeriod(start, Duration.between(start, end));
         this.client = client;
         this.name = name;
         this.start = start;
         this.end = end;
+        this.isRegular = isRegular;
         this.retries = retries;
         this.lock = lock;
     }
@@ -54,7 +65,15 @@ public final class Job {
                     "the offset must be at least 0 and shorter than the period, not " + offset);
         }
         long startMs = now.toEpochMilli() - Math.floorMod(now.toEpochMilli() - offset.toMillis(), period.toMillis());
-        return client.job(name, Instant.ofEpochMilli(startMs), Instant.ofEpochMilli(startMs + period.toMillis()));
+        Instant end = Instant.ofEpochMilli(startMs + period.toMillis());
+        return new Job(
+                client,
+                name,
+                Instant.ofEpochMilli(startMs),
+                end,
+                true,
+                false,
+                client.request(name).cache(false));
     }
 
     static void checkPeriod(Instant start, Duration length) {
@@ -87,7 +106,7 @@ public final class Job {
      * @return a new job
      */
     public Job retryAfterFailure() {
-        return new Job(client, name, start, end, true, lock);
+        return new Job(client, name, start, end, isRegular, true, lock);
     }
 
     /**
@@ -97,7 +116,7 @@ public final class Job {
      * @return a new job
      */
     public Job maxHold(Duration maxHold) {
-        return new Job(client, name, start, end, retries, lock.maxHold(maxHold));
+        return new Job(client, name, start, end, isRegular, retries, lock.maxHold(maxHold));
     }
 
     /**
@@ -203,9 +222,11 @@ public final class Job {
     }
 
     private Turn skippedFor(Answers.Mark mark) {
-        if (mark.fromMs() <= start.toEpochMilli() && end.toEpochMilli() < mark.untilMs()) {
-            String cause = "' is skipped, because a run with a longer period has marked this time; ";
-            String remedy = "give each job its own name, or use 'lockctl delete-mark' after a change of the period";
+        boolean isSame = mark.fromMs() == start.toEpochMilli() && mark.untilMs() == end.toEpochMilli();
+        // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
+        if (isRegular && !isSame && mark.fromMs() < end.toEpochMilli()) {
+            String cause = "' is skipped, because a run with another period or offset has marked this time; ";
+            String remedy = "give each job its own name, or use 'lockctl delete-mark' after a change";
             client.clerk.log(Level.WARNING, "the job '" + name + cause + remedy, null);
         }
         return new Turn(Turn.Status.DONE, Party.of(mark.by()), null);

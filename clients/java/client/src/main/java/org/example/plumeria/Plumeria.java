@@ -185,7 +185,7 @@ public final class Plumeria implements AutoCloseable {
      * @return the job
      */
     public Job job(String name, Instant start, Instant end) {
-        return new Job(this, name, start, end, false, request(name).cache(false));
+        return new Job(this, name, start, end, false, false, request(name).cache(false));
     }
 
     /**

@@ -58,15 +58,22 @@ class WarningsTest {
     }
 
     @Test
-    void aLongerPeriodBlocksAJob(Plumeria client) throws Exception {
+    void anotherScheduleBlocksAJob(Plumeria client) throws Exception {
         Instant now = Instant.now();
-        // The run, the same period, a gap after the run, a host whose clock is behind, and a shorter period.
-        for (int[] seconds : new int[][] {{0, 3600}, {0, 3600}, {1, 3601}, {-1, 3599}, {1, 61}}) {
-            client.job("shortened", now.plusSeconds(seconds[0]), now.plusSeconds(seconds[1]))
-                    .runOnce(guard -> {});
+        Duration day = Duration.ofDays(1);
+        // No boundary of these periods falls into the test.
+        Duration offset = Duration.ofSeconds((now.getEpochSecond() - 3600) % day.toSeconds());
+        Duration shifted = Duration.ofSeconds((now.getEpochSecond() + 3600) % day.toSeconds());
+        for (String name : List.of("job/quiet", "job/quiet", "job/loud")) {
+            client.job(name, day, offset).runOnce(guard -> {});
         }
-        awaitLine("shortened", "longer period");
-        assertEquals(1, count("shortened", "longer period"));
+        client.job("job/quiet", now, now.plusSeconds(60)).runOnce(guard -> {});
+        // A host whose clock is ahead has marked a later period.
+        client.job("job/later", now.plusSeconds(240), now.plusSeconds(300)).runOnce(guard -> {});
+        client.job("job/later", Duration.ofSeconds(1), Duration.ZERO).runOnce(guard -> {});
+        client.job("job/loud", day, shifted).retryAfterFailure().runOnce(guard -> {});
+        awaitLine("job/loud", "another period");
+        assertEquals(0, count("job/quiet", "") + count("job/later", ""));
     }
 
     @Test
