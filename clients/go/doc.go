@@ -19,5 +19,5 @@
 // After its use, a lock can stay cached. See [Caching].
 //
 // Comments cite the rules of the protocol by their numbers, such as L13. They are listed in
-// lock-protocol/src/lib.rs. Those of the contract, such as C3, are in docs/clients/contract.md.
+// crates/lock-protocol/src/lib.rs. Those of the contract, such as C3, are in docs/clients/contract.md.
 package plumeria

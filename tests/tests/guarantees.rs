@@ -143,17 +143,13 @@ fn the_index_links_to_every_page() {
 #[test]
 fn every_source_file_that_a_page_names_exists() {
     const FOLDERS: &[&str] = &[
-        "wire/",
-        "lock-protocol/",
+        "crates/",
         "nvm-log/",
         "paxos/",
         "rsm/",
-        "rsm-service/",
         "lock-client/",
         "lock-server/",
-        "lock-http/",
         "lockctl/",
-        "daemon/",
         "lock-journal/",
         "clients/",
         "yfs/",

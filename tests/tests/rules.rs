@@ -1,4 +1,4 @@
-//! Checks the two lists of protocol rules: L1, L2 and so on in `lock-protocol/src/lib.rs`, and S1,
+//! Checks the two lists of protocol rules: L1, L2 and so on in `crates/lock-protocol/src/lib.rs`, and S1,
 //! S2 and so on in `rsm/src/lib.rs`.
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// The letter of the rules, the file with the list, and where the paths in that list start.
 const LISTS: [(char, &str, &[&str]); 2] =
-    [('L', "lock-protocol/src/lib.rs", &["."]), ('S', "rsm/src/lib.rs", &["rsm/src/core", "rsm/src", "."])];
+    [('L', "crates/lock-protocol/src/lib.rs", &["."]), ('S', "rsm/src/lib.rs", &["rsm/src/core", "rsm/src", "."])];
 
 #[test]
 fn each_protocol_rule_names_the_existing_files_that_enforce_it() {

@@ -80,7 +80,7 @@ impl Versions {
     }
 }
 
-/// Replaces the revision in a welcome that accepts a member. `wire/src/hello.rs` has the layout.
+/// Replaces the revision in a welcome that accepts a member. `crates/wire/src/hello.rs` has the layout.
 async fn relay(mut caller: TcpStream, real: String, revision: u32) -> std::io::Result<()> {
     let mut member = TcpStream::connect(real).await?;
     caller.set_nodelay(true).and(member.set_nodelay(true))?;

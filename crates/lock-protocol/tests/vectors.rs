@@ -12,12 +12,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tarpc::{ClientMessage, Response, ServerError};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/vectors.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/vectors.txt");
 /// Calls that the libraries for Go and Java do not make.
-const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/operator-vectors.txt");
-const TRANSFER_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/transfer-vectors.txt");
+const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/operator-vectors.txt");
+const TRANSFER_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/transfer-vectors.txt");
 const HEADER: &str = "\
-# Frames of the client protocol, written by lock-protocol/tests/vectors.rs.
+# Frames of the client protocol, written by crates/lock-protocol/tests/vectors.rs.
 # Each line has a name and a whole frame in hexadecimal. The comment above it shows the message.
 # All calls have the id 300 and a deadline of 3600 s.
 ";
