@@ -1,5 +1,5 @@
 // The worker program in Node for bench/run worker. It has one connection, and runs only on Plumeria.
-// bench/comparison/src/workers.rs describes its arguments and its output.
+// bench/comparison/src/workers/mod.rs describes its arguments and its output.
 import { createInterface } from 'node:readline';
 import { connect } from 'plumeria';
 

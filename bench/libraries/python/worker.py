@@ -1,6 +1,6 @@
 """The worker program in Python for bench/run worker. It has one connection.
 
-bench/comparison/src/workers.rs describes its arguments and its output.
+bench/comparison/src/workers/mod.rs describes its arguments and its output.
 """
 
 from __future__ import annotations

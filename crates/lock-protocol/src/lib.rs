@@ -70,16 +70,16 @@
 //!   releases a revoked grant that it does not know.
 //!   (`lock-server/src/core/machine/requests.rs`)
 //! - **L13, one request.** A session has at most one unanswered request for each lock, apart from a
-//!   cancel and the release of a grant that the client does not know. (`lock-client/src/core/cache.rs`)
+//!   cancel and the release of a grant that the client does not know. (`lock-client/src/core/cache/mod.rs`)
 //! - **L14, fair turns.** After a revoke the client serves only local users that already wait, at
-//!   most 16 of them. (`lock-client/src/core/cache.rs`)
+//!   most 16 of them. (`lock-client/src/core/cache/mod.rs`)
 //! - **L15, upgrade.** An upgrade succeeds at once or changes nothing, so no session waits for an
 //!   exclusive lock while it holds the lock shared. (`lock-server/src/core/machine/table.rs`)
 //! - **L16, second path.** The answer to a keep-alive repeats the session's revokes, and the client
 //!   attaches the session again if no notice delivered them. A revoke that it omits has ended.
 //!   (`lock-client/src/core/exchange.rs`)
 //! - **L17, flush first.** The client gives back a used lock only after the owner's revoke hook has
-//!   succeeded. (`lock-client/src/core/cache.rs`)
+//!   succeeded. (`lock-client/src/core/cache/mod.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
 //!   server has queued the client. (`lock-client/src/shell/locks/acquire.rs`)
 //! - **L19, lock sets.** A lock set has one place in all its queues, holds nothing while it waits,
@@ -103,7 +103,7 @@
 //!   the ops and once, or it is told to read the state again.
 //!   (`lock-server/src/core/primary/change_log.rs`)
 //! - **L27, value.** A value belongs to one grant. The client releases such a grant after its last
-//!   use instead of caching it. (`lock-client/src/core/cache.rs`)
+//!   use instead of caching it. (`lock-client/src/core/cache/mod.rs`)
 //! - **L28, promise.** The client gives up a grant in use only when its guards are dropped, or the
 //!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
@@ -111,9 +111,9 @@
 //! - **L30, attach.** A session proves its nonce on each connection before it sends a request there, and its
 //!   notices go to the connection that did so last. (`lock-server/src/shell/edge/sessions.rs`)
 //! - **L31, shared connection.** An answer renews or ends only the session that it names.
-//!   (`lock-client/src/core/clerk.rs`)
+//!   (`lock-client/src/core/clerk/mod.rs`)
 //! - **L32, spread.** A client that loses its primary waits for a random part of the time that this primary
-//!   has announced, and adds that time to its timeouts. (`lock-client/src/core/clerk.rs`)
+//!   has announced, and adds that time to its timeouts. (`lock-client/src/core/clerk/mod.rs`)
 //! - **L33, permit.** A semaphore grants only its first waiter, and only if the weights of all
 //!   holders then stay within that request's limit. (`lock-server/src/core/machine/semaphores.rs`)
 //! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and

@@ -1,5 +1,5 @@
 // Command workers is the worker program in Go for bench/run worker. Each connection has a goroutine.
-// bench/comparison/src/workers.rs describes its arguments and its output.
+// bench/comparison/src/workers/mod.rs describes its arguments and its output.
 package main
 
 import (

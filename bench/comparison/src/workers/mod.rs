@@ -26,7 +26,7 @@ use crate::systems::{Plumeria, System};
 use crate::workload::runtime;
 
 const WARM_UP: Duration = Duration::from_millis(500);
-const PYTHON_WORKER: &str = include_str!("../../libraries/python/worker.py");
+const PYTHON_WORKER: &str = include_str!("../../../libraries/python/worker.py");
 /// Threads of Plumeria that serve clients. Their number grows with the cores.
 const NETWORK_THREADS: &str = "network";
 const COLUMNS: [&str; 7] = [

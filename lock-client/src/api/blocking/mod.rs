@@ -407,16 +407,16 @@ mod tests {
 
     #[test]
     fn the_blocking_client_has_every_function_of_the_async_client() {
-        let here = concat!(include_str!("blocking.rs"), include_str!("blocking/semaphores.rs"));
+        let here = concat!(include_str!("mod.rs"), include_str!("semaphores.rs"));
         let parts = [
-            include_str!("claim.rs"),
-            include_str!("hooks.rs"),
-            include_str!("operator/of_client.rs"),
-            include_str!("sets.rs"),
-            include_str!("watch.rs"),
+            include_str!("../claim.rs"),
+            include_str!("../hooks.rs"),
+            include_str!("../operator/of_client.rs"),
+            include_str!("../sets.rs"),
+            include_str!("../watch.rs"),
         ];
-        let jobs = [include_str!("once.rs"), include_str!("semaphores.rs")];
-        let client = include_str!("client.rs").to_owned() + &parts.concat() + &jobs.concat();
+        let jobs = [include_str!("../once.rs"), include_str!("../semaphores.rs")];
+        let client = include_str!("../client.rs").to_owned() + &parts.concat() + &jobs.concat();
         for (of, only_here) in [("LockClient", &["as_async", "connect"][..]), ("Lock", &[]), ("Semaphore", &[])] {
             let mut expected = methods(&client, of);
             assert!(expected.len() > 3, "{expected:?}");
@@ -425,7 +425,7 @@ mod tests {
             expected.remove("operator");
             assert_eq!(methods(here, of), expected);
         }
-        let guard = concat!(include_str!("../shell/locks/guard.rs"), include_str!("../shell/locks/transfer.rs"));
+        let guard = concat!(include_str!("../../shell/locks/guard.rs"), include_str!("../../shell/locks/transfer.rs"));
         let of_guards = declared(guard.lines(), "    pub async fn ");
         assert_eq!(declared(here.lines(), "pub fn "), of_guards);
     }

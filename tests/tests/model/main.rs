@@ -1,10 +1,8 @@
 //! Tests the model checker with protocols whose numbers of states are known, and checks the real
 //! cores within small bounds. `model-check` goes further.
 
-#[path = "model/known.rs"]
 mod known;
 #[cfg(feature = "mutants")]
-#[path = "model/mutants.rs"]
 mod mutants;
 
 use plumeria_tests::model::search::{Bounds, Report, explore};
