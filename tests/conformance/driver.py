@@ -97,7 +97,7 @@ class Driver:
         """The inodes of its TCP sockets.
 
         A build with the features of the whole workspace also has tokio's socket pair
-        for signals. tests/tests/layering.rs checks that the packages do not.
+        for signals. tests/suites/layering.rs checks that the packages do not.
         """
         process = Path(f"/proc/{self.process.pid}")
         targets = [os.path.realpath(entry) for entry in (process / "fd").iterdir()]

@@ -333,7 +333,7 @@ def run(minutes: float, is_fenced: bool, earlier: Path | None = None) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        prog="tests/campaign bank",
+        prog="tests/scripts/campaign bank",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -15,7 +15,7 @@ pub(crate) const RUST_DRIVER: &str = "rust";
 /// Folder with the drivers, or why they could not be built.
 static DRIVERS: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is in the target directory");
-    let mut build = Command::new(Path::new(CHECKOUT).join("tests/build-drivers"));
+    let mut build = Command::new(Path::new(CHECKOUT).join("tests/scripts/build-drivers"));
     run(build.arg("--no-cargo").env("CARGO_TARGET_DIR", target))?;
     // Cargo builds the example only with the tests of its own crate, so that one can be out of date.
     let rust = target.join("drivers").join(RUST_DRIVER);

@@ -18,7 +18,7 @@ fn test() -> Result<Completion, Failed> {
     }
     let reports = Path::new(CHECKOUT).join("clients/java/tests/target/surefire-reports");
     empty_folder(&reports)?;
-    // tests/build-drivers compiles in the same folders, and takes the same lock.
+    // tests/scripts/build-drivers compiles in the same folders, and takes the same lock.
     let mut maven = Command::new("flock");
     maven.args(["pom.xml", "mvn", "--batch-mode", "--no-transfer-progress", "test"]);
     maven.args(env::var("JAVA").ok().map(|java| format!("-Djvm={java}")));

@@ -193,7 +193,7 @@ func TestRecordedRounds(t *testing.T) {
 	expect(t, violation, "exclusive guard with token 503", "testdata/upgrades-beside-others.jsonl")
 }
 
-// tests/tests/linearizability/transfers.rs records these histories of the lock table.
+// tests/suites/linearizability/transfers.rs records these histories of the lock table.
 func TestTheKnownBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
 	expect(t, linearizable, "linearizable", "testdata/transfers.jsonl")
 	for _, bug := range []string{"transfer-frees", "claims-twice", "claim-ignores-secret"} {

@@ -22,7 +22,7 @@ const FALL_BACK_MINUTES: f64 = 0.5;
 
 /// Starts clusters one after the other, injects faults, and checks what clients were granted.
 ///
-/// `tests/campaign bank --help` describes the workload with a real PostgreSQL.
+/// `tests/scripts/campaign bank --help` describes the workload with a real PostgreSQL.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -76,7 +76,7 @@ struct Common {
     /// Lock server to test. By default, the one with break points beside this program.
     #[arg(long)]
     server: Option<PathBuf>,
-    /// Directory with the drivers for Python, Node and Go, as tests/build-drivers fills it. By default,
+    /// Directory with the drivers for Python, Node and Go, as tests/scripts/build-drivers fills it. By default,
     /// all clients use Rust.
     #[arg(long)]
     drivers: Option<PathBuf>,
@@ -234,7 +234,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
     let first = common.seed;
     let missing = common.languages.missing();
     if arguments.common.drivers.is_some() && !missing.is_empty() {
-        println!("SKIPPED: clients in {} (no driver; tests/campaign builds them)", missing.join(", "));
+        println!("SKIPPED: clients in {} (no driver; tests/scripts/campaign builds them)", missing.join(", "));
     }
     let ground = match space {
         None => Ground::Loopback,
@@ -270,7 +270,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             }
             Err(violation) => {
                 println!("VIOLATED: {}", violation.what);
-                println!("repeat it with: tests/campaign --rounds 1 --seed {seed}{}", again(arguments));
+                println!("repeat it with: tests/scripts/campaign --rounds 1 --seed {seed}{}", again(arguments));
                 println!("evidence: {}", violation.evidence.display());
                 return Err("a round failed".into());
             }

@@ -55,7 +55,7 @@ struct Arguments {
     /// Put each known bug back in turn and print how fast it is caught.
     #[arg(long)]
     mutants: bool,
-    /// Update the lists of seeds that `cargo test` uses in this directory, normally tests/tests.
+    /// Update the lists of seeds that `cargo test` uses in this directory, normally tests/suites.
     #[arg(long, value_name = "DIR")]
     write_test_seeds: Option<PathBuf>,
     /// Number of searches for each known bug. The table shows the median.

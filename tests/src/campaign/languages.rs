@@ -10,7 +10,7 @@ const OTHERS: [&str; 4] = ["python", "node", "go", "java"];
 pub struct Languages([Option<PathBuf>; OTHERS.len()]);
 
 impl Languages {
-    /// Looks for the drivers in a directory that `tests/build-drivers` has filled.
+    /// Looks for the drivers in a directory that `tests/scripts/build-drivers` has filled.
     pub fn find(dir: &Path) -> Languages {
         Languages(OTHERS.map(|name| dir.join(name).canonicalize().ok()))
     }

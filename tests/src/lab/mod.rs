@@ -10,7 +10,7 @@
 //!   server with break points at which a member dies or is cut off.
 //! - [`Storm`] produces load, and its [`Oracle`] knows all holders without asking the service.
 //! - [`Keeper`] holds a lock throughout a scenario.
-//! - `tests/lab/README.md` describes all [`SCENARIOS`].
+//! - `tests/src/lab/README.md` describes all [`SCENARIOS`].
 //!
 //! # Limits of this implementation
 //!

@@ -20,7 +20,7 @@
 //!   loss or a possible schedule, so every violation is real. [`Report`] says which bound stopped
 //!   the search.
 //!
-//! `tests/model.rs` checks the search with protocols whose numbers of states are known.
+//! `tests/suites/model` checks the search with protocols whose numbers of states are known.
 
 #![expect(
     clippy::disallowed_types,

@@ -159,7 +159,7 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
     let Some(server) = bucket::own_server() else { return };
     let flags = ["--bucket", "s3://test", "--endpoint", &server.endpoint()];

@@ -85,7 +85,7 @@ pub(crate) fn store(path: &Path, data: &[u8]) -> std::io::Result<()> {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     let Some(server) = own_server() else { return };
     let (cluster, objects) = (Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]), Objects::of(&server));
@@ -144,7 +144,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
     let Some(server) = own_server() else { return };
     let link = Link::to(server.endpoint().trim_start_matches("http://"));

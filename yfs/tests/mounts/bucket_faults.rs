@@ -72,7 +72,7 @@ fn is_no_space(result: io::Result<()>) -> bool {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
     let Some(test) = Disturbed::start("2") else { return };
     // In the second round, the other mount can still read the bucket.
@@ -94,7 +94,7 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_read_without_an_answer_is_repeated() {
     let Some(test) = Disturbed::start("2") else { return };
     for (seed, fault) in (0..).zip([Fault::Hang, Fault::StallAnswer]) {
@@ -107,7 +107,7 @@ fn a_read_without_an_answer_is_repeated() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
     let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, MIB / 16);
@@ -120,7 +120,7 @@ fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_slow_answer_that_makes_progress_is_not_repeated() {
     let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, MIB / 4);
@@ -132,7 +132,7 @@ fn a_slow_answer_that_makes_progress_is_not_repeated() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
     let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, 2 * MIB);
@@ -153,7 +153,7 @@ fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn small_files_work_while_the_bucket_is_down() {
     let Some(test) = Disturbed::start("2") else { return };
     test.proxy.set_rule(|_| Some(Fault::Hang));
@@ -177,7 +177,7 @@ fn small_files_work_while_the_bucket_is_down() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn small_writes_to_a_large_file_need_no_bucket() {
     let Some(test) = Disturbed::start("2") else { return };
     let mut data = random_bytes(1, MIB);
@@ -194,7 +194,7 @@ fn small_writes_to_a_large_file_need_no_bucket() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
     let Some(test) = Disturbed::start("1") else { return };
     let keys = test.cluster.dir().join("keys");
@@ -225,7 +225,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_server_without_delete_objects_can_be_used() {
     let Some(test) = Disturbed::start("1") else { return };
     test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Refuse(400, "NotImplemented")));
@@ -239,7 +239,7 @@ fn a_server_without_delete_objects_can_be_used() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
     let Some(test) = Disturbed::start("2") else { return };
     let is_signed = |request: &Request| request.header("authorization").is_some_and(|it| it.contains("content-md5"));
@@ -260,7 +260,7 @@ fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn one_bad_answer_is_not_reported_as_a_loss() {
     let Some(test) = Disturbed::start("1") else { return };
     store(&test.path(1, "file"), &random_bytes(1, MIB / 4)).expect("stored");
@@ -273,7 +273,7 @@ fn one_bad_answer_is_not_reported_as_a_loss() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_slow_uplink_carries_a_large_file_about_once() {
     let Some(test) = Disturbed::start("2") else { return };
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::Uplink(5_000_000 / 8)));

@@ -91,7 +91,7 @@ fn with_bucket() -> Option<(Cluster, Arc<S3Server>)> {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
     let Some((mut cluster, _server)) = with_bucket() else { return };
     write(&cluster.mount(1), 0..300);
@@ -116,7 +116,7 @@ fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache() {
     if !can_mount() {
         return;
@@ -137,7 +137,7 @@ fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache()
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_unused_extent_stays_until_a_second_member_agrees() {
     if !can_mount() {
         return;
@@ -231,7 +231,7 @@ fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
     let Some((mut cluster, server)) = with_bucket() else { return };
     // The copy has its own lock server. Otherwise it would recover the original's dead mount in the wrong store.

@@ -134,7 +134,7 @@ fn a_store_of_6184f6a8_opens_with_its_database() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
     for delay_ms in (0..60).step_by(6) {
         let Some(mut cluster) = old_store() else { return };
@@ -150,7 +150,7 @@ fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
     if !can_mount() {
         return;

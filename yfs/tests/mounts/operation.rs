@@ -21,7 +21,7 @@ fn new_address(cluster: &Cluster) -> String {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     if !can_mount() {
         return;
@@ -71,7 +71,7 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() {
     if !can_mount() {
         return;
@@ -86,7 +86,7 @@ fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() 
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     if !can_mount() {
         return;
@@ -164,7 +164,7 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_store_with_a_witness_keeps_format_1_and_the_witness_deletes_unused_extents() {
     if !can_mount() {
         return;

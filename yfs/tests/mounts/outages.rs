@@ -30,7 +30,7 @@ fn a_mount_that_cannot_reach_the_store_gives_way_to_one_that_can() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
     let Some(cluster) = Cluster::small() else { return };
     let [writing, reading] = ["writing", "reading"].map(|name| Mount::start(&cluster, name, &[]));
@@ -54,7 +54,7 @@ fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_store_that_answers_slowly_is_usable() {
     let Some(cluster) = Cluster::small() else { return };
     let slow = Mount::start(&cluster, "slow", &[]);

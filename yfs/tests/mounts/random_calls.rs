@@ -458,7 +458,7 @@ fn random_calls_and_kills_give_the_results_of_a_local_folder() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn random_calls_with_bucket_faults_give_the_results_of_a_local_folder() {
     let end = Instant::now() + Duration::from_secs(variable("YFS_TEST_SECONDS").unwrap_or(0));
     for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {

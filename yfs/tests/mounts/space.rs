@@ -25,7 +25,7 @@ fn punch(file: &File, offset: u64, length: u64) {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn holes_stay_holes_and_a_listing_survives_changes() {
     if !can_mount() {
         return;
@@ -68,7 +68,7 @@ fn holes_stay_holes_and_a_listing_survives_changes() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
     const FILE_MIB: u64 = 640;
     if !can_mount() {
@@ -91,7 +91,7 @@ fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     const GIB: u64 = 1 << 30;
     if !can_mount() {
@@ -146,7 +146,7 @@ fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
     if !can_mount() {
         return;
@@ -186,7 +186,7 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
     if !can_mount() {
         return;

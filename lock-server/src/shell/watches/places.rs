@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow, so tests/long runs it"]
+    #[ignore = "slow, so tests/scripts/long runs it"]
     fn full_tables_refuse_a_watch_until_others_are_given_up() {
         for (connections, step) in [(4, 10_000), (50, 0)] {
             let places = &mut Places::default();

@@ -75,7 +75,7 @@ fn a_wrong_request_keeps_the_lock_or_ticket_and_its_answer_has_no_ticket() {
 }
 
 #[test]
-#[ignore = "waits for a lease of 30 s; tests/long runs it"]
+#[ignore = "waits for a lease of 30 s; tests/scripts/long runs it"]
 fn a_transfer_that_the_cluster_does_not_confirm_has_the_ticket_in_its_error() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);

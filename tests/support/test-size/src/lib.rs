@@ -1,6 +1,6 @@
 //! Chooses between the short and the long run of a test, and reports a test that cannot run.
 //!
-//! `cargo test` makes the short runs. `tests/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
+//! `cargo test` makes the short runs. `tests/scripts/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
 //! ones.
 
 use std::io::Write;
@@ -12,7 +12,7 @@ pub fn short_or_long<T>(short: T, long: T) -> T {
     if is_long { long } else { short }
 }
 
-/// Prints and returns the seed for random faults. It is 1 unless `PLUMERIA_SEED` is set, as `tests/long` does.
+/// Prints and returns the seed for random faults. It is 1 unless `PLUMERIA_SEED` is set, as `tests/scripts/long` does.
 ///
 /// # Panics
 /// The variable is not a number.

@@ -68,7 +68,7 @@ fn is_slow(_: u64, _: u64, message: &Message) -> bool {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn s7_a_primary_without_a_majority_stays_while_a_syncing_member_copies_its_state() {
     let mut script = Script::new(3, None);
     script.settings.snapshot_every_bytes = 100 << 10;

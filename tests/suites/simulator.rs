@@ -45,7 +45,7 @@ fn each_op_has_a_workload() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_fixed_set_of_seeds_violates_no_invariant_and_reaches_every_rare_branch() {
     let listed: Vec<u64> = BRANCH_SEEDS.split_whitespace().map(|seed| seed.parse().expect("a seed")).collect();
     let further = BRANCH_RANGE.filter(|seed| !listed.contains(seed));

@@ -1,4 +1,4 @@
-//! Scenarios with real server processes. `tests/lab/README.md` describes them.
+//! Scenarios with real server processes. `tests/src/lab/README.md` describes them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -59,7 +59,7 @@ fn paxos_decides_once_under_every_schedule_of_two_proposers() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn paxos_decides_once_although_writes_are_late_and_nodes_crash() {
     let report = explore(&PaxosModel { bounds: PaxosBounds::default() }, WITHOUT_BOUND);
     expect_whole("two ballots, a write put off, a crash", &report);
@@ -137,7 +137,7 @@ fn the_first_states_of_larger_models_lose_no_committed_entry() {
 /// In the mode epoch-ss, a store is lost with its process. The search is complete for one
 /// failover. For two, it visits only the first states.
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn volatile_members_that_restart_in_turn_lose_no_committed_entry() {
     let one =
         ViewBounds { crashes: 0, losses: 2, views: 2, beats: false, grain: Grain::Start, ..ViewBounds::default() };

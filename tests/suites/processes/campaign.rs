@@ -1,4 +1,4 @@
-//! One round of the fault campaign, with a fixed seed. `tests/campaign` runs it for longer, with new seeds.
+//! One round of the fault campaign, with a fixed seed. `tests/scripts/campaign` runs it for longer, with new seeds.
 
 use std::process::Command;
 

@@ -140,7 +140,7 @@ fn registers_are_checked_separately_and_the_invalid_one_is_named() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn a_search_that_gives_up_reports_no_verdict() {
     let mut text = String::new();
     for number in 0..24 {

@@ -1,4 +1,4 @@
-//! A few rounds of the kill loops. `tests/kill-loops` runs more.
+//! A few rounds of the kill loops. `tests/scripts/kill-loops` runs more.
 
 use std::process::Command;
 

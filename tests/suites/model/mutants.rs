@@ -34,7 +34,7 @@ fn the_longest_log_in_place_of_the_highest_viewstamp_is_found() {
 }
 
 #[test]
-#[ignore = "slow, so tests/long runs it"]
+#[ignore = "slow, so tests/scripts/long runs it"]
 fn counting_old_entries_without_a_barrier_is_found() {
     let bounds = ViewBounds { views: 4, holds: 1, crashes: 1, frail: 0b100, ..lenient(ViewMutant::NoBarrier) };
     views("no-barrier", bounds);
