@@ -1,7 +1,7 @@
 //! Measures Plumeria beside other lock services and lower bounds.
 //!
 //! Each round starts all systems in turn, with new members on loopback, and has two parts.
-//! `bench/plot-comparison` makes the tables and the plot from the output.
+//! `bench/scripts/plot-comparison` makes the tables and the plot from the output.
 //!
 //! - **Applications** acquire and release, beside etcd, Valkey and PostgreSQL (`applications.rs`).
 //!   `adaptation.rs` measures how fast Plumeria's client learns which locks to cache.
@@ -69,7 +69,7 @@ struct Arguments {
     /// Lock server to measure. By default, lock-server beside this program.
     #[arg(long, global = true)]
     server: Option<PathBuf>,
-    /// Directory with the other lock services, as bench/fetch-peers fills it.
+    /// Directory with the other lock services, as bench/scripts/fetch-peers fills it.
     #[arg(long, default_value = "target/peers")]
     peers: PathBuf,
     /// Directory for the members' data. It must be on a disk.

@@ -1,4 +1,4 @@
-//! Finds the other lock services in the directory that `bench/fetch-peers` fills.
+//! Finds the other lock services in the directory that `bench/scripts/fetch-peers` fills.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ impl Peers {
         let mut server = |name: &'static str, path: &str| -> Option<PathBuf> {
             let found = dir.join(path).canonicalize().ok().and_then(|server| Some((version(&server)?, server)));
             let Some((version, server)) = found else {
-                println!("SKIPPED: {name} ({} does not run; run bench/fetch-peers)", dir.join(path).display());
+                println!("SKIPPED: {name} ({} does not run; run bench/scripts/fetch-peers)", dir.join(path).display());
                 return None;
             };
             versions.insert(name, version);
@@ -54,7 +54,7 @@ fn zookeeper(dir: &Path) -> Option<ZooKeeper> {
     let jars = dir.join("zookeeper");
     let missing = match version(Path::new("java")) {
         Some(_) if jars.join("zookeeper.jar").exists() => return Some(ZooKeeper { jars }),
-        Some(_) => format!("no {}; run bench/fetch-peers", jars.display()),
+        Some(_) => format!("no {}; run bench/scripts/fetch-peers", jars.display()),
         None => "no java; install a Java runtime".to_owned(),
     };
     println!("SKIPPED: ZooKeeper ({missing})");

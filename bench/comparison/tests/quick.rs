@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Exit status of `bench/fetch-peers` if a peer cannot be fetched.
+/// Exit status of `bench/scripts/fetch-peers` if a peer cannot be fetched.
 const MISSING: i32 = 77;
 
 fn run(command: &mut Command) -> i32 {

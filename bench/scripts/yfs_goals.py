@@ -19,7 +19,7 @@ from typing import Any, Self
 MIB = 1 << 20
 # Files in one directory.
 FOLDER_FILES = 1000
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 
 
 class Cluster:
