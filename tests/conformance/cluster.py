@@ -76,9 +76,22 @@ class Cluster:
         assert self.process
         self.process.send_signal(signal.SIGCONT)
 
-    def force(self, name: str, token: int) -> None:
-        result = self._run("force-release", "--now", f"--token={token}", name)
+    def force(self, name: str, token: int, is_now: bool = True) -> None:
+        flags = ["--now"] if is_now else []
+        result = self._run("force-release", *flags, f"--token={token}", name)
         assert result.returncode == 0, result.stderr
+
+    def evict(self, pid: int, *flags: str) -> None:
+        """Ends the session of this process."""
+        sessions = self._json("sessions", "--all")
+        numbers = [str(it["session"]) for it in sessions if it["pid"] == pid]
+        result = self._run("end-session", *flags, *numbers)
+        assert result.returncode == 0, result.stderr
+
+    def outcome(self, job: str) -> str | None:
+        """The outcome of the latest run."""
+        runs = self._json("marks", "--jobs")
+        return next((run["outcome"] for run in runs if run["name"] == job), None)
 
     def replace(self, tokens: str = "clock") -> None:
         """Starts another cluster at the same address."""
@@ -104,8 +117,8 @@ class Cluster:
         rows = self._json(listing)
         return [party for row in rows if row["name"] == name for party in row[role]]
 
-    def _json(self, command: str) -> Any:
-        result = self._run(command, "--json")
+    def _json(self, *words: str) -> Any:
+        result = self._run(*words, "--json")
         assert result.returncode == 0, result.stderr
         return json.loads(result.stdout)
 

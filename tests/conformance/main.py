@@ -10,13 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import blocks
 import kills
+import outages
 import scenarios
 import transfers
 from stage import stage
 
 # Most scenarios wait for timeouts and leases.
 SCENARIOS_AT_ONCE = 4
-FUNCTIONS = vars(blocks) | vars(transfers) | vars(scenarios)
+# Those of outages do little else, so they run beside the others.
+OUTAGES_AT_ONCE = 2
+FUNCTIONS = vars(outages) | vars(blocks) | vars(transfers) | vars(scenarios)
 
 
 def passes(driver: str, name: str) -> bool:
@@ -44,8 +47,17 @@ def main() -> int:
     names = [n for n in names if any(part in n for part in arguments.parts or [""])]
     if not names:
         parser.error("no scenario has such a name")
-    with ThreadPoolExecutor(SCENARIOS_AT_ONCE) as pool:
-        results = list(pool.map(lambda name: passes(arguments.driver, name), names))
+    with (
+        ThreadPoolExecutor(SCENARIOS_AT_ONCE) as pool,
+        ThreadPoolExecutor(OUTAGES_AT_ONCE) as beside,
+    ):
+        runs = [
+            (beside if name in vars(outages) else pool).submit(
+                passes, arguments.driver, name
+            )
+            for name in names
+        ]
+    results = [run.result() for run in runs]
     print(f"conformance: {sum(results)} passed, {results.count(False)} failed")
     return 0 if all(results) else 1
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 
 # Numbers of calls.
-SUBMIT, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, ADDED = 1, 26, 27, 38, 100
+SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, ADDED = 1, 25, 26, 27, 38, 100
 HELLO_BYTES = 51
 # Length of a welcome that accepts. It ends with the revision.
 WELCOME_BYTES = 41
@@ -30,6 +30,8 @@ class Relay:
         self.delay_s = 0.0
         # Takes the body of each frame of the client.
         self.change_call: Callable[[bytes], bytes] = lambda body: body
+        # Whether the calls of the client do not reach the member.
+        self.drops_calls = False
         # Whether the connection ends in place of an answer to the call of this number.
         self.is_cut_at: Callable[[int], bool] = lambda _: False
         threading.Thread(target=self._accept, daemon=True).start()
@@ -53,7 +55,8 @@ class Relay:
             member.sendall(got.read(HELLO_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):
                 body = self.change_call(body)
-                member.sendall(len(body).to_bytes(4, "big") + body)
+                if not self.drops_calls:
+                    member.sendall(len(body).to_bytes(4, "big") + body)
             member.shutdown(socket.SHUT_RDWR)
 
     def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
