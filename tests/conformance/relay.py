@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import socket
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable
 
+from cluster import PORT
+
 # Numbers of calls.
 SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, ADDED = 1, 25, 26, 27, 38, 100
 HELLO_BYTES = 51
 # Length of a welcome that accepts. It ends with the revision.
 WELCOME_BYTES = 41
+# They have as many digits as the port of a member.
+_ports = itertools.count(PORT + 1)
 
 
 class Relay:
@@ -22,8 +27,9 @@ class Relay:
     def __init__(self, member: str, revision: int | None = None) -> None:
         host, port = member.split(":")
         self._member = (host, int(port))
+        self._member_address = member.encode()
         self._revision = revision
-        self._listener = socket.create_server((host, 0))
+        self._listener = socket.create_server((host, next(_ports)))
         self.address = f"{host}:{self._listener.getsockname()[1]}"
         self.answers: Counter[int] = Counter()
         # Delay of each answer to a submission.
@@ -75,5 +81,7 @@ class Relay:
                     time.sleep(self.delay_s)
                 if body[at] == FETCH_NOTICES:
                     body = body[: at + 1] + b"\0\0"
+                # A client that learned the member's address could avoid the relay.
+                body = body.replace(self._member_address, self.address.encode())
                 client.sendall(len(body).to_bytes(4, "big") + body)
             client.shutdown(socket.SHUT_RDWR)
