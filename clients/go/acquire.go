@@ -2,7 +2,6 @@ package plumeria
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sort"
 	"strings"
@@ -49,14 +48,16 @@ func (m Mode) apply(o options) options {
 	return o
 }
 
-// Option changes one acquire. It is a [Mode], a [Caching] or a [MaxHold].
+// Option changes one acquire. It is a [Mode], a [Caching], a [MaxHold] or an [OutageGrace].
 type Option interface{ apply(options) options }
 
 type options struct {
-	maxHold time.Duration
-	mode    Mode
-	caching Caching
-	isTry   bool
+	maxHold, grace time.Duration
+	// Monotonic time until which a try waits for an answer, if that is later than its usual limit.
+	triesUntil time.Duration
+	mode       Mode
+	caching    Caching
+	isTry      bool
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the fields of hold.
@@ -74,6 +75,9 @@ func (o options) with(c *Client, given []Option) options {
 
 func (o options) check() error {
 	if err := o.caching.check(); err != nil {
+		return err
+	}
+	if err := checkOutageGrace(o.grace); err != nil {
 		return err
 	}
 	return checkMaxHold(o.maxHold)
@@ -95,7 +99,7 @@ func (c *Client) Acquire(ctx context.Context, name string, given ...Option) (*Gu
 
 // TryAcquire is like [Client.Acquire], but returns [ErrInUse] instead of waiting for another user.
 // It revokes a lock that another client only caches, and waits 100 ms for it. If no primary reports
-// the state of the lock within 5 s, the error is [ErrUnavailable].
+// the state of the lock within 5 s, or within a longer [OutageGrace], the error is [ErrUnavailable].
 func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
 	return c.acquireOne(ctx, name, given, options{isTry: true})
 }
@@ -104,7 +108,7 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 // the lock is lost. [Client.Close] waits for the work.
 //
 // After a loss, the error matches [ErrLost] as well as the error of work. It matches [context.Canceled]
-// only if ctx was cancelled.
+// only if ctx was cancelled. If work succeeds while the guard is suspended, Do waits like [Guard.Confirm].
 //
 // While work runs on after the end of its lease, the client does not give the lock back, and calls of Do on other
 // goroutines wait for it. A call that begins after the loss waits for at most a lease.
@@ -124,6 +128,11 @@ func (c *Client) AcquireAll(ctx context.Context, locks map[string]Mode, caching 
 	for _, one := range caching {
 		given = append(given, one)
 	}
+	return c.acquireSet(ctx, locks, given, options{})
+}
+
+// AcquireAllWith is like [Client.AcquireAll], and also takes a [MaxHold] or an [OutageGrace].
+func (c *Client) AcquireAllWith(ctx context.Context, locks map[string]Mode, given ...Option) (*Guard, error) {
 	return c.acquireSet(ctx, locks, given, options{})
 }
 
@@ -182,7 +191,9 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 		}
 	}
 	g := gate{mayPass: !o.isBlock}
-	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g, nil) })
+	o.beginTry(c)
+	patience := func() time.Duration { return o.patience(ctx, c) }
+	return withSession(ctx, c, patience, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g, nil) })
 }
 
 func checkName(name string) error {
@@ -245,7 +256,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	for _, one := range wanted {
 		switch l := s.locks[one.name]; {
 		case l == nil:
-		case o.isTry && s.isLive && l.isUsedAgainst(one.mode):
+		case o.isTry && l.isUsedAgainst(one.mode) && (s.isLive || l.hasSuspendedUser()):
 			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "this client uses it"}
 		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
 			return nil, &Error{Name: one.name, Kind: ErrInvalid, Reason: fmt.Sprintf(
@@ -261,7 +272,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		defer func() { flushed.hookWaiters = without(flushed.hookWaiters, w) }()
 	}
 	w.join()
-	s.await(ctx, name, &w.wait, w.hasSeenUse, w.finish)
+	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)
 	return w.hold, w.err
 }
 
@@ -277,18 +288,4 @@ func refusalIn(name string, outcome wire.Outcome) error {
 		return &Error{Name: name, Kind: ErrDenied, Reason: outcome.Text}
 	}
 	return nil
-}
-
-// withSession calls use with the current session, and again with a new one if that is lost meanwhile.
-func withSession[T any](ctx context.Context, c *Client, use func(*session) (T, error)) (T, error) {
-	for {
-		s, err := c.session(ctx)
-		if err != nil {
-			var nothing T
-			return nothing, err
-		}
-		if result, err := use(s); !errors.Is(err, errSessionGone) {
-			return result, err
-		}
-	}
 }

@@ -19,7 +19,12 @@ func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 
 // query is like call, but gives up if no primary answers for a while.
 func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
-	limited, cancel := context.WithTimeout(ctx, s.answerTimeout())
+	return queryFor(ctx, s, 0, c)
+}
+
+// queryFor is like query, and waits for at least this time.
+func queryFor[T any](ctx context.Context, s *session, least time.Duration, c wire.Call[T]) (T, error) {
+	limited, cancel := context.WithTimeout(ctx, longer(s.answerTimeout(), least))
 	defer cancel()
 	answer, err := call(limited, s, c)
 	if errors.Is(err, ErrUnavailable) {

@@ -2,12 +2,14 @@ package plumeria
 
 import (
 	"context"
+	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
 // Claim takes the lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. It does
-// not wait for another holder. The options are a [MaxHold] and a [Caching].
+// not wait for another holder. The options are a [MaxHold], an [OutageGrace] and a [Caching]. If the
+// client has no session and ctx has no deadline, Claim searches for a primary for an hour, or for a longer grace.
 //
 // A used or expired ticket gives [ErrTicketSpent]. A damaged ticket, or one of another cluster, gives
 // [ErrInvalid]. If ctx ends while the request is under way, the ticket may be spent, and the client then
@@ -46,7 +48,8 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 		return nil, err
 	}
 	g := gate{mayPass: !o.isBlock}
-	return withSession(ctx, c, func(s *session) (*Guard, error) {
+	patience := func() time.Duration { return untilDeadline(ctx, longer(o.grace, transferMax)) }
+	return withSession(ctx, c, patience, func(s *session) (*Guard, error) {
 		if ticket.Cluster != s.cluster {
 			return nil, invalid("the ticket belongs to another cluster: %v, but this client uses %v", ticket.Cluster, s.cluster)
 		}
@@ -59,7 +62,7 @@ func (s *session) claim(ctx context.Context, name string, secret wire.Secret, o 
 	c := &claim{lock: l, secret: secret, options: o, wait: newWait(false)}
 	s.claims[l], l.hasClaims = append(s.claims[l], c), true
 	s.settle(l)
-	s.await(ctx, name, &c.wait, func() bool { return false }, c.finish)
+	s.await(ctx, name, &c.wait, 0, func() bool { return false }, c.finish)
 	return c.hold, c.err
 }
 

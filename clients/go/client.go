@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
 )
@@ -43,7 +44,8 @@ type opening struct {
 	err  error
 }
 
-// Connect opens a session. ctx limits only this call. The caller must call [Client.Close].
+// Connect opens a session. ctx limits only this call. Give it a deadline to wait for the end of an outage:
+// see [Config.ConnectTimeout]. The caller must call [Client.Close].
 func Connect(ctx context.Context, config Config) (*Client, error) {
 	if err := config.complete(); err != nil {
 		return nil, err
@@ -55,7 +57,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	c := &Client{config: config, certificates: certificates}
 	c.route.configured, c.lineage.lostBlocks = config.Endpoints, map[string][]*hold{}
 	c.context, c.cancel = context.WithCancel(context.Background())
-	if _, err := c.session(ctx); err != nil {
+	if _, err := c.session(ctx, func() time.Duration { return untilDeadline(ctx, 0) }); err != nil {
 		// A session that has just been opened holds nothing, so the caller need not wait for its end.
 		go c.Close()
 		return nil, err
@@ -99,30 +101,6 @@ func (c *Client) Close() error {
 	return c.closeError
 }
 
-// session returns the current session, and opens one if there is none.
-func (c *Client) session(ctx context.Context) (*session, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, &Error{Kind: err}
-	}
-	for {
-		if s := c.current.Load(); s != nil {
-			return s, nil
-		}
-		attempt := c.beginOpening()
-		if attempt == nil {
-			return nil, errClosed
-		}
-		select {
-		case <-attempt.done:
-			if attempt.err != nil && c.context.Err() == nil {
-				return nil, attempt.err
-			}
-		case <-ctx.Done():
-			return nil, c.unavailable("", ctx.Err())
-		}
-	}
-}
-
 // beginOpening returns nil if the client is closed.
 func (c *Client) beginOpening() *opening {
 	c.mu.Lock()
@@ -159,6 +137,7 @@ func (c *Client) open() error {
 	c.lineage.mu.Unlock()
 	var first *instant
 	var opened wire.Opened
+	var own lease
 	greet := func(ctx context.Context, conn *wire.Conn) (err error) {
 		if now := c.config.clock(); first == nil || now.mono-first.mono > open.Lease/2 {
 			if err := binary.Read(rand.Reader, binary.LittleEndian, &open.Nonce); err != nil {
@@ -176,11 +155,14 @@ func (c *Client) open() error {
 			return fmt.Errorf("it opened a session with a lease of %v", opened.Lease)
 		}
 		alive, err := wire.Do(ctx, conn, wire.Attach(opened.Session, open.Nonce))
-		if err == nil && !alive {
+		if err != nil {
+			return err
+		} else if !alive {
 			first = nil
 			return errors.New("it opened the session after the end of its lease")
 		}
-		return err
+		own = lease{length: opened.Lease, start: *first}
+		return c.renewIfLate(ctx, conn, opened.Session, &own)
 	}
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
@@ -191,12 +173,29 @@ func (c *Client) open() error {
 	if opened.Session <= seen {
 		return refuseSmallerTokens(ctx, conn, opened.Session, seen)
 	}
-	s := newSession(c, opened.Session, open.Nonce, lease{length: opened.Lease, start: *first})
+	s := newSession(c, opened.Session, open.Nonce, own)
 	s.cluster = conn.Cluster
 	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
 	// First, because the end of the session removes it again.
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn))
+	return nil
+}
+
+// renewIfLate gives a new session a fresh lease if a renewal is due already. The session holds nothing, so the
+// answer has no notices.
+func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint64, own *lease) error {
+	sent := c.config.clock()
+	if own.elapsed(sent) <= own.length/5 {
+		return nil
+	}
+	renewed, err := wire.Do(ctx, conn, wire.Renew(session, 0, 1))
+	if err != nil {
+		return err
+	} else if renewed.Refusal != nil {
+		return renewed.Refusal
+	}
+	*own = lease{length: own.length, start: sent}
 	return nil
 }
 

@@ -187,6 +187,12 @@ func (s *session) releaseUnused() {
 
 func init() {
 	testhook.LoseSession = func(ctx context.Context, client any) error { return client.(*Client).loseSession(ctx) }
+	testhook.EndLease = func(client any) {
+		s := client.(*Client).current.Load()
+		s.enter()
+		defer s.mu.Unlock()
+		s.lease.lead += s.lease.left(s.now)
+	}
 }
 
 // loseSession ends the guards as after an expiry, and then ends their session at the server.

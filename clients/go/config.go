@@ -23,13 +23,15 @@ type Config struct {
 	Endpoints []string
 	// Name is what operators see as the holder of a lock. Default: the name of the program.
 	Name string
-	// Lease is between 500 ms and 1 h. The client keeps its locks if it is cut off for less than this
-	// time. If the program crashes, its locks stay taken for this time. Default: 15 s.
+	// Lease is between 500 ms and 1 h. If the program crashes, its locks stay taken for this time. A guard
+	// is sure to survive an outage of only 65 % of it, unless the use has an [OutageGrace]. Default: 15 s.
 	Lease time.Duration
 	// LockDelay is an additional time, at most 1 h, for which the exclusive locks of an expired session
 	// stay taken. Use it for resources that cannot check fencing tokens.
 	LockDelay time.Duration
-	// ConnectTimeout limits each attempt to open a session. Default: 10 s.
+	// ConnectTimeout limits the search for a primary while the client has no session. By default, Connect and
+	// a waiting acquire search until the deadline of their context. Without a deadline, a call searches for 10 s
+	// or for its longer [OutageGrace], and a claim for an hour.
 	ConnectTimeout time.Duration
 
 	// TLSCert, TLSKey and TLSCA are PEM files: the client's certificate, its key, and the CA of the
@@ -66,6 +68,8 @@ type Config struct {
 	// Dial opens connections, for example through a proxy. Default: the DialContext of a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
+	// Whether a call may search for longer than ConnectTimeout, because the program has not set it.
+	isPatient bool
 	// Tests replace the clocks.
 	clock func() instant
 	// Tests add this time to the timeouts for answers, so that a slow host does not look like an outage.
@@ -94,6 +98,7 @@ func (c *Config) complete() error {
 	}
 	setDefault(&c.Caching, HotCache)
 	setDefault(&c.Lease, 15*time.Second)
+	setDefault(&c.isPatient, c.ConnectTimeout == 0)
 	setDefault(&c.ConnectTimeout, 10*time.Second)
 	setDefault(&c.FlushTimeout, 10*time.Second)
 	setDefault(&c.CacheLocks, 100_000)

@@ -46,8 +46,8 @@ func (h *hold) warnIfHeld() {
 // Release ends the use. It waits until the release is written to the connection, for at most 1 s. It does
 // not wait for an answer, a connection or a revoke hook, or if the lock stays cached.
 //
-// It returns an error that matches [ErrLost] if the guard became invalid before. Further calls do nothing
-// and return the same result.
+// It returns an error that matches [ErrLost] if the guard was lost before, if it is suspended, or if the
+// program has seen it suspended and has not confirmed it since. Further calls do nothing and return the same result.
 func (g *Guard) Release() error {
 	// With a method of hold, a deferred Release would not keep the guard reachable.
 	defer runtime.KeepAlive(g)

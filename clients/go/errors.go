@@ -11,7 +11,7 @@ import (
 var (
 	// ErrInUse means that a try found the lock or semaphore in use.
 	ErrInUse = errors.New("in use")
-	// ErrLost means that a guard became invalid while it was in use.
+	// ErrLost means that a guard became invalid while it was in use. See also [Guard.Err].
 	ErrLost = errors.New("lost")
 	// ErrReleased means that the program has released or transferred the guard.
 	ErrReleased = errors.New("released")

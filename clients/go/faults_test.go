@@ -128,7 +128,7 @@ func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
 	ctx := guard.Context()
 	clock.wall.Store(int64(5 * time.Minute))
 	check(t, ctx.Err())
-	clock.wall.Store(int64(7 * time.Minute))
+	clock.wall.Store(int64(time.Hour))
 	equal(t, ctx.Err(), context.Canceled)
 	// The user has time to stop, although it never asked for a promise.
 	_, err := client.Acquire(within(t, 100*time.Millisecond), t.Name())

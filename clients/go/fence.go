@@ -55,6 +55,7 @@ func (e *FenceError) Error() string {
 //   - [ErrStaleToken] and [ErrLost]: a later holder has passed the fence.
 //   - [ErrTokenRegressed]: the fence has a greater token although the guard is valid.
 //   - [ErrUnsafeTransaction]: the transaction has read before the call, or the table is wrong.
+//   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	claims, err := h.claims()
 	if err == nil {
@@ -86,7 +87,7 @@ const lockSlot = -1
 func (h *hold) claims() ([]fenceRow, error) {
 	// The token comes first, so that a valid hold has read it before the release (C3).
 	token := int64(h.Token())
-	if err := h.Err(); err != nil {
+	if err := h.check(); err != nil {
 		return nil, err
 	} else if token == 0 {
 		return nil, &Error{Name: h.name, Kind: ErrLost, Reason: "the token 0 belongs to no grant"}
@@ -132,12 +133,15 @@ func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, 
 		}
 	}
 	// A later holder can have passed the fence in a transaction that rolled back.
-	return mark, h.Err()
+	return mark, h.check()
 }
 
 // refusal checks the hold after the fence has refused it. A later holder can exist only if it is invalid.
 func (h *hold) refusal(name string, numbers *FenceError) error {
-	if loss := h.Err(); loss != nil {
+	if loss := h.check(); errors.Is(loss, errSuspended) {
+		// Only the cluster can tell a later holder from tokens that have regressed.
+		return loss
+	} else if loss != nil {
 		return &Error{Name: name, Kind: ErrStaleToken, Reason: numbers.Error(), also: loss, inner: numbers}
 	}
 	return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(

@@ -44,8 +44,31 @@ func (r *Revocation) fencedHold() *hold { return r.hold }
 //
 // The error is that of work, of the database, or of [Guard.Fence]. It matches [ErrUnsafeTransaction] if
 // another transaction encloses the call, or if work ends the transaction.
+//
+// While the guard is suspended (see [OutageGrace]), Fenced waits outside of a transaction. A suspension during
+// work does not prevent the commit, because the fence protects it.
 func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx context.Context, tx Tx) error) error {
 	h := held.fencedHold()
+	for {
+		hasBegun := false
+		err := d.attempt(ctx, h, func(ctx context.Context, tx Tx) error {
+			if hasBegun = true; h.grace > 0 {
+				h.countTransaction(1)
+				defer h.countTransaction(-1)
+			}
+			return work(ctx, tx)
+		})
+		if hasBegun || !errors.Is(err, errSuspended) {
+			return err
+		}
+		if err := h.confirm(ctx, false); err != nil {
+			return err
+		}
+	}
+}
+
+// attempt runs work only if the hold is valid before and after the statements of the fence.
+func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Context, Tx) error) error {
 	claims, err := h.claims()
 	if err != nil {
 		return err
@@ -63,6 +86,12 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 		}
 		return err
 	})
+}
+
+func (h *hold) countTransaction(change int32) {
+	h.session.mu.Lock()
+	defer h.session.mu.Unlock()
+	h.transactions += change
 }
 
 // CreateTable creates the table plumeria_fences, unless it is visible. The libraries of all languages share
@@ -104,12 +133,20 @@ func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 // openPool is a key of the context of a transaction. A nested one could wait forever for its caller's row.
 type openPool struct{ pool any }
 
+// anyPool is like openPool, for the innermost transaction of all pools.
+type anyPool struct{}
+
+// hasOpen reports whether ctx belongs to a running transaction. A goroutine can keep it after the end of that.
+func hasOpen(ctx context.Context, key any) bool {
+	lifetime, ok := ctx.Value(key).(context.Context)
+	return ok && lifetime.Err() == nil
+}
+
 func (d Database[Tx]) transact(ctx context.Context, name string, body func(context.Context, Tx, Transaction) error) error {
 	unsafe := func(reason string, cause error) error {
 		return &Error{Name: name, Kind: ErrUnsafeTransaction, Reason: reason, inner: cause}
 	}
-	// A goroutine can keep the context after the end of its transaction.
-	if outer, ok := ctx.Value(openPool{d.Pool}).(context.Context); ok && outer.Err() == nil {
+	if hasOpen(ctx, openPool{d.Pool}) {
 		return unsafe(transactionEnclosed, nil)
 	}
 	handle, tx, err := d.Begin(ctx)
@@ -121,7 +158,8 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	defer tx.Close()
 	lifetime, end := context.WithCancel(context.Background())
 	defer end()
-	if err = body(context.WithValue(ctx, openPool{d.Pool}, lifetime), handle, tx); err == nil {
+	inner := context.WithValue(context.WithValue(ctx, openPool{d.Pool}, lifetime), anyPool{}, lifetime)
+	if err = body(inner, handle, tx); err == nil {
 		err = tx.Commit(ctx)
 	}
 	var state interface{ SQLState() string }

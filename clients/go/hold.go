@@ -36,11 +36,17 @@ type hold struct {
 	isTokenReused bool
 	// The hold does not count as a user of its locks any more.
 	isRetired bool
+	// The program has seen the hold suspended, and has not confirmed it since (C14).
+	wasSeenInvalid bool
+	// Number of fenced transactions whose work runs. Only a hold with a grace counts them.
+	transactions int32
+	// Outage grace, or 0. It never changes, so it needs no mutex.
+	grace time.Duration
 	// Monotonic time at which the maximum hold ends, and the timer for it. The timer is nil without one.
 	expires time.Duration
 	expiry  *time.Timer
 
-	// Why the hold is invalid, or nil. It never becomes valid again (L10).
+	// Why the hold has ended, or nil. It never becomes valid again (L10).
 	err error
 	// Entry in the session's list of holds. Nil when the hold is neither a user nor a lost block.
 	entry *list.Element
@@ -72,8 +78,8 @@ func (h *hold) enter() {
 	}
 }
 
-// Context returns a context that is cancelled when the guard is lost or released. A loss cancels it
-// before another client can get the lock. It does not depend on the context of the acquire.
+// Context returns a context that is cancelled when the guard is lost or released. Without an
+// [OutageGrace], a loss cancels it before another client can get the lock. It does not depend on the context of the acquire.
 func (h *hold) Context() context.Context {
 	h.enter()
 	defer h.session.mu.Unlock()
@@ -100,15 +106,42 @@ func (c leaseContext) Err() error {
 
 // Err returns nil while the guard is valid. Afterwards it returns an error that matches [ErrLost] or
 // [ErrReleased]. A nil result promises nothing about the future.
+//
+// While the guard is suspended, the error matches [ErrLost] and [ErrUnavailable]. The use then ends as lost
+// unless the program calls [Guard.Confirm] afterwards.
 func (h *hold) Err() error {
 	h.enter()
 	defer h.session.mu.Unlock()
+	if h.isSuspended() {
+		h.wasSeenInvalid = true
+		return &Error{Name: h.name, Kind: ErrLost, Reason: suspendedReason, also: ErrUnavailable}
+	}
 	return h.err
+}
+
+// timeLeft returns the rest of the lease, without a promise, and why the hold has ended. It takes the mutex.
+func (h *hold) timeLeft() (time.Duration, error) {
+	s := h.session
+	h.enter()
+	defer s.mu.Unlock()
+	if h.err != nil {
+		return 0, h.err
+	}
+	return h.left(), nil
+}
+
+func (h *hold) left() time.Duration {
+	s := h.session
+	if h.expiry != nil {
+		return shorter(s.lease.left(s.now), h.expires-s.now.mono)
+	}
+	return s.lease.left(s.now)
 }
 
 // ValidFor returns the time for which no conflicting grant follows, even if the lease is not renewed.
 // It is 0 if the guard is invalid. Use it as the timeout of a write to a resource that cannot check
 // tokens. The client keeps this promise until the guard is released, even in [Client.Close].
+// A result of 0 for a suspended guard has the same effect as an error of [Guard.Err].
 func (h *hold) ValidFor() time.Duration {
 	s := h.session
 	h.enter()
@@ -116,10 +149,8 @@ func (h *hold) ValidFor() time.Duration {
 	if h.err != nil {
 		return 0
 	}
-	left := s.lease.left(s.now)
-	if h.expiry != nil {
-		left = shorter(left, h.expires-s.now.mono)
-	}
+	left := h.left()
+	h.wasSeenInvalid = h.wasSeenInvalid || h.isSuspended()
 	h.promised = longer(h.promised, s.now.mono+left)
 	return left
 }
@@ -129,6 +160,9 @@ func (h *hold) releaseAndWrite() error {
 	s := h.session
 	h.enter()
 	wasUser := h.entry != nil
+	if h.grace > 0 {
+		h.loseIfUnconfirmed()
+	}
 	h.release()
 	s.settle()
 	err := h.err
@@ -175,7 +209,7 @@ func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 
 func (s *session) begin(h *hold, o options) {
 	h.session, h.entry = s, s.holds.PushBack(h)
-	h.caching, h.isHook, h.isBlock = o.caching, o.isOfHook, o.isBlock
+	h.caching, h.isHook, h.isBlock, h.grace = o.caching, o.isOfHook, o.isBlock, o.grace
 	if o.hasMaxHold {
 		h.limit(o.maxHold)
 	}
@@ -315,8 +349,16 @@ func (h *hold) run(ctx context.Context, work func(context.Context) error) error 
 
 // do calls work and releases the hold, also after a panic.
 func (h *hold) do(ctx context.Context, work func(context.Context) error) (err error) {
-	defer func() { err = withLoss(ctx, err, h.releaseAndWrite()) }()
-	return h.run(ctx, work)
+	hasResult := false
+	defer func() {
+		if loss := h.releaseAndWrite(); !hasResult {
+			err = withLoss(ctx, err, loss)
+		}
+	}()
+	if err = h.run(ctx, work); err == nil && h.grace > 0 {
+		err, hasResult = h.confirmWork(ctx), true
+	}
+	return err
 }
 
 // withLoss returns an error that matches both the error of some work and the loss of its lock. ctx is the
@@ -341,8 +383,10 @@ func ask[T any](ctx context.Context, h *hold, c wire.Call[T]) (answer T, err err
 		answer, err = call(ctx, h.session, c)
 		return err
 	})
-	if err != nil && h.Err() != nil {
-		err = h.Err()
+	if err != nil {
+		if _, ended := h.timeLeft(); ended != nil {
+			err = ended
+		}
 	}
 	return answer, err
 }

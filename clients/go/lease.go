@@ -22,6 +22,8 @@ type lease struct {
 	length time.Duration
 	// When the client sent the latest request that started or renewed the lease (L2).
 	start instant
+	// Greatest time by which the time of day has run ahead of the monotonic clock since the start.
+	lead time.Duration
 }
 
 // margin is the time by which the client ends the lease early (L9).
@@ -35,15 +37,19 @@ func (l lease) tick() time.Duration {
 // deadline is the monotonic time at which the lease ends at the latest.
 func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.margin() }
 
-// left returns the remaining time, or 0. Only the time of day shows that the machine slept or was
-// paused, so the clock that has advanced further counts (L9).
-func (l lease) left(now instant) time.Duration {
-	lead := (now.wall - l.start.wall) - (now.mono - l.start.mono)
-	if lead > l.margin() {
-		return 0
-	}
-	return longer(l.deadline()-now.mono-longer(lead, 0), 0)
+// elapsed returns the time since the start. Only the time of day shows that the machine slept or was paused, so
+// a forward step counts as elapsed time, and a backward step does not undo that (L9).
+func (l *lease) elapsed(now instant) time.Duration {
+	passed := now.mono - l.start.mono
+	l.lead = longer(l.lead, now.wall-l.start.wall-passed)
+	return passed + l.lead
 }
+
+// overdue returns the time since the end of the lease. It is negative before that.
+func (l *lease) overdue(now instant) time.Duration { return l.elapsed(now) - (l.length - l.margin()) }
+
+// left returns the remaining time, or 0.
+func (l *lease) left(now instant) time.Duration { return longer(-l.overdue(now), 0) }
 
 func longer(a, b time.Duration) time.Duration {
 	if a > b {

@@ -228,16 +228,17 @@ func (k *link) onTime() {
 
 // nextKeepAlive returns a monotonic time.
 func (k *link) nextKeepAlive() time.Duration {
-	switch last, length := k.session.pace.lastKeepAlive, k.session.lease.length; {
+	// The lead is time that has passed without the monotonic clock (L9).
+	switch last, length, lead := k.session.pace.lastKeepAlive, k.session.lease.length, k.session.lease.lead; {
 	case last == 0:
 		return 0
 	case len(k.keepAlives) > 0:
 		// Without the spread, many clients would double the load of a primary that is slow already.
 		return last + length/10 + k.session.pace.spread
 	case k.session.waiting > 0:
-		return last + shorter(length/5, waitingRenewal)
+		return last + shorter(length/5, waitingRenewal) - lead
 	default:
-		return last + length/5
+		return last + length/5 - lead
 	}
 }
 

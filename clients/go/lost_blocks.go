@@ -32,10 +32,13 @@ var (
 
 const lostBlockReason = "in use by a block of this client that has lost the lock and still runs"
 
-// loseAll invalidates all holds at the end of the lease or session. Their users can rely on the grants until
-// the monotonic time promised.
-func (s *session) loseAll(reason string, promised time.Duration) {
+// loseAll invalidates the selected holds at the end of the lease, of their grace or of the session. Their users
+// can rely on the grants until the monotonic time promised.
+func (s *session) loseAll(reason string, promised time.Duration, selects func(*hold) bool) {
 	s.lose(reason, func(h *hold) bool {
+		if !selects(h) {
+			return false
+		}
 		h.promised = longer(h.promised, promised)
 		if h.isBlock && h.permit == nil {
 			h.closeGate()

@@ -17,6 +17,8 @@ type Schedule struct {
 	// RetryAfterFailure marks the period only after the job has succeeded. Then another caller runs the
 	// job again after a failure or crash, so it can run more than once.
 	RetryAfterFailure bool
+	// OutageGrace is as in [OutageGrace].
+	OutageGrace time.Duration
 }
 
 // Period is the time from Start up to, but not including, End.
@@ -33,6 +35,8 @@ type Job struct {
 	RetryAfterFailure bool
 	// MaxHold is as in [MaxHold], except that the zero value of this field sets no limit.
 	MaxHold time.Duration
+	// OutageGrace is as in [OutageGrace].
+	OutageGrace time.Duration
 }
 
 // Run is given to a job of [Client.RunOnce].
@@ -76,13 +80,16 @@ type Mark struct {
 //
 // The job runs under the exclusive lock with this name. Its context and the error are as in [Client.Do].
 // Operators see the run as failed if job returns an error or panics, and as lost if its lock ends first.
+// During an outage, RunOnce repeats the report of a success until the guard is lost.
 func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	job func(context.Context, Run) error) (Once, error) {
 	period, err := schedule.PeriodAt(time.Unix(0, int64(c.config.clock().wall)))
 	if err != nil {
 		return Once{}, err
 	}
-	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
+	once, err := c.runJob(ctx, Job{
+		Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure, OutageGrace: schedule.OutageGrace,
+	}, job)
 	// Two periods of one schedule are equal or do not overlap.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
@@ -106,35 +113,42 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 }
 
 func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context, Run) error) (once Once, err error) {
-	started := time.Unix(0, int64(c.config.clock().wall))
 	once.Period = job.Period
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0, grace: job.OutageGrace}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) {
 		return once, nil
 	} else if err != nil {
 		return once, err
 	}
+	hasResult := false
 	defer func() {
-		if loss := guard.Release(); once.Ran && (loss == nil || err != loss) {
+		if loss := guard.Release(); once.Ran && !hasResult && (loss == nil || err != loss) {
 			err = withLoss(ctx, err, loss)
 		}
 	}()
 	guard.isJob = true
-	record := runRecord{guard: guard, job: job, started: started}
+	record := runRecord{guard: guard, job: job, started: time.Unix(0, int64(c.config.clock().wall))}
 	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
 		return once, err
 	}
-	once.Ran = true
 	// This also reports a panic as a failure.
-	defer record.report(false)
+	defer record.fail()
+	if job.OutageGrace > 0 {
+		// After an outage, the answer can arrive before the renewal.
+		if err = guard.confirm(ctx, false); err != nil {
+			return once, err
+		}
+	}
+	once.Ran = true
 	if err = guard.run(ctx, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) }); err != nil {
 		return once, err
 	}
-	return once, record.succeed()
+	hasResult = true
+	return once, record.succeed(ctx)
 }
 
 const periodMax = 366 * 24 * time.Hour
@@ -193,34 +207,55 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	return nil, r.guard.writeError(*answer)
 }
 
-// succeed fails only if the period still needs its mark. A success counts even if the caller's context has ended.
-func (r *runRecord) succeed() (err error) {
-	if r.report(true) || !r.job.RetryAfterFailure {
+// succeed fails if the work may be incomplete, or if the period still needs its mark. A success counts even if
+// the caller's context has ended.
+func (r *runRecord) succeed(caller context.Context) (err error) {
+	if err := r.guard.confirmWork(caller); err != nil {
+		r.isOpen = false
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	if r.job.OutageGrace > 0 {
+		// A cancelled call waits as long as it would without a grace.
+		go func(cancelled <-chan struct{}) {
+			select {
+			case <-cancelled:
+				left, _ := r.guard.timeLeft()
+				sleep(ctx, left)
+				cancel()
+			case <-ctx.Done():
+			}
+		}(caller.Done())
+	}
+	if r.report(ctx, true) || !r.job.RetryAfterFailure {
 		return nil
 	}
 	if r.write, err = r.guard.beginWrite(); err != nil {
 		return err
 	}
-	answer, err := r.mark(context.Background(), false)
+	answer, err := r.mark(ctx, false)
 	if err != nil {
 		return err
 	}
 	return r.guard.writeError(*answer)
 }
 
+// fail reports a failure, unless the run has an outcome. The wait ends before the lease. Otherwise the release
+// would report a loss for finished work.
+func (r *runRecord) fail() {
+	left, _ := r.guard.timeLeft()
+	ctx, cancel := context.WithTimeout(context.Background(), shorter(r.guard.session.answerTimeout(), left/2))
+	defer cancel()
+	r.report(ctx, false)
+}
+
 // report sends the first outcome, and returns whether the cluster has stored it. Without one, the run is lost.
-func (r *runRecord) report(hasSucceeded bool) bool {
+func (r *runRecord) report(ctx context.Context, hasSucceeded bool) bool {
 	if !r.isOpen {
 		return false
 	}
 	r.isOpen = false
-	// The wait ends before the lease. Otherwise the release would report a loss for finished work.
-	ctx, cancel := context.WithTimeout(context.Background(), shorter(r.guard.session.answerTimeout(), r.guard.ValidFor()/2))
-	defer cancel()
-	if hasSucceeded && r.job.RetryAfterFailure {
-		// This outcome marks the period, so it is worth a wait until the guard ends.
-		ctx = context.Background()
-	}
 	ended := time.Unix(0, int64(r.guard.session.config.clock().wall))
 	isStored, err := ask(ctx, r.guard.hold, wire.EndRun(r.write, hasSucceeded, ended))
 	return err == nil && isStored

@@ -137,6 +137,18 @@ func (r *route) allFailedWith(cause error) bool {
 	return true
 }
 
+// anyFailedWith reports whether the last failure of any server matches cause.
+func (r *route) anyFailedWith(cause error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, err := range r.failures {
+		if errors.Is(err, cause) {
+			return true
+		}
+	}
+	return false
+}
+
 // failure returns an error with the last answer of each server.
 func (r *route) failure(kind error) *Error {
 	r.mu.Lock()

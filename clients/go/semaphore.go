@@ -11,11 +11,11 @@ import (
 // Semaphore admits several holders at once. Its name is independent of the names of locks. Waiters are
 // served in their order, and permits are never cached.
 type Semaphore struct {
-	client        *Client
-	name          string
-	limit, weight int
-	maxHold       time.Duration
-	hasMaxHold    bool
+	client         *Client
+	name           string
+	limit, weight  int
+	maxHold, grace time.Duration
+	hasMaxHold     bool
 }
 
 // Semaphore returns a semaphore whose holders have at most limit units together. If programs name
@@ -37,6 +37,12 @@ func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
 	return m
 }
 
+// WithOutageGrace returns a copy whose permits wait for the end of an outage, as [OutageGrace] describes.
+func (m Semaphore) WithOutageGrace(grace time.Duration) Semaphore {
+	m.grace = grace
+	return m
+}
+
 // Permit is the use of a semaphore. It ends like a [Guard], and each permit has a token of its own.
 // A lost permit counts until it is released or its session ends.
 type Permit struct {
@@ -53,7 +59,7 @@ func (p *Permit) Slot() int { return p.slot }
 func (m Semaphore) Acquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, options{}) }
 
 // TryAcquire returns [ErrInUse] if the permit does not fit or another request waits. If no primary
-// answers within 5 s, the error is [ErrUnavailable].
+// answers within 5 s, or within a longer outage grace, the error is [ErrUnavailable].
 func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
 	return m.acquire(ctx, options{isTry: true})
 }
@@ -68,7 +74,10 @@ func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) e
 }
 
 func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
-	o.maxHold, o.hasMaxHold = m.maxHold, m.hasMaxHold
+	o.maxHold, o.hasMaxHold, o.grace = m.maxHold, m.hasMaxHold, m.grace
+	if err := checkOutageGrace(o.grace); err != nil {
+		return nil, err
+	}
 	if err := checkMaxHold(o.maxHold); err != nil {
 		return nil, err
 	}
@@ -81,8 +90,10 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 	if m.weight < 1 || m.weight > m.limit {
 		return nil, invalid("the weight of a permit must be from 1 to the limit of %d, not %d", m.limit, m.weight)
 	}
-	return withSession(ctx, m.client, func(s *session) (*Permit, error) {
-		if err := s.enablePermits(ctx, m.name, o.isTry); err != nil {
+	o.beginTry(m.client)
+	patience := func() time.Duration { return o.patience(ctx, m.client) }
+	return withSession(ctx, m.client, patience, func(s *session) (*Permit, error) {
+		if err := s.enablePermits(ctx, m.name, o); err != nil {
 			return nil, err
 		}
 		flushed := s.lockOfHook(ctx)
@@ -93,7 +104,7 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 		}
 		p := &permit{session: s, Semaphore: m, options: o, wait: newWait(o.isTry)}
 		p.join()
-		if s.await(ctx, m.name, &p.wait, func() bool { return p.wasQueued }, p.finish); p.err != nil {
+		if s.await(ctx, m.name, &p.wait, o.triesUntil, func() bool { return p.wasQueued }, p.finish); p.err != nil {
 			return nil, p.err
 		}
 		own := &Permit{hold: p.hold, slot: int(p.slot)}
@@ -103,16 +114,16 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 }
 
 // enablePermits checks once for each session that all members know semaphores (L36).
-func (s *session) enablePermits(ctx context.Context, name string, isTry bool) error {
+func (s *session) enablePermits(ctx context.Context, name string, o options) error {
 	s.enter()
-	isEnabled := s.permits.areEnabled
+	isEnabled, graceLeft := s.permits.areEnabled, o.triesUntil-s.now.mono
 	s.mu.Unlock()
 	if isEnabled {
 		return nil
 	}
 	var err error
-	if isTry {
-		_, err = query(ctx, s, wire.EnablePermits(name))
+	if o.isTry {
+		_, err = queryFor(ctx, s, graceLeft, wire.EnablePermits(name))
 	} else {
 		_, err = call(ctx, s, wire.EnablePermits(name))
 	}

@@ -31,6 +31,8 @@ type session struct {
 	lease lease
 	// Whether the lease is in force. If not, no user starts and no hook runs.
 	isLive bool
+	// Nil unless the lease has run out.
+	outage *outage
 	// Error for new users while the session closes and after its end, or nil.
 	refusesUsers error
 	// Whether that error also applies to callers with the context of a hook.
@@ -108,7 +110,7 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 }
 
 // enter locks the mutex and ends the lease if its time is over. So no step depends on a timer, and a
-// renewal that arrives too late revives no guard (L10).
+// renewal that arrives too late revives no lost guard (L10).
 func (s *session) enter() {
 	s.mu.Lock()
 	s.onEntered()
@@ -121,10 +123,11 @@ func (s *session) onEntered() {
 	}
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
-		// After a step of the time of day, users get the rest of the lease to stop.
-		s.loseAll("the lease ran out before a primary renewed it", s.lease.deadline())
-		s.settle()
+		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
 		s.client.warn("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
+	}
+	if s.outage != nil {
+		s.endGraces()
 	}
 }
 
@@ -203,11 +206,12 @@ func (s *session) renew(sent instant) {
 	if sent.mono < s.lease.start.mono {
 		return
 	}
-	s.lease.start = sent
+	s.lease = lease{length: s.lease.length, start: sent}
 	if s.isLive || s.lease.left(s.now) == 0 {
 		return
 	}
-	s.isLive = true
+	close(s.outage.ended)
+	s.isLive, s.outage = true, nil
 	s.client.warn("plumeria: the lease of session %d is in force again", s.id)
 	for _, l := range s.locks {
 		s.touch(l)
@@ -257,7 +261,7 @@ func (s *session) end(cause error) {
 	isLoss := cause == errSessionGone && s.refusesUsers == nil
 	s.ended, s.isLive, s.refusesHooks = cause, false, true
 	s.client.current.CompareAndSwap(s, nil)
-	s.loseAll(cause.Error(), 0)
+	s.loseAll(cause.Error(), 0, func(*hold) bool { return true })
 	s.refuseUsers(cause)
 	s.settle()
 	s.cancel()

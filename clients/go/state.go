@@ -54,7 +54,7 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockState, error) {
 	if err := checkName(name); err != nil {
 		return LockState{}, err
 	}
-	return withSession(ctx, c, func(s *session) (LockState, error) {
+	return withSession(ctx, c, nil, func(s *session) (LockState, error) {
 		// A name comes before all longer names that begin with it.
 		page, err := query(ctx, s, wire.ReadLocks(name, "", 1, false))
 		if err != nil || len(page.Locks) == 0 || page.Locks[0].Name != name {

@@ -1,7 +1,9 @@
 package plumeria
 
 import (
+	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"runtime"
 	"time"
@@ -33,7 +35,10 @@ type transfer struct {
 // The guard must have one exclusive lock, and must not belong to a run-once job. Otherwise the error is
 // [ErrInvalid], and the guard stays valid.
 //
-// Transfer waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
+// Transfer first waits while the guard is suspended. If work of [Database.Fenced] runs with the guard, it fails
+// with [ErrUnavailable] instead, and the guard stays suspended.
+//
+// Then it waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
 // returns the ticket together with [ErrTransferUnknown]. The request can still arrive later, so claim that ticket
 // with this client, which keeps the order. After any other error, the lock is not parked.
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
@@ -46,7 +51,13 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
 	g.enter()
 	defer s.mu.Unlock()
-	if err := g.checkTransfer(within); err != nil {
+	for err = g.checkTransfer(within); errors.Is(err, errSuspended) && g.transactions == 0; err = g.checkTransfer(within) {
+		s.mu.Unlock()
+		// The next check has the result.
+		_ = g.confirm(context.Background(), false)
+		g.enter()
+	}
+	if err != nil {
 		return "", err
 	}
 	grant := l.grant
@@ -85,7 +96,7 @@ func (h *hold) checkTransfer(within time.Duration) error {
 	case h.err == nil && k != nil && k.conn.Revision < wire.RevisionTransfers:
 		return refusalIn(h.name, tooOldForTickets)
 	}
-	return h.err
+	return h.usability(false)
 }
 
 // awaitTransfer unlocks the session while it waits.

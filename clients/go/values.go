@@ -11,7 +11,7 @@ const valueMaxBytes = 1024
 
 // Publish shows a text of at most 1024 bytes to all who inspect or watch the lock, for example the
 // address of a leader. The value ends with the grant, so the client does not cache this lock (L27).
-// The guard of a lock set cannot publish.
+// The guard of a lock set cannot publish. Publish waits while the guard is suspended, like [Guard.Confirm].
 func (g *Guard) Publish(ctx context.Context, value string) error {
 	switch {
 	case len(g.locks) > 1:
@@ -20,6 +20,9 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 		return invalid("a value has at most %d bytes, this one has %d", valueMaxBytes, len(value))
 	case !utf8.ValidString(value):
 		return invalid("the value is not UTF-8")
+	}
+	if err := g.confirm(ctx, false); err != nil {
+		return err
 	}
 	write, err := g.beginWrite()
 	if err != nil {

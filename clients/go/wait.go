@@ -50,7 +50,9 @@ func (w *wait) end(err error) bool {
 }
 
 // await unlocks the session while it waits. Afterwards the wait is over, and finish has left the queues.
-func (s *session) await(ctx context.Context, name string, w *wait, hasSeenUse func() bool, finish func(error)) {
+// triesUntil is as in options.
+func (s *session) await(ctx context.Context, name string, w *wait, triesUntil time.Duration, hasSeenUse func() bool,
+	finish func(error)) {
 	reason := errInterrupted
 	s.waiting++
 	// A method of ctx can panic or end the goroutine. The caller then gets nothing (C12).
@@ -61,7 +63,15 @@ func (s *session) await(ctx context.Context, name string, w *wait, hasSeenUse fu
 		}
 		s.settle()
 	}()
-	reason = s.reasonToGiveUp(name, w, hasSeenUse, s.block(ctx, w))
+	ended := s.block(ctx, w, triesUntil)
+	// A try with a grace repeats its last wait until a primary has answered throughout.
+	for wasServed := true; ended == nil && !w.isOver && s.now.mono < triesUntil && !(wasServed && s.isServed()); {
+		if wasServed = s.isServed(); hasSeenUse() {
+			w.onInUse()
+		}
+		ended = s.block(ctx, w, triesUntil)
+	}
+	reason = s.reasonToGiveUp(name, w, hasSeenUse, ended)
 }
 
 // reasonToGiveUp takes the result of block. It reports "in use" only if a server or a local user has said so (L18, C6).
@@ -82,8 +92,8 @@ func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, e
 }
 
 // block returns the error of ctx, or nil.
-func (s *session) block(ctx context.Context, w *wait) error {
-	began, inUse, limit := s.now.mono, w.inUse, s.timeout(answerWait)
+func (s *session) block(ctx context.Context, w *wait, triesUntil time.Duration) error {
+	began, inUse, limit := s.now.mono, w.inUse, longer(s.timeout(answerWait), triesUntil-s.now.mono)
 	roundTripMax := s.timeout(time.Second)
 	s.mu.Unlock()
 	defer s.enter()

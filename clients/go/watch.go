@@ -216,7 +216,7 @@ func (c *Client) isCutOff() bool {
 // ask fetches the next changes. Without a position, or if changes are lost, it reads the state.
 func (w *Watch) ask(ctx context.Context, from *position) watchAnswer {
 	for {
-		answer, err := withSession(ctx, w.client, func(s *session) (watchAnswer, error) {
+		answer, err := withSession(ctx, w.client, nil, func(s *session) (watchAnswer, error) {
 			if from == nil || from.cluster != s.cluster {
 				from = nil
 				return w.read(ctx, s)

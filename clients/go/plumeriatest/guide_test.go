@@ -128,6 +128,27 @@ func TestTheSamplesForTransfers(t *testing.T) {
 	}
 }
 
+func TestTheSampleForOutages(t *testing.T) {
+	client, ctx := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{}), context.Background()
+	parts, calls := []string{"a", "b"}, 0
+	load := func(context.Context, string) error { calls++; return nil }
+
+	err := client.Do(ctx, "import", func(ctx context.Context, guard *plumeria.Guard) error {
+		for _, part := range parts {
+			if err := guard.Confirm(ctx); err != nil {
+				return err
+			}
+			if err := load(ctx, part); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, plumeria.OutageGrace(5*time.Minute))
+	if err != nil || calls != 2 {
+		t.Fatal(err, calls)
+	}
+}
+
 func TestLoss(t *testing.T) {
 	cluster := plumeriatest.Start(t, 1)
 	client := cluster.Connect(t, plumeria.Config{})

@@ -43,6 +43,9 @@ var scenarios = []struct {
 	{"a claimed guard passes, and the transferred one is refused", claimedGuard},
 	{"a panic rolls back and leaves the connection as it was", panicInTheWork},
 	{"a second table needs the name of its schema", oneTable},
+	{"a suspended guard waits outside of its transaction", suspendedGuard},
+	{"a suspended guard waits outside of a transaction of GORM", suspendedGuardWithGORM},
+	{"a suspended guard waits outside of a transaction of pgx", suspendedGuardWithPgx},
 	{"the sample of the guide changes the row", sampleOfTheGuide},
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	plumeria "example.org/plumeria/clients/go"
 )
@@ -14,16 +15,69 @@ type openBlock struct {
 	*plumeria.Guard
 	// Functions that the work calls on its goroutine. Nil ends the work.
 	steps chan func()
-	// Closed when Do has returned.
+	// Whether the end of the block can wait for the end of an outage.
+	mayWait bool
+	// Closed when the library's call has returned err.
 	left chan struct{}
+	err  error
+}
+
+// Longest wait of a release for a block that may wait for the cluster.
+const releaseWait = time.Second
+
+func newOpenBlock(mayWait bool) *openBlock {
+	return &openBlock{steps: make(chan func()), mayWait: mayWait, left: make(chan struct{})}
 }
 
 func (b *openBlock) Release() error {
+	var timeout <-chan time.Time
+	if b.stop(); b.mayWait {
+		timeout = time.After(releaseWait)
+	}
+	select {
+	case <-b.left:
+	case <-timeout:
+	}
+	return nil
+}
+
+func (b *openBlock) finish() error {
+	b.stop()
+	<-b.left
+	return b.err
+}
+
+func (b *openBlock) stop() {
 	select {
 	case b.steps <- nil:
 	case <-b.left:
 	}
-	<-b.left
+}
+
+// work is the work of an open block.
+func (d *driver) work(id string, block *openBlock, guard *plumeria.Guard) error {
+	block.Guard = guard
+	d.held.Store(id, block)
+	fmt.Println(id, "granted", guard.Token())
+	for step := <-block.steps; step != nil; step = <-block.steps {
+		step()
+	}
+	return nil
+}
+
+// waitContext has a deadline that applies only until its timer is stopped. So a timeout limits the wait of Do,
+// but not the end of its block.
+type waitContext struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c waitContext) Deadline() (time.Time, bool) { return c.deadline, true }
+
+func (c waitContext) Err() error {
+	if c.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
 	return nil
 }
 
@@ -34,27 +88,40 @@ func (d *driver) enter(id string, arguments []string) error {
 		// Do has no try.
 		timeout = "500"
 	}
-	ctx, cancel := within(timeout)
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	options := []plumeria.Option{modes[arguments[1]]}
+	stopTimer := func() bool { return true }
+	if timeout != "-1" {
+		ctx = waitContext{ctx, time.Now().Add(milliseconds(timeout))}
+		stopTimer = time.AfterFunc(milliseconds(timeout), cancel).Stop
+	}
+	options := d.options(modes[arguments[1]])
 	if len(arguments) > 3 {
 		options = append(options, plumeria.MaxHold(milliseconds(arguments[3])))
 	}
-	block := &openBlock{steps: make(chan func()), left: make(chan struct{})}
+	block := newOpenBlock(d.grace() != 0)
 	defer close(block.left)
-	err := d.client.Do(ctx, arguments[0], func(_ context.Context, guard *plumeria.Guard) error {
-		block.Guard = guard
-		d.held.Store(id, block)
-		fmt.Println(id, "granted", guard.Token())
-		for step := <-block.steps; step != nil; step = <-block.steps {
-			step()
-		}
-		return nil
+	block.err = d.client.Do(ctx, arguments[0], func(_ context.Context, guard *plumeria.Guard) error {
+		stopTimer()
+		return d.work(id, block, guard)
 	}, options...)
 	if block.Guard != nil {
 		return nil
 	}
-	return err
+	return block.err
+}
+
+func (d *driver) job(id, name string, period time.Duration) (string, error) {
+	block := newOpenBlock(true)
+	defer close(block.left)
+	schedule := plumeria.Schedule{Period: period, RetryAfterFailure: true, OutageGrace: d.grace()}
+	_, block.err = d.client.RunOnce(context.Background(), name, schedule, func(_ context.Context, run plumeria.Run) error {
+		return d.work(id, block, run.Guard)
+	})
+	if block.Guard != nil {
+		return "", nil
+	}
+	return "skipped", block.err
 }
 
 func (d *driver) nest(id string) (answer string, err error) {
@@ -78,7 +145,7 @@ func (d *driver) readLate(name string, count int) (string, error) {
 		err := d.client.Do(context.Background(), name, func(_ context.Context, guard *plumeria.Guard) error {
 			older, newer = newer, guard
 			return nil
-		})
+		}, d.options()...)
 		if err != nil {
 			return "", err
 		}
@@ -90,5 +157,6 @@ func (d *driver) readLate(name string, count int) (string, error) {
 
 func (d *driver) throw(name string) (answer string, err error) {
 	defer func() { answer = fmt.Sprint(recover()) }()
-	return "", d.client.Do(context.Background(), name, func(context.Context, *plumeria.Guard) error { panic("thrown") })
+	work := func(context.Context, *plumeria.Guard) error { panic("thrown") }
+	return "", d.client.Do(context.Background(), name, work, d.options()...)
 }

@@ -23,6 +23,8 @@ import (
 // held is a guard or a permit.
 type held interface {
 	ValidFor() time.Duration
+	Context() context.Context
+	Confirm(context.Context) error
 	Release() error
 }
 
@@ -32,6 +34,8 @@ type driver struct {
 	held sync.Map
 	// Number of lost sessions.
 	losses atomic.Int32
+	// Outage grace of later uses, in ns.
+	graceNs atomic.Int64
 }
 
 func main() {
@@ -39,7 +43,7 @@ func main() {
 		log.Fatal("usage: campaign-driver ENDPOINTS NAME LEASE_MS [KEY=VALUE...]")
 	}
 	var d driver
-	config := configure(os.Args[1:])
+	config := d.configure(os.Args[1:])
 	config.OnSessionLost = func() { d.losses.Add(1) }
 	connected := make(chan struct{})
 	go func() {
@@ -68,7 +72,7 @@ func main() {
 	}
 }
 
-func configure(arguments []string) plumeria.Config {
+func (d *driver) configure(arguments []string) plumeria.Config {
 	config := plumeria.Config{Name: arguments[1], Lease: milliseconds(arguments[2]), Logf: log.Printf}
 	if arguments[0] != "-" {
 		config.Endpoints = arguments[:1]
@@ -81,6 +85,10 @@ func configure(arguments []string) plumeria.Config {
 			config.Caching = plumeria.NeverCache
 		case key == "lock_delay_ms":
 			config.LockDelay = milliseconds(value)
+		case key == "connect_timeout_ms":
+			config.ConnectTimeout = milliseconds(value)
+		case key == "grace_ms":
+			d.graceNs.Store(int64(milliseconds(value)))
 		case key == "hook":
 			config.OnRevoke = func(_ context.Context, r *plumeria.Revocation) error { return appendLine(value, r.Name) }
 		default:
@@ -88,6 +96,16 @@ func configure(arguments []string) plumeria.Config {
 		}
 	}
 	return config
+}
+
+func (d *driver) grace() time.Duration { return time.Duration(d.graceNs.Load()) }
+
+// options adds the outage grace, if there is one.
+func (d *driver) options(given ...plumeria.Option) []plumeria.Option {
+	if grace := d.grace(); grace != 0 {
+		return append(given, plumeria.OutageGrace(grace))
+	}
+	return given
 }
 
 func appendLine(path, line string) error {
@@ -125,7 +143,7 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 		return d.acquireAll(id, arguments[0], arguments[1:])
 	case "permit":
 		semaphore := d.client.Semaphore(arguments[0], number(arguments[1])).WithWeight(number(arguments[2]))
-		return d.acquirePermit(id, semaphore, arguments[3])
+		return d.acquirePermit(id, semaphore.WithOutageGrace(d.grace()), arguments[3])
 	case "valid":
 		if guard, ok := d.held.Load(id); ok {
 			return fmt.Sprint("valid ", guard.(held).ValidFor().Milliseconds()), nil
@@ -136,6 +154,13 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 			guard.(held).Release()
 		}
 		return "released", nil
+	case "signal", "confirm", "finish":
+		return d.executeOnUse(command, id)
+	case "grace":
+		d.graceNs.Store(int64(milliseconds(arguments[0])))
+		return "set", nil
+	case "job":
+		return d.job(id, arguments[0], milliseconds(arguments[1]))
 	case "transfer":
 		return d.transfer(id, milliseconds(arguments[0]))
 	case "claim":
@@ -166,6 +191,24 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 	return "", errors.New("unknown command " + command)
 }
 
+func (d *driver) executeOnUse(command, id string) (string, error) {
+	value, _ := d.held.Load(id)
+	use, isHeld := value.(held)
+	switch {
+	case !isHeld:
+		return "", errors.New("no use has the id " + id)
+	case command == "signal":
+		return fmt.Sprint("signal ", use.Context().Err() != nil), nil
+	case command == "confirm":
+		return "confirmed", use.Confirm(context.Background())
+	}
+	defer d.held.Delete(id)
+	if block, isBlock := use.(*openBlock); isBlock {
+		return "finished", block.finish()
+	}
+	return "finished", use.Release()
+}
+
 var modes = map[string]plumeria.Mode{"exclusive": plumeria.Exclusive, "shared": plumeria.Shared}
 
 func (d *driver) acquire(id, name, timeout string, option plumeria.Option) (string, error) {
@@ -175,7 +218,7 @@ func (d *driver) acquire(id, name, timeout string, option plumeria.Option) (stri
 	if timeout == "0" {
 		acquire = d.client.TryAcquire
 	}
-	guard, err := acquire(ctx, name, option)
+	guard, err := acquire(ctx, name, d.options(option)...)
 	if err != nil {
 		return "", err
 	}
@@ -192,9 +235,9 @@ func (d *driver) acquireAll(id, timeout string, names []string) (answer string, 
 	}
 	var guard *plumeria.Guard
 	if timeout == "0" {
-		guard, err = d.client.TryAcquireAll(ctx, locks)
+		guard, err = d.client.TryAcquireAll(ctx, locks, d.options()...)
 	} else {
-		guard, err = d.client.AcquireAll(ctx, locks)
+		guard, err = d.client.AcquireAllWith(ctx, locks, d.options()...)
 	}
 	if err != nil {
 		return "", err
@@ -220,7 +263,8 @@ func (d *driver) acquirePermit(id string, semaphore plumeria.Semaphore, timeout 
 
 func (d *driver) runOnce(name string, period time.Duration) (string, error) {
 	job := func(context.Context, plumeria.Run) error { return nil }
-	once, err := d.client.RunOnce(context.Background(), name, plumeria.Schedule{Period: period}, job)
+	schedule := plumeria.Schedule{Period: period, OutageGrace: d.grace()}
+	once, err := d.client.RunOnce(context.Background(), name, schedule, job)
 	if once.Ran {
 		return fmt.Sprint("started ", once.Period.Start.UnixMilli()), nil
 	}
@@ -235,7 +279,7 @@ func (d *driver) use(name string, count int, readsToken bool) (string, error) {
 				fmt.Fprint(&tokens, " ", guard.Token())
 			}
 			return nil
-		})
+		}, d.options()...)
 		if err != nil {
 			return "", err
 		}
@@ -263,7 +307,7 @@ func (d *driver) block(id, name string, stop time.Duration) error {
 		time.Sleep(stop)
 		fmt.Println(id, "left")
 		return nil
-	})
+	}, d.options()...)
 	if hasEntered {
 		return nil
 	}

@@ -30,7 +30,7 @@ func (d *driver) claim(id, digits string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	guard, err := d.client.Claim(context.Background(), string(ticket))
+	guard, err := d.client.Claim(context.Background(), string(ticket), d.options()...)
 	if errors.Is(err, plumeria.ErrTicketSpent) {
 		return "spent", nil
 	} else if err != nil {

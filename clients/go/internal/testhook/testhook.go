@@ -1,7 +1,10 @@
-// Package testhook gives plumeriatest access to a client, without a public function for it.
+// Package testhook gives plumeriatest and the tests of other modules access to a client, without a public function for it.
 package testhook
 
 import "context"
 
 // LoseSession makes a *plumeria.Client lose its session. The package plumeria sets it.
 var LoseSession func(ctx context.Context, client any) error
+
+// EndLease makes the lease of a *plumeria.Client run out on its side. The client must have a session.
+var EndLease func(client any)

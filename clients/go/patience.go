@@ -1,0 +1,102 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// A call's patience is the time for which it searches for a primary while the client has no session (C6).
+// With 0, the call waits for one attempt to open a session, which lasts for the connect timeout.
+
+// patience returns that time. The client calls it only if it has no session. Nil stands for 0.
+type patience func() time.Duration
+
+// untilDeadline returns the patience of a wait: all the time until the deadline of ctx, or else this time.
+func untilDeadline(ctx context.Context, otherwise time.Duration) time.Duration {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
+		return math.MaxInt64
+	}
+	return otherwise
+}
+
+// beginTry notes the end of a try's grace, which counts from the start of the call.
+func (o *options) beginTry(c *Client) {
+	if o.isTry && o.grace > 0 {
+		o.triesUntil = c.config.clock().mono + o.grace
+	}
+}
+
+// patience of an acquire. A deadline does not make a try wait longer.
+func (o *options) patience(ctx context.Context, c *Client) time.Duration {
+	if o.isTry {
+		return o.triesUntil - c.config.clock().mono
+	}
+	return untilDeadline(ctx, o.grace)
+}
+
+// session returns the current session, and opens one if there is none.
+func (c *Client) session(ctx context.Context, patience patience) (*session, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, &Error{Kind: err}
+	}
+	if s := c.current.Load(); s != nil {
+		return s, nil
+	}
+	began, limit := time.Now(), time.Duration(0)
+	if patience != nil && c.config.isPatient {
+		limit = patience()
+	}
+	var timeout <-chan time.Time
+	for {
+		if s := c.current.Load(); s != nil {
+			return s, nil
+		}
+		attempt := c.beginOpening()
+		if attempt == nil {
+			return nil, errClosed
+		}
+		select {
+		case <-attempt.done:
+		case <-timeout:
+			return nil, c.unavailable("", nil)
+		case <-ctx.Done():
+			return nil, c.unavailable("", ctx.Err())
+		}
+		if attempt.err == nil || c.context.Err() != nil {
+			continue
+		}
+		left := limit - time.Since(began)
+		if left <= 0 || !c.isOutage(attempt.err) {
+			return nil, attempt.err
+		}
+		if timeout == nil {
+			timer := time.NewTimer(left)
+			defer timer.Stop()
+			timeout = timer.C
+		}
+	}
+}
+
+// isOutage reports whether an attempt to open a session has failed only because no primary answers.
+func (c *Client) isOutage(err error) bool {
+	return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrLimit) && !errors.Is(err, errSmallerTokens) &&
+		!c.route.anyFailedWith(wire.ErrTLS)
+}
+
+// withSession calls use with the current session, and again with a new one if that is lost meanwhile.
+func withSession[T any](ctx context.Context, c *Client, patience patience, use func(*session) (T, error)) (T, error) {
+	for {
+		s, err := c.session(ctx, patience)
+		if err != nil {
+			var nothing T
+			return nothing, err
+		}
+		if result, err := use(s); !errors.Is(err, errSessionGone) {
+			return result, err
+		}
+	}
+}

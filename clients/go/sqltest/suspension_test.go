@@ -1,0 +1,150 @@
+package sqltest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/gormfence"
+	"example.org/plumeria/clients/go/internal/testhook"
+	"example.org/plumeria/clients/go/pgxfence"
+	"github.com/jackc/pgx/v5"
+	"gorm.io/driver/mysql"
+	"gorm.io/driver/postgres"
+	"gorm.io/driver/sqlite"
+	"gorm.io/gorm"
+)
+
+// cutClient has outages of its own, while the server keeps its session.
+type cutClient struct {
+	*plumeria.Client
+	mu     sync.Mutex
+	isCut  bool
+	socket net.Conn
+}
+
+func (s stage) connectForCut() *cutClient {
+	c := new(cutClient)
+	c.Client = s.cluster.Connect(s, plumeria.Config{Lease: time.Hour, ConnectTimeout: deadline, Logf: s.Logf, Dial: c.dial})
+	s.Cleanup(c.reconnect)
+	return c
+}
+
+func (c *cutClient) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isCut {
+		return nil, errors.New("the network is cut")
+	}
+	socket, err := new(net.Dialer).DialContext(ctx, network, address)
+	if err == nil {
+		c.socket = socket
+	}
+	return socket, err
+}
+
+func (c *cutClient) suspend() {
+	c.mu.Lock()
+	c.isCut = true
+	c.socket.Close()
+	c.mu.Unlock()
+	for c.State() == plumeria.StateConnected {
+		time.Sleep(time.Millisecond)
+	}
+	testhook.EndLease(c.Client)
+}
+
+func (c *cutClient) reconnect() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isCut = false
+}
+
+const increment = "UPDATE orders SET items = items + 1"
+
+func suspendedGuard(s stage) {
+	withSuspensions(s, plumeria.SQL(s.db, s.dialect, nil), addItem)
+}
+
+func suspendedGuardWithGORM(s stage) {
+	db, err := gorm.Open(map[plumeria.Dialect]gorm.Dialector{
+		plumeria.PostgreSQL: postgres.New(postgres.Config{Conn: s.db}),
+		plumeria.MySQL:      mysql.New(mysql.Config{Conn: s.db}),
+		plumeria.SQLite:     sqlite.New(sqlite.Config{Conn: s.db}),
+	}[s.dialect])
+	check(s.T, err)
+	withSuspensions(s, gormfence.New(db, nil), func(tx *gorm.DB) error { return tx.Exec(increment).Error })
+}
+
+func suspendedGuardWithPgx(s stage) {
+	if s.dialect != plumeria.PostgreSQL {
+		return
+	}
+	var port int
+	check(s.T, s.db.QueryRow("SHOW port").Scan(&port))
+	conn, err := pgx.Connect(s.ctx, fmt.Sprintf("postgresql://test@127.0.0.1:%d/postgres?sslmode=disable", port))
+	check(s.T, err)
+	defer conn.Close(s.ctx)
+	withSuspensions(s, pgxfence.New(conn, pgx.TxOptions{}), func(tx pgx.Tx) error {
+		_, err := tx.Exec(s.ctx, increment)
+		return err
+	})
+}
+
+func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(Tx) error) {
+	client := s.connectForCut()
+	guard := s.acquire(client.Client, plumeria.OutageGrace(time.Hour))
+	work := func(_ context.Context, tx Tx) error { return add(tx) }
+
+	// A suspension during the work does not prevent the commit, and no call waits in the transaction.
+	check(s.T, database.Fenced(s.ctx, guard, func(ctx context.Context, tx Tx) error {
+		client.suspend()
+		_, err := guard.Transfer(time.Minute)
+		for _, err := range []error{err, guard.Confirm(ctx), guard.Publish(ctx, "value")} {
+			s.expect(err, plumeria.ErrUnavailable)
+		}
+		return add(tx)
+	}))
+	s.expectItems(1)
+	s.expect(guard.Fence(s.ctx, s.begin(), s.dialect), plumeria.ErrUnavailable)
+
+	// The call waits for the first renewal, and is then suspended in its first transaction.
+	begun := 0
+	time.AfterFunc(20*time.Millisecond, client.reconnect)
+	check(s.T, observed(database, func() {
+		if begun++; begun == 1 {
+			client.suspend()
+		}
+	}, client.reconnect).Fenced(s.ctx, guard, work))
+	if s.expectItems(2); begun != 2 {
+		s.Fatal("transactions: ", begun)
+	}
+
+	// The next holder passes after the rollback, and the call makes no write.
+	s.expect(observed(database, client.suspend, func() {
+		client.reconnect()
+		s.cluster.LoseLocks(s, client.Client)
+		s.increment(s.acquire(s.other))
+	}).Fenced(s.ctx, guard, work), plumeria.ErrLost)
+	s.expectItems(3)
+}
+
+// observed calls began after the start of each transaction, and closed after its end.
+func observed[Tx any](database plumeria.Database[Tx], began, closed func()) plumeria.Database[Tx] {
+	begin := database.Begin
+	database.Begin = func(ctx context.Context) (Tx, plumeria.Transaction, error) {
+		handle, tx, err := begin(ctx)
+		end := tx.Close
+		tx.Close = func() {
+			end()
+			closed()
+		}
+		began()
+		return handle, tx, err
+	}
+	return database
+}

@@ -1,0 +1,190 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+)
+
+// A hold is suspended while it has no error and the lease is not in force (C14). It has no state of its own
+// for that, and these invariants apply:
+//
+//   - A suspended hold counts as a user, so the client keeps its grant.
+//   - Only a renewal puts the lease in force again. Its answer lists each forced grant of the session, and
+//     those holds are lost before that. So a hold is valid again only if its grant has never ended.
+//   - Each step first loses the holds whose grace is over, so a late renewal does not save them.
+
+// OutageGrace is an [Option] that lets a use wait for the end of an outage, for at most this time after the end
+// of the lease. The guard is then suspended: Err fails and ValidFor is 0, but its contexts do not end. It is
+// valid again, with the same token, if the cluster confirms that the lock was never free. Zero means no grace,
+// and the maximum is 24 h.
+//
+// A client that is cut off cannot tell that another holder has begun. So call [Guard.Confirm] before each step
+// of the work, or use [Database.Fenced].
+//
+// The grace also lets the acquire wait for a primary, even if it is a try.
+type OutageGrace time.Duration
+
+func (g OutageGrace) apply(o options) options {
+	o.grace = time.Duration(g)
+	return o
+}
+
+const outageGraceMax = 24 * time.Hour
+
+func checkOutageGrace(grace time.Duration) error {
+	if grace < 0 || grace > outageGraceMax {
+		return invalid("OutageGrace must be between 0 and %v, not %v", outageGraceMax, grace)
+	}
+	return nil
+}
+
+const (
+	leaseEndedReason = "the lease ran out before a primary renewed it; " +
+		"the option OutageGrace lets work wait for the end of an outage"
+	graceEndedReason = "no primary has renewed its lease within its outage grace"
+	incompleteReason = "the program has seen it invalid during an outage and has not confirmed it since, " +
+		"so its work may be incomplete"
+	suspendedReason      = "it is suspended until a primary renews its lease"
+	endedSuspendedReason = "its use has ended while it was suspended in an outage"
+)
+
+// errSuspended marks the error of a call that needs a valid hold and has not waited for it.
+var errSuspended = errors.New(suspendedReason)
+
+// outage is a time in which a session's lease is not in force.
+type outage struct {
+	// The lease that has run out. The graces count from its end.
+	lease lease
+	// Lower bound for the graces of the suspended holds.
+	shortestGrace time.Duration
+	// Closed when the lease is in force again.
+	ended chan struct{}
+}
+
+// endGraces loses the holds whose grace is over, and those without one.
+func (s *session) endGraces() {
+	o := s.outage
+	overdue := o.lease.overdue(s.now)
+	if overdue < o.shortestGrace {
+		return
+	}
+	o.shortestGrace = math.MaxInt64
+	var kept []*grant
+	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
+		if h := entry.Value.(*hold); h.err == nil && h.grace > overdue {
+			o.shortestGrace = shorter(o.shortestGrace, h.grace)
+			for _, l := range h.locks {
+				if !l.grant.isSpent {
+					kept = append(kept, l.grant)
+				}
+			}
+		}
+	}
+	// After a step of the time of day, users get the rest of the lease to stop.
+	s.loseAll(leaseEndedReason, o.lease.deadline(), func(h *hold) bool { return h.grace == 0 })
+	s.loseAll(graceEndedReason, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
+	// Shared users may join a hold that becomes valid again, even if its grant has had a lost user.
+	for _, g := range kept {
+		g.isSingleUse, g.isSpent = g.isSingleUse || g.isSpent, false
+	}
+	s.settle()
+}
+
+func (h *hold) isSuspended() bool { return h.err == nil && !h.session.isLive }
+
+func (l *lock) hasSuspendedUser() bool {
+	return l.session.firstUser(func(h *hold) bool { return h.isSuspended() && h.uses(l) }) != nil
+}
+
+// Confirm returns nil if the guard is valid, without a request. If the guard is suspended (see [OutageGrace]), it
+// waits until the guard is valid again or lost. The error is that of Err, or matches [ErrUnavailable] if ctx ends.
+//
+// A success also says that the program continues its work after Err or ValidFor has shown the suspension.
+// Without that, the use ends as lost.
+//
+// A wait inside [Database.Fenced] would block the next holder. So with the context of that work, Confirm fails
+// with [ErrUnavailable] instead. With another context, it does so if such work of this guard runs on for a lease.
+func (h *hold) Confirm(ctx context.Context) error { return h.confirm(ctx, true) }
+
+// confirm waits while the hold is suspended. isExplicit is false if the library confirms for the program.
+func (h *hold) confirm(ctx context.Context, isExplicit bool) error {
+	s := h.session
+	var ended error
+	for hasWaitedALease := false; ; {
+		h.enter()
+		err := h.usability(isExplicit)
+		o, length, isFencing := s.outage, s.lease.length, isExplicit && h.transactions > 0
+		s.mu.Unlock()
+		switch {
+		case !errors.Is(err, errSuspended) || hasOpen(ctx, anyPool{}) || isFencing && hasWaitedALease:
+			return err
+		case ended != nil:
+			return s.client.unavailable(h.name, ended)
+		}
+		timer := time.NewTimer(length)
+		select {
+		case <-o.ended:
+			hasWaitedALease = false
+		case <-timer.C:
+			hasWaitedALease = true
+		case <-h.Context().Done():
+		case <-ctx.Done():
+			// A loss also ends the context of the work, so the hold is checked once more.
+			ended = ctx.Err()
+		}
+		timer.Stop()
+	}
+}
+
+// usability is a confirmation that does not wait. It needs the mutex.
+func (h *hold) usability(isExplicit bool) error {
+	switch {
+	case h.err != nil:
+		return h.err
+	case h.wasSeenInvalid && !isExplicit:
+		return &Error{Name: h.name, Kind: ErrLost, Reason: incompleteReason}
+	case h.isSuspended():
+		return &Error{Name: h.name, Kind: ErrUnavailable, Reason: suspendedReason, also: errSuspended}
+	}
+	h.wasSeenInvalid = false
+	return nil
+}
+
+// check is the library's form of Err. It takes the mutex.
+func (h *hold) check() error {
+	h.enter()
+	defer h.session.mu.Unlock()
+	return h.usability(false)
+}
+
+// confirmWork confirms the hold after its work has succeeded, and returns the result of the use. The work is
+// complete, so what happens to the hold afterwards does not matter.
+func (h *hold) confirmWork(ctx context.Context) error {
+	switch err := h.confirm(ctx, false); {
+	case errors.Is(err, ErrReleased):
+		return nil
+	case errors.Is(err, ErrUnavailable):
+		ended := ctx.Err()
+		return &Error{Name: h.name, Kind: ErrLost, Reason: endedSuspendedReason, inner: ended,
+			isCancelled: ended == context.Canceled}
+	default:
+		return err
+	}
+}
+
+// loseIfUnconfirmed runs at the end of a use. The grants serve no user after the current ones.
+func (h *hold) loseIfUnconfirmed() {
+	err := h.usability(false)
+	if err == nil || h.err != nil {
+		return
+	}
+	if !h.wasSeenInvalid {
+		err = &Error{Name: h.name, Kind: ErrLost, Reason: endedSuspendedReason}
+	}
+	h.invalidate(err)
+	for _, l := range h.locks {
+		l.grant.isSingleUse = true
+	}
+}

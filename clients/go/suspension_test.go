@@ -1,0 +1,327 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+const longGrace = OutageGrace(24 * time.Hour)
+
+// cutClient has an outage of its own, while the server keeps its session.
+type cutClient struct {
+	*outageClient
+	network network
+}
+
+func (c *cluster) connectForCut(t *testing.T, config Config) *cutClient {
+	client := new(cutClient)
+	config.Dial = client.network.dial
+	client.outageClient = c.connectForOutage(t, config)
+	// Otherwise Close would wait for a primary.
+	t.Cleanup(client.reconnect)
+	return client
+}
+
+func (c *cutClient) cut(t *testing.T) {
+	c.network.reset(true)
+	until(t, "the end of the link", c.Client, func(s *session) bool { return s.link == nil })
+}
+
+// suspend returns from 6 to 7 minutes after the end of the lease.
+func (c *cutClient) suspend(t *testing.T) {
+	c.cut(t)
+	c.clock.mono.Add(int64(time.Hour))
+}
+
+func (c *cutClient) reconnect() {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
+	c.network.isCut = false
+}
+
+func (c *cutClient) resume(t *testing.T) {
+	c.reconnect()
+	until(t, "a renewal", c.Client, func(s *session) bool { return s.isLive })
+}
+
+func calling(call func() error) *future[any] {
+	return start(func() (any, error) { return nil, call() })
+}
+
+func confirming(t *testing.T, h *hold) *future[any] {
+	ctx := limited(t)
+	return calling(func() error { return h.Confirm(ctx) })
+}
+
+// openWork is work that has begun, and ends when the test says so.
+type openWork struct {
+	*hold
+	ctx     context.Context
+	results chan error
+	call    *future[any]
+}
+
+type workOf func(context.Context, *hold) error
+
+func beginWork(t *testing.T, call func(workOf) error) *openWork {
+	w, entered := &openWork{results: make(chan error, 1)}, make(chan struct{})
+	w.call = calling(func() error {
+		return call(func(ctx context.Context, h *hold) error {
+			w.hold, w.ctx = h, ctx
+			close(entered)
+			return <-w.results
+		})
+	})
+	t.Cleanup(func() { close(w.results) })
+	select {
+	case <-entered:
+	case <-w.call.done:
+		t.Fatal("the work has not begun: ", w.call.err)
+	}
+	return w
+}
+
+func (w *openWork) end(err error) *future[any] {
+	w.results <- err
+	return w.call
+}
+
+func openBlock(ctx context.Context, t *testing.T, client *Client, name string, options ...Option) *openWork {
+	return beginWork(t, func(work workOf) error {
+		return client.Do(ctx, name, func(ctx context.Context, g *Guard) error { return work(ctx, g.hold) }, options...)
+	})
+}
+
+func openJob(ctx context.Context, t *testing.T, client *Client, name string, grace OutageGrace, retries bool) *openWork {
+	schedule := Schedule{Period: periodMax, RetryAfterFailure: retries, OutageGrace: time.Duration(grace)}
+	return beginWork(t, func(work workOf) error {
+		return errorOf(client.RunOnce(ctx, name, schedule, func(ctx context.Context, run Run) error {
+			return work(ctx, run.Guard.hold)
+		}))
+	})
+}
+
+func TestC14EachKindOfGuardIsSuspendedAndKeepsItsGrant(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{})
+	ticket := must(must(one.Acquire(ctx, name+"/claim"))(t).Transfer(time.Hour))(t)
+	bare, plain := must(one.Acquire(ctx, name, longGrace))(t), must(one.Acquire(ctx, name+"/plain"))(t)
+	holds := []*hold{
+		bare.hold,
+		must(one.AcquireAllWith(ctx, map[string]Mode{name + "/a": Shared, name + "/b": Exclusive}, longGrace))(t).hold,
+		must(one.Semaphore(name, 1).WithOutageGrace(time.Hour).Acquire(ctx))(t).hold,
+		must(one.Claim(ctx, ticket, longGrace))(t).hold,
+	}
+	rival, local := doing(ctx, c.connect(t, Config{}), name), doing(ctx, one.Client, name)
+	untilState(t, one.Client, name, 1, 1)
+	one.suspend(t)
+	expect(t, plain.Confirm(ctx), ErrLost, "the option OutageGrace")
+	expect(t, errorOf(one.TryAcquire(ctx, name)), ErrInUse, "")
+	for _, kind := range []error{ErrUnavailable, context.DeadlineExceeded} {
+		expect(t, bare.Confirm(within(t, time.Millisecond)), kind, "")
+	}
+	var confirmations []*future[any]
+	for _, h := range holds {
+		expect(t, h.Err(), ErrLost, "suspended")
+		equal(t, h.ValidFor(), 0)
+		confirmations = append(confirmations, confirming(t, h))
+	}
+	confirmations[0].isPendingFor(t, quietTime)
+	one.reconnect()
+	for i, h := range holds {
+		must(confirmations[i].get())(t)
+		check(t, h.Err())
+		check(t, h.Context().Err())
+	}
+	equal(t, untilState(t, one.Client, name, 1, 1).Holders[0].Token, bare.Token())
+	local.isPendingFor(t, time.Millisecond)
+	for _, h := range holds {
+		check(t, h.releaseAndWrite())
+	}
+	rises(t, bare.Token(), must(rival.get())(t))
+	rises(t, bare.Token(), must(local.get())(t))
+}
+
+func TestC14AForcedReleaseEndsOnlyItsOwnSuspendedGuard(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{})
+	// Only the renewal reports the forced releases.
+	one.network.setFilter(withoutNotices)
+	slow, now := must(one.Acquire(ctx, name, longGrace))(t), must(one.Acquire(ctx, name+"/now", longGrace))(t)
+	permit := must(one.Semaphore(name, 1).WithOutageGrace(time.Hour).Acquire(ctx))(t)
+	spared := must(one.Acquire(ctx, name+"/spared", longGrace))(t)
+	one.suspend(t)
+	confirmations := []*future[any]{confirming(t, slow.hold), confirming(t, now.hold), confirming(t, permit.hold)}
+	c.force(t, forceRelease, name, slow.Token(), 0)
+	c.force(t, forceRelease, name+"/now", now.Token(), 1)
+	c.force(t, forcePermit, name, permit.Token(), 1)
+	use(t, c.connect(t, Config{}), name+"/now")
+	one.reconnect()
+	check(t, spared.Confirm(ctx))
+	for _, confirmation := range confirmations {
+		expect(t, errorOf(confirmation.get()), ErrLost, "by force")
+	}
+}
+
+func TestC14ASuspendedGuardIsLostAfterAnEviction(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	for now := byte(0); now <= 1; now++ {
+		one := c.connectForCut(t, Config{})
+		work := openBlock(ctx, t, one.Client, fmt.Sprint(name, now), longGrace)
+		one.suspend(t)
+		const endSessionCall = 33
+		answer := rawCall(t, c.endpoints[0], append(appendVarints([]byte{endSessionCall}, work.session.id), now))
+		equal(t, fmt.Sprint(answer[:3]), fmt.Sprint([]byte{endSessionCall, 0, 2 - now}))
+		ending := work.end(nil)
+		one.reconnect()
+		expect(t, errorOf(ending.get()), ErrLost, "")
+	}
+}
+
+func TestC14ASuspendedGuardIsLostAfterItsSessionHasExpired(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	var n network
+	one, other := c.connect(t, Config{Dial: n.dial, Lease: 2 * time.Second}), c.connect(t, Config{})
+	guard := must(one.Acquire(ctx, name, longGrace))(t)
+	n.reset(true)
+	use(t, other, name)
+	expect(t, guard.Err(), ErrLost, "suspended")
+	n.reset(false)
+	expect(t, guard.Confirm(ctx), ErrLost, "has ended the session")
+	untilDone(t, guard.Context())
+}
+
+func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{})
+	const grace = OutageGrace(10 * time.Minute)
+	work, late := openBlock(ctx, t, one.Client, name, grace), must(one.Acquire(ctx, name+"/late", 2*grace))(t)
+	bounded := must(one.Acquire(ctx, name+"/limited", longGrace, MaxHold(2*time.Hour)))(t)
+	one.suspend(t)
+	one.resume(t)
+	check(t, bounded.Confirm(ctx))
+	one.suspend(t)
+	expect(t, bounded.Confirm(ctx), ErrLost, "maximum hold")
+	check(t, work.ctx.Err())
+	// The time of day catches up with the monotonic clock, and then the machine sleeps for 5 minutes.
+	one.clock.wall.Add(int64(time.Hour + 5*time.Minute))
+	// No call of the program reads the clocks.
+	untilDone(t, work.ctx)
+	expect(t, work.Confirm(ctx), ErrLost, "within its outage grace")
+	check(t, late.Context().Err())
+	one.clock.mono.Add(int64(grace))
+	one.resume(t)
+	expect(t, late.Confirm(ctx), ErrLost, "within its outage grace")
+	// C11 applies from the loss on.
+	expect(t, errorOf(c.connect(t, Config{}).TryAcquire(ctx, name)), ErrInUse, "")
+	expect(t, errorOf(work.end(nil).get()), ErrLost, "within its outage grace")
+}
+
+func TestC14SharedUsersJoinAResumedGuardAndItsGrantIsNotCached(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{Caching: AlwaysCache})
+	share := func(options ...Option) *Guard { return must(one.Acquire(ctx, name, append(options, Shared)...))(t) }
+	kept, plain, brief, released := share(longGrace), share(), share(OutageGrace(time.Minute)), share(longGrace)
+	one.suspend(t)
+	expect(t, released.Release(), ErrLost, "while it was suspended")
+	joining := acquiring(t, one.Client, name, Shared)
+	joining.isPendingFor(t, quietTime)
+	one.reconnect()
+	joined := must(joining.get())(t)
+	equal(t, joined.Token(), kept.Token())
+	expect(t, plain.Release(), ErrLost, "the lease ran out")
+	expect(t, brief.Release(), ErrLost, "within its outage grace")
+	check(t, kept.Release())
+	check(t, joined.Release())
+	untilState(t, one.Client, name, 0, 0)
+}
+
+func TestC14HalfAJobIsNoSuccess(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{})
+	block, confirmed := openBlock(ctx, t, one.Client, name, longGrace), openBlock(ctx, t, one.Client, name+"/confirmed", longGrace)
+	job, bare := openJob(ctx, t, one.Client, name+"/job", longGrace, true), must(one.Acquire(ctx, name+"/bare", longGrace))(t)
+	one.suspend(t)
+	equal(t, block.Err() != nil && confirmed.Err() != nil && job.ValidFor() == 0 && bare.ValidFor() == 0, true)
+	expect(t, errorOf(block.end(nil).get()), ErrLost, "may be incomplete")
+	one.resume(t)
+	check(t, bare.Err())
+	for _, err := range []error{
+		errorOf(job.end(nil).get()), bare.Publish(ctx, "value"), errorOf(bare.Transfer(time.Minute)),
+		Database[any]{}.Fenced(ctx, bare, nil), bare.Release(),
+	} {
+		expect(t, err, ErrLost, "may be incomplete")
+	}
+	check(t, confirmed.Confirm(ctx))
+	must(confirmed.end(nil).get())(t)
+	untilState(t, one.Client, name+"/job", 0, 0)
+	must(openJob(ctx, t, one.Client, name+"/job", 0, true).end(nil).get())(t)
+}
+
+func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one := c.connectForCut(t, Config{})
+	cancelled, cancel := context.WithCancel(ctx)
+	block, job := openBlock(ctx, t, one.Client, name, longGrace), openJob(ctx, t, one.Client, name+"/job", longGrace, false)
+	failing := []*openWork{
+		openBlock(ctx, t, one.Client, name+"/1", longGrace), openJob(ctx, t, one.Client, name+"/2", longGrace, true),
+	}
+	stopped := []*openWork{
+		openBlock(cancelled, t, one.Client, name+"/3", longGrace), openJob(cancelled, t, one.Client, name+"/4", longGrace, true),
+	}
+	leader, sender := must(one.Acquire(ctx, name+"/leader", longGrace))(t), must(one.Acquire(ctx, name+"/sender", longGrace))(t)
+	one.suspend(t)
+	waiting := []*future[any]{
+		block.end(nil), job.end(nil),
+		calling(func() error { return leader.Publish(ctx, "value") }),
+		calling(func() error { return errorOf(sender.Transfer(time.Minute)) }),
+	}
+	failure := errors.New("failure")
+	for _, work := range failing {
+		expect(t, errorOf(work.end(failure).get()), failure, "suspended")
+	}
+	for _, work := range stopped {
+		work.end(nil).isPendingFor(t, quietTime/2)
+	}
+	cancel()
+	for _, work := range stopped {
+		expect(t, errorOf(work.call.get()), ErrLost, "suspended")
+		expect(t, errorOf(work.call.get()), context.Canceled, "")
+	}
+	for _, call := range waiting {
+		call.isPendingFor(t, time.Millisecond)
+	}
+	one.reconnect()
+	for _, call := range waiting {
+		must(call.get())(t)
+	}
+	c.expectOutcome(t, name+"/job", job.token, succeeded)
+	check(t, leader.Release())
+}
+
+func TestC14AConfirmationBesideARunningTransactionWaitsForOneLease(t *testing.T) {
+	one := commonCluster(t).connectForCut(t, Config{})
+	guard := must(one.Acquire(limited(t), t.Name(), longGrace))(t)
+	guard.countTransaction(1)
+	one.suspend(t)
+	setLease := func(length time.Duration) {
+		until(t, "", one.Client, func(s *session) bool { s.lease.length = length; return true })
+	}
+	setLease(quietTime)
+	defer setLease(time.Hour)
+	began := time.Now()
+	expect(t, guard.Confirm(limited(t)), ErrUnavailable, "suspended")
+	equal(t, time.Since(began) >= quietTime, true)
+}
+
+func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {
+	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
+	for _, grace := range []time.Duration{-1, outageGraceMax + 1} {
+		expect(t, errorOf(client.Acquire(ctx, name, OutageGrace(grace))), ErrInvalid, "OutageGrace")
+		expect(t, errorOf(client.Semaphore(name, 1).WithOutageGrace(grace).Acquire(ctx)), ErrInvalid, "OutageGrace")
+		expect(t, errorOf(client.RunOnce(ctx, name, Schedule{Period: time.Hour, OutageGrace: grace}, nil)), ErrInvalid, "OutageGrace")
+	}
+}
