@@ -14,7 +14,21 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
           summary: No member of {{ $labels.job }} serves.
-          description: A majority of the members is missing. Clients cannot acquire locks, and holders lose theirs after a lease.
+          description: A majority of the members is missing. Clients cannot acquire locks, and holders without an outage grace lose theirs within a lease.
+
+      # Fires after the outage, also if Prometheus could reach no member during it.
+      - alert: PlumeriaOutageTooLong
+        expr: >
+          max by (job) (plumeria_outage_seconds{impact=~"lease_at_risk|lease_exceeded"}
+            and plumeria_outage_age_seconds < 900)
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/history.md#outages
+          summary: "{{ $labels.job }} had an outage of {{ $value | humanizeDuration }}, which can have ended running work."
+          description: >
+            `lockctl history` shows the outage and the holders at that time. Check their work. To let work survive
+            such an outage, use `lockctl run --outage-grace`, the libraries' option `outage_grace`, or a longer lease.
 
       # Fires for each cluster that has reported in the last 7 days, and without a `job` if none has.
       - alert: PlumeriaNoMetrics

@@ -112,3 +112,21 @@ tests:
       - expr: *firing
         eval_time: 23m
         exp_samples: []
+
+  - name: an outage that was too long for a lease fires an alert from the first scrape after it, for 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_outage_seconds{job="a", instance="a1", impact="harmless"}', values: 2x30}
+      - {series: 'plumeria_outage_age_seconds{job="a", instance="a1", impact="harmless"}', values: 0x30}
+      - {series: 'plumeria_outage_seconds{job="a", instance="a1", impact="no_sessions"}', values: 600x30}
+      - {series: 'plumeria_outage_age_seconds{job="a", instance="a1", impact="no_sessions"}', values: 0x30}
+      - {series: 'plumeria_outage_seconds{job="a", instance="a1", impact="lease_at_risk"}', values: _x2 10x28}
+      - {series: 'plumeria_outage_age_seconds{job="a", instance="a1", impact="lease_at_risk"}', values: _x2 0+60x28}
+      - {series: 'plumeria_outage_seconds{job="a", instance="a2", impact="lease_exceeded"}', values: _x20 30x10}
+      - {series: 'plumeria_outage_age_seconds{job="a", instance="a2", impact="lease_exceeded"}', values: _x20 0+60x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - {expr: *firing, eval_time: 2m, exp_samples: [{labels: '{alertname="PlumeriaOutageTooLong"}', value: 1}]}
+      - {expr: *firing, eval_time: 18m, exp_samples: []}
+      - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="PlumeriaOutageTooLong"}', value: 1}]}

@@ -1,7 +1,7 @@
 // The history of the lock or semaphore whose details are open.
 
 import { $, count, element, link, number, patch, place, problemOf, quiet, who } from './common.js';
-import { VERBS, addressOf, askHistory, duration, longestWaits, omissions, showBlockers, showOutcome, showValue } from './records.js';
+import { VERBS, addressOf, askHistory, duration, longestWaits, omissions, outageNotes, showBlockers, showOutcome, showValue } from './records.js';
 import { moment, spanChoice, wantedSpan } from './span.js';
 import { showTimeline } from './timeline.js';
 
@@ -68,7 +68,8 @@ export async function updateHistory(resource) {
     showSpan(history);
     patch($('history-problem'), []);
     patch($('history'), [
-      element('div', {}, ...showMore(history), ...showLongestWait(history.records)),
+      element('div', {}, ...showMore(history), ...showLongestWait(history.records),
+        ...outageNotes(history).map((text) => element('p', { className: 'notice outages' }, text))),
       ...showTimeline(history),
       ...showTable(history.records),
       ...omissions(history).map((text) => element('p', { className: 'quiet note' }, text)),

@@ -9,8 +9,9 @@ import { around, moment } from './span.js';
  *   start_estimated: boolean, outcome: string, status: number | null, mode: string | null, number: number,
  *   value: string | null, blockers: (Client & {token: number})[]}} HistoryRecord
  * @typedef {{start_ms: number, end_ms: number, cause: string}} Gap
+ * @typedef {{start_ms: number, end_ms: number, start_estimated: boolean, shortest_lease_ms: number | null, impact: string}} Outage
  * @typedef {{since_ms: number, until_ms: number, threshold_ms: number, more: boolean, records: HistoryRecord[],
- *   gaps: Gap[], unanswered: string[], next?: string}} History
+ *   gaps: Gap[], outages: Outage[], unanswered: string[], next?: string}} History
  */
 
 /** Time for which an answer is reused. Each request reads files on all members. */
@@ -18,6 +19,7 @@ const KEPT_MS = 10_000;
 const FAILURE_KEPT_MS = 2000;
 const RECORDS_MAX = 1000;
 const GAPS_SHOWN = 3;
+const OUTAGES_SHOWN = 5;
 
 /** The colour and the text of each outcome, and of each state of a job. @type {Record<string, [string, string]>} */
 const OUTCOMES = {
@@ -45,6 +47,14 @@ const CAUSES = {
   disk: 'a file could not be written or read',
   dropped: 'there were too many records',
   unread: 'the query timed out, so choose a shorter span',
+};
+
+/** @type {Record<string, string>} */
+const IMPACTS = {
+  no_sessions: 'No lease was in use.',
+  harmless: 'All leases in use were long enough.',
+  lease_at_risk: 'Holders without an outage grace may have lost locks.',
+  lease_exceeded: 'Holders with that lease and no outage grace lost their locks.',
 };
 
 export const VERBS = { wait: 'waited', hold: 'held', run: 'ran' };
@@ -96,6 +106,19 @@ export const showBlockers = (wait, records) => wait.blockers.flatMap((blocker, i
 
 /** @param {Gap} gap */
 export const gapText = (gap) => `Gap from ${moment(gap.start_ms)} to ${moment(gap.end_ms)}: ${CAUSES[gap.cause] ?? gap.cause}.`;
+
+/** @param {Outage} outage */
+export const outageText = ({ start_ms: start, end_ms: end, start_estimated: isEstimated, shortest_lease_ms: leaseMs, impact }) => [
+  `Outage of ${isEstimated ? 'at most ' : ''}${age(end - start)} from ${moment(start)}.`,
+  ...(leaseMs === null ? [] : [`The shortest lease in use was ${age(leaseMs)}.`]),
+  IMPACTS[impact] ?? impact,
+].join(' ');
+
+/** Sentences about the latest outages of the cluster. @param {History} history */
+export const outageNotes = ({ outages }) => [
+  ...outages.slice(-OUTAGES_SHOWN).map(outageText),
+  ...(outages.length > OUTAGES_SHOWN ? [`The span has ${count(outages.length - OUTAGES_SHOWN, 'earlier outage')}.`] : []),
+];
 
 /** Sentences about the records that an answer can lack. @param {History} history */
 export const omissions = ({ gaps, unanswered, threshold_ms: thresholdMs }) => [

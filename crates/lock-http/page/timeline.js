@@ -1,7 +1,7 @@
 // Draws the records of one name on a time axis, with a lane for each client.
 
 import { element, quiet } from './common.js';
-import { VERBS, addressOf, duration, gapText, lengthMs, showOutcome } from './records.js';
+import { VERBS, addressOf, duration, gapText, lengthMs, outageText, showOutcome } from './records.js';
 import { clock, day, moment } from './span.js';
 
 /** @import { History, HistoryRecord } from './records.js' */
@@ -14,7 +14,7 @@ const TICKS_MAX = 8;
 const DAY_S = 86_400;
 const STEPS_S = [1, 5, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200];
 const GROUPS = { run: 'Runs', hold: 'Holders', wait: 'Waiters' };
-const KEYS = { hold: 'Held', wait: 'Waited', succeeded: 'Succeeded', failed: 'Failed', lost: 'Lost', forced: 'Taken by force', gap: 'Gap' };
+const KEYS = { hold: 'Held', wait: 'Waited', succeeded: 'Succeeded', failed: 'Failed', lost: 'Lost', forced: 'Taken by force', gap: 'Gap', outage: 'Outage' };
 
 /** Round local times within the span, with their labels. @param {History} history */
 function ticks({ since_ms: since, until_ms: until }) {
@@ -85,7 +85,8 @@ export function showTimeline(history) {
   const axis = element('div', { className: 'axis' },
     ...ticks(history).map(({ ms, label }) =>
       placed(element('div', { className: 'tick' }, quiet(label)), { start_ms: ms, end_ms: ms }, history)),
-    ...history.gaps.map((gap) => placed(element('div', { className: 'gap', title: gapText(gap) }), gap, history)));
+    ...history.gaps.map((gap) => placed(element('div', { className: 'gap', title: gapText(gap) }), gap, history)),
+    ...history.outages.map((outage) => placed(element('div', { className: 'outage', title: outageText(outage) }), outage, history)));
   if (history.more) {
     const unread = { start_ms: history.since_ms, end_ms: history.records.at(-1)?.start_ms ?? history.until_ms };
     axis.append(placed(element('div', { className: 'gap', title: 'Earlier records are not shown.' }), unread, history));

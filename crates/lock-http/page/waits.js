@@ -1,7 +1,7 @@
 // The list of the names with the longest waits.
 
 import { $, element, number, pill, who } from './common.js';
-import { askHistory, duration, omissions, recordLink, showOutcome } from './records.js';
+import { askHistory, duration, omissions, outageNotes, recordLink, showOutcome } from './records.js';
 import { moment, spanChoice, wantedSpan } from './span.js';
 
 /** @import { Child } from './common.js' */
@@ -20,7 +20,7 @@ export async function findWaits({ text, offset, limit }) {
     return words.every((word) => all.includes(word));
   });
   const cut = history.more ? [`The list has only the first ${number(history.records.length)} names.`] : [];
-  return { rows: found.slice(offset, offset + limit), total: found.length, stale: false, notes: [...cut, ...omissions(history)] };
+  return { rows: found.slice(offset, offset + limit), total: found.length, stale: false, notes: [...cut, ...outageNotes(history), ...omissions(history)] };
 }
 
 export const WAITS = {

@@ -11,7 +11,7 @@ use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tarpc::RequestName;
 
-use crate::history::{HistoryFilter, HistoryPage, HistoryQuery};
+use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, Submission, TicketUse};
 
 /// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
@@ -39,6 +39,9 @@ pub enum AddedCall {
         /// Last name of the previous page.
         after: Option<LockName>,
     },
+    /// Like `History`, and also reads the outages in the span. It needs revision 8.
+    #[doc(hidden)]
+    HistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -53,6 +56,9 @@ pub enum AddedAnswer {
     Outcomes(Vec<Outcome>),
     /// To `Parked`.
     Parked(Page<ParkedLock>),
+    /// To `HistoryWithOutages`, with the oldest outage first.
+    #[doc(hidden)]
+    HistoryWithOutages(HistoryPage, Vec<Outage>),
 }
 
 /// The features that a cluster has enabled, and the files that the answering member uses.
@@ -96,7 +102,7 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             Extended::Base(request) => request.name(),
             Extended::Added(AddedCall::Level) => "LockService.level",
             Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
-            Extended::Added(AddedCall::History(_)) => "LockService.history",
+            Extended::Added(AddedCall::History(_) | AddedCall::HistoryWithOutages(_)) => "LockService.history",
             Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
             Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",
         }

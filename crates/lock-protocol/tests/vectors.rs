@@ -338,7 +338,7 @@ fn owners(vectors: &mut Vectors) {
 }
 
 fn records(vectors: &mut Vectors) {
-    use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Order, Record};
+    use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Impact, Kind, Order, Outage, Record};
 
     let (start_ms, end_ms) = (1_800_000_000_000, 1_800_003_600_000);
     let query = HistoryQuery {
@@ -349,7 +349,7 @@ fn records(vectors: &mut Vectors) {
         order: Order::Latest,
         limit: 1000,
     };
-    vectors.call("history", Call::History { query });
+    vectors.call("history", Call::History { query: query.clone() });
     let record = Record {
         resource: Resource::Lock(name("a")),
         kind: Kind::Wait,
@@ -368,6 +368,12 @@ fn records(vectors: &mut Vectors) {
     let gaps = vec![Gap { start_ms, end_ms: start_ms + 1000, cause: GapCause::Down }];
     let page = HistoryPage { records: vec![record], more: false, gaps, now_ms: end_ms, threshold_ms: 1000 };
     vectors.answer("history", Answer::History(Ok(page)));
+    let call = AddedCall::HistoryWithOutages(Box::new((query, Default::default())));
+    vectors.call("history_with_outages", Extended::<Call, _>::Added(call));
+    let (shortest_lease_ms, impact) = (Some(15_000), Impact::LeaseExceeded);
+    let outage = Outage { start_ms, end_ms, start_estimated: false, shortest_lease_ms, impact };
+    let answer = AddedAnswer::HistoryWithOutages(HistoryPage::default(), vec![outage]);
+    vectors.answer("history_with_outages", Extended::<Answer, Result<_, Refusal>>::Added(Ok(answer)));
 }
 
 fn transfers(vectors: &mut Vectors) {

@@ -16,7 +16,7 @@ use crate::core::history::Standing;
 use crate::core::machine::{AddedOp, Machine, Reply};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::edge::features;
-use crate::shell::history::{History, Recording};
+use crate::shell::history::{History, OutageReporter, Recording};
 use crate::shell::metrics::Counters;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::outlet::Outlet;
@@ -36,6 +36,7 @@ pub struct LockApplication {
     is_replaying: bool,
     /// `None` if the history is off.
     recording: Option<Recording>,
+    outages: OutageReporter,
 }
 
 /// What the ticker and the edge need to know without a visit to the replica thread.
@@ -84,7 +85,17 @@ impl LockApplication {
     pub(crate) fn new(settings: AddedFlags, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
-        LockApplication { machine, outlets, settings, unknown_op: None, terms: 0, is_replaying: true, recording }
+        let outages = OutageReporter::new(Arc::clone(&outlets.history), Arc::clone(&outlets.counters));
+        LockApplication {
+            machine,
+            outlets,
+            settings,
+            unknown_op: None,
+            terms: 0,
+            is_replaying: true,
+            recording,
+            outages,
+        }
     }
 
     /// The lock machine.
@@ -142,15 +153,18 @@ impl LockApplication {
         self.recording.as_ref()
     }
 
-    /// Passes the ended uses to the history. `is_following` says whether this member keeps up with a primary.
+    /// Passes the ended uses to the history, and looks for an outage. `is_following` says whether this member
+    /// keeps up with a primary.
     pub(crate) fn sample_history(&mut self, is_following: bool) {
-        let Some(recording) = &mut self.recording else { return };
         let standing = match is_following {
             _ if self.outlets.pulse.borrow().serving.is_some() => Standing::Primary,
             true => Standing::Backup,
             false => Standing::Behind,
         };
-        recording.sample(&mut self.machine, standing);
+        if let Some(recording) = &mut self.recording {
+            recording.sample(&mut self.machine, standing);
+        }
+        self.outages.sample(&self.machine, standing);
     }
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
@@ -258,6 +272,7 @@ impl Application for LockApplication {
             );
         }
         self.beat(|_| Some(serving));
+        self.outages.begin_serving(&self.machine);
         self.sample_history(false);
         self.outlets.watches.begin();
         self.outlets.revoker.give(RevokerEvent::Serving);

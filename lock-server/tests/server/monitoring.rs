@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime};
 use lock_protocol::{
     BeginRun, ClientIdentity, EndRun, Listed, Listing, LockName, Open, Outcome, Period, RunOutcome, SetMark,
 };
+use rustix::process::Signal;
 
 use crate::cluster::metrics::{get, sample, try_get, wait_for, watched};
 use crate::cluster::secured::{Client, Secured};
-use crate::cluster::{DEADLINE, call, context, run};
+use crate::cluster::{DEADLINE, call, context, run, signal};
 
 const TEAM: &str = "spiffe://example.org/team";
 const RULES: &str = "[[rule]]\nclient = '*'\nprefix = 'team/'\nmay = ['acquire', 'list']\nquota = { sessions = 2 }";
@@ -130,6 +131,23 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
             wait_for(port, failures, |count| count == 1.0).await;
             assert!(!get(port, "/metrics").await.1.contains(r#"name="team/old",fault"#));
         }
+    });
+}
+
+#[test]
+fn a_paused_single_member_reports_the_outage_of_its_idle_cluster_even_without_a_history() {
+    run(async {
+        let (mut cluster, ports) = watched(1);
+        cluster.extra[0].push("--history-mib=0".into());
+        cluster.spawn(1);
+        cluster.primary().await;
+        signal(cluster.pid(1), Signal::STOP);
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+        signal(cluster.pid(1), Signal::CONT);
+        wait_for(ports[0], "plumeria_outages_total", |count| count >= 1.0).await;
+        wait_for(ports[0], r#"plumeria_outage_seconds{impact="no_sessions"}"#, |seconds| seconds >= 1.0).await;
+        wait_for(ports[0], r#"plumeria_outage_age_seconds{impact="no_sessions"}"#, |_| true).await;
+        assert!(!cluster.data_dir(1).join("history").exists());
     });
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use clap::builder::styling::Style;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use lock_client::history::{self, Ended, History, HistoryError, HistoryQuery, Kind, Order, Record};
+use lock_client::history::{self, Ended, History, HistoryError, HistoryQuery, Kind, Order, Outage, Record};
 use lock_client::{ClientIdentity, Mode};
 
 use crate::cluster::observer::gather;
@@ -70,7 +70,7 @@ impl Report<'_> {
     }
 
     fn render(&self, layout: Layout) -> String {
-        let History { since_ms, until_ms, threshold_ms, more, ref records, ref gaps, .. } = *self.history;
+        let History { since_ms, until_ms, threshold_ms, more, ref records, ref gaps, ref outages, .. } = *self.history;
         let mut text = layout.wrap(&format!("history {}", self.span(since_ms, until_ms)));
         text += &match records.is_empty() {
             true => layout.wrap(&format!("no records; holds and waits below {} leave none", age(threshold_ms))),
@@ -86,7 +86,15 @@ impl Report<'_> {
         for gap in gaps {
             text += &layout.wrap(&format!("gap {}: {}", self.span(gap.start_ms, gap.end_ms), gap.cause));
         }
+        outages.iter().for_each(|outage| text += &layout.wrap(&self.outage(outage)));
         text
+    }
+
+    fn outage(&self, outage: &Outage) -> String {
+        let bound = if outage.start_estimated { "at most " } else { "" };
+        let (length, span) = (age(outage.duration_ms()), self.span(outage.start_ms, outage.end_ms));
+        let lease = outage.shortest_lease_ms.map(|ms| format!(" (shortest lease: {})", age(ms))).unwrap_or_default();
+        format!("outage of {bound}{length} {span}{lease}: {}", outage.impact)
     }
 
     fn table(&self) -> Table {

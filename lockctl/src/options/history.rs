@@ -7,6 +7,7 @@ const HELP: &str = "\
 The members record long holds and waits (1 s by default), losses, forced
 releases and runs. The list has all that overlap the span, also ongoing ones.
 A cached lock counts as held. '~' marks a start that can have been earlier.
+Outages of the cluster are listed at the end, whatever the prefix is.
 
 A TIME is 02:00, 3am, now, today, 'yesterday 23:00', 2026-03-01,
 '2026-03-01 02:00', 2026-03-01T02:00:00Z, or an age such as 2h or 3d. A day

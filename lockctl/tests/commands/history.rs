@@ -1,10 +1,14 @@
 //! `lockctl history`.
 
-use lock_client::Mode;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime};
+
+use lock_client::{LockClient, Mode, blocking};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::job::Job;
-use crate::program::{output, until};
+use crate::program::{PATIENCE, output, until};
 use crate::server::Server;
 
 /// Kind, process and outcome of each record, oldest first. Empty if no member answers.
@@ -87,4 +91,93 @@ fn the_settings_apply_and_a_member_that_stops_writes_its_last_records() {
     assert!(exit == 69 && stderr.contains("no member answered"), "{stderr}");
     let (exit, _, stderr) = output(&server.endpoint, &["history", "--since", "0200"]);
     assert!(exit == 2 && stderr.contains("\"0200\" is not a time"), "{stderr}");
+}
+
+/// Length of the faults. It exceeds the lease in use by more than the error of a measurement.
+const FAULT: Duration = Duration::from_secs(3);
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis().try_into().expect("a time")
+}
+
+fn signal(server: &Server, members: &[usize], signal: Signal) {
+    members.iter().for_each(|member| test_cluster::signal(server.cluster.pid(member + 1), signal));
+}
+
+/// Three members, a client with a lease of 2 s, and the index of the primary.
+fn with_short_lease() -> (Server, blocking::LockClient, usize) {
+    let server = Server::start_members(3);
+    let has_served = |id| server.cluster.data_dir(id).join("history/served").exists();
+    until("all members have seen the cluster serve", || (1..=3).all(has_served));
+    let builder = LockClient::builder(server.endpoint.split(',')).lease(Duration::from_secs(2));
+    let client = blocking::LockClient::connect(builder.connect_timeout(PATIENCE)).expect("a session");
+    // A query makes each member look at the sessions.
+    server.json(&["history"]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let primary = runtime.block_on(server.cluster.primary()) - 1;
+    (server, client, primary)
+}
+
+/// The outages that include this time. A loaded machine can cause others.
+fn outages_at(server: &Server, time_ms: u64) -> Vec<Value> {
+    let history: Value = serde_json::from_str(&output(&server.endpoint, &["--json", "history"]).1).unwrap_or_default();
+    let includes = |it: &&Value| it["start_ms"].as_u64() < Some(time_ms) && it["end_ms"].as_u64() > Some(time_ms);
+    history["outages"].as_array().into_iter().flatten().filter(includes).cloned().collect()
+}
+
+/// Checks the reports of the outage between two actions. The actions get the indexes of the backups.
+fn is_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize])) {
+    let (mut server, _client, primary) = with_short_lease();
+    let (backups, before_ms) = ([(primary + 1) % 3, (primary + 2) % 3], now_ms());
+    begin(&mut server, &backups);
+    sleep(FAULT);
+    let ended_ms = now_ms();
+    end(&mut server, &backups);
+    until("the outage is listed", || !outages_at(&server, ended_ms).is_empty());
+    let outage = outages_at(&server, ended_ms).remove(0);
+    assert_eq!((&outage["impact"], &outage["shortest_lease_ms"]), (&json!("lease_exceeded"), &json!(2000)));
+    let [start_ms, end_ms] = ["start_ms", "end_ms"].map(|key| outage[key].as_u64().expect("a time"));
+    assert!(start_ms.abs_diff(before_ms) < 2000, "{outage} began at {before_ms}");
+    let text = server.text(&["history", "other/"]).replace('\n', " ");
+    assert!(text.contains("outage of ") && text.contains("longer than the shortest lease in use"), "{text}");
+    let line = format!("duration_ms={} shortest_lease_ms=2000", end_ms - start_ms);
+    until("one member has logged it", || (1..=3).filter(|id| server.cluster.logged(*id).contains(&line)).count() == 1);
+}
+
+#[test]
+fn an_outage_without_a_majority_is_reported() {
+    is_reported(
+        |server, backups| backups.iter().for_each(|member| server.kill(*member)),
+        |server, backups| backups.iter().for_each(|member| server.restart(*member)),
+    );
+}
+
+#[test]
+fn an_outage_with_all_members_paused_is_reported() {
+    is_reported(
+        |server, _| signal(server, &[0, 1, 2], Signal::STOP),
+        |server, _| signal(server, &[0, 1, 2], Signal::CONT),
+    );
+}
+
+#[test]
+fn an_outage_with_all_members_killed_is_reported() {
+    is_reported(
+        |server, _| (0..3).for_each(|member| server.kill(member)),
+        |server, _| (0..3).for_each(|member| server.restart(member)),
+    );
+}
+
+#[test]
+fn a_paused_primary_that_was_replaced_reports_no_outage() {
+    let (server, _client, primary) = with_short_lease();
+    signal(&server, &[primary], Signal::STOP);
+    let client = server.connect();
+    let served_ms = now_ms();
+    sleep(FAULT / 2);
+    signal(&server, &[primary], Signal::CONT);
+    // The member would report it after a second.
+    sleep(FAULT / 2);
+    assert_eq!(outages_at(&server, served_ms), [Value::Null; 0]);
+    client.close().expect("the session ends");
 }

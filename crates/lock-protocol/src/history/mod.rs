@@ -5,6 +5,7 @@
 
 mod filter;
 mod json;
+mod outage;
 mod selection;
 
 use std::fmt;
@@ -14,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{ClientIdentity, FencingToken, LockName, LockValue, Mode, Resource, SessionId};
 pub use filter::{HistoryFilter, Position};
 pub use json::RecordJson;
+#[doc(hidden)]
+pub use outage::{Impact, OUTAGE_REVISION, OUTAGES_MAX, Outage};
 pub use selection::Selection;
 
 /// Most records in a [`HistoryPage`].

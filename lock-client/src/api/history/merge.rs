@@ -1,6 +1,6 @@
 //! Merges the pages of several members: all their records, and only the gaps that all of them have.
 
-use lock_protocol::history::{Gap, HistoryFilter, HistoryPage, HistoryQuery, Position, Selection};
+use lock_protocol::history::{Gap, HistoryFilter, HistoryPage, HistoryQuery, OUTAGES_MAX, Outage, Position, Selection};
 
 use super::History;
 
@@ -21,8 +21,17 @@ pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<His
         next: records.last().filter(|_| more && filter.by_position).map(|last| Position::of(last).to_string()),
         records,
         gaps,
+        outages: Vec::new(),
         unanswered: Vec::new(),
     }
+}
+
+/// The latest outages of all members. If a primary fails just after an outage, the next one can report it
+/// again. Then the first report is the exact one.
+pub(super) fn outages(mut all: Vec<Outage>) -> Vec<Outage> {
+    all.sort_by_key(|outage| outage.end_ms);
+    all.dedup_by(|later, kept| later.start_ms <= kept.start_ms.midpoint(kept.end_ms));
+    all.split_off(all.len().saturating_sub(OUTAGES_MAX))
 }
 
 /// The times that are in both lists. Each has the cause of the member that came closer to recording.
@@ -42,7 +51,7 @@ fn common(first: &[Gap], second: &[Gap]) -> Vec<Gap> {
 
 #[cfg(test)]
 mod tests {
-    use lock_protocol::history::{Ended, GapCause, Kind, Order, Record};
+    use lock_protocol::history::{Ended, GapCause, Impact, Kind, Order, Record};
     use lock_protocol::{LockName, Resource, SessionId};
 
     use super::*;
@@ -112,6 +121,13 @@ mod tests {
             let history = merge(&query(order, 2), pages.clone());
             assert_eq!((history.records.iter().map(|record| record.number).collect(), history.more), (numbers, more));
         }
+    }
+
+    #[test]
+    fn two_reports_of_one_outage_become_one_and_an_outage_that_follows_at_once_stays() {
+        let (shortest_lease_ms, impact) = (None, Impact::NoSessions);
+        let outage = |start_ms, end_ms| Outage { start_ms, end_ms, start_estimated: true, shortest_lease_ms, impact };
+        assert_eq!(outages(vec![outage(29, 60), outage(11, 31), outage(10, 30)]), [outage(10, 30), outage(29, 60)]);
     }
 
     #[test]

@@ -8,10 +8,13 @@ mod merge;
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use lock_protocol::history::OUTAGE_REVISION;
 pub use lock_protocol::history::{
     BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryFilter, HistoryPage, HistoryQuery, Kind, Order, Position,
     RECORDS_MAX, Record, RecordJson,
 };
+#[doc(hidden)]
+pub use lock_protocol::history::{Impact, Outage};
 use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, Refusal, TEAM_REVISION};
 use serde::{Serialize, Serializer};
 use wire::{Endpoint, Tls};
@@ -44,6 +47,9 @@ pub struct History {
     pub records: Vec<Record>,
     /// The times that no answering member covers, oldest first.
     pub gaps: Vec<Gap>,
+    /// The latest 100 outages in the span, oldest first. Each is known to the member that ended it as primary.
+    #[doc(hidden)]
+    pub outages: Vec<Outage>,
     /// Address and reason of each member that gave no history.
     pub unanswered: Vec<String>,
 }
@@ -92,10 +98,14 @@ pub async fn read_filtered(
         return Err(HistoryError::Unavailable("the endpoints belong to different clusters".into()));
     }
     let (mut pages, mut denial, mut is_unavailable) = (Vec::new(), None, members.is_empty() || !unanswered.is_empty());
+    let mut outages = Vec::new();
     for answer in join_all(members.iter().map(|member| member.ask(tls, query, filter))).await {
         match answer {
-            Ok(page) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
-            Ok(page) => pages.push(page),
+            Ok((page, _)) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
+            Ok((page, ended)) => {
+                pages.push(page);
+                outages.extend(ended);
+            }
             Err(error) => {
                 unanswered.push(error.to_string());
                 is_unavailable |= matches!(error, HistoryError::Unavailable(_));
@@ -104,7 +114,8 @@ pub async fn read_filtered(
         }
     }
     if !pages.is_empty() {
-        let mut history = History { unanswered, ..merge::merge(query, filter, pages) };
+        let mut history =
+            History { unanswered, outages: merge::outages(outages), ..merge::merge(query, filter, pages) };
         history.next.take_if(|_| members.iter().all(|member| member.connected.server.revision < CLOCK_REVISION));
         return Ok(history);
     }
@@ -119,6 +130,9 @@ pub async fn read_filtered(
     })
 }
 
+/// A member's page and outages.
+type Answer = (HistoryPage, Vec<Outage>);
+
 struct Member {
     id: u64,
     address: String,
@@ -131,31 +145,36 @@ impl Member {
         tls: Option<&Tls>,
         query: &HistoryQuery,
         filter: &HistoryFilter,
-    ) -> Result<HistoryPage, HistoryError> {
+    ) -> Result<Answer, HistoryError> {
         let address = &self.address;
         if self.connected.server.revision < TEAM_REVISION {
             return Err(HistoryError::Unsupported(format!("{address}: its version keeps no history")));
         }
-        let answer = if self.connected.server.revision >= CLOCK_REVISION && *filter != HistoryFilter::default() {
-            self.ask_added(tls, AddedCall::History(Box::new((query.clone(), filter.clone())))).await
+        let (revision, asked) = (self.connected.server.revision, Box::new((query.clone(), filter.clone())));
+        let answer = if revision >= OUTAGE_REVISION {
+            self.ask_added(tls, AddedCall::HistoryWithOutages(asked)).await
+        } else if revision >= CLOCK_REVISION && *filter != HistoryFilter::default() {
+            self.ask_added(tls, AddedCall::History(asked)).await
         } else if filter.below.is_none() {
-            answer_of(address, self.connected.server.service.history(context(), query.clone())).await
+            let answer = answer_of(address, self.connected.server.service.history(context(), query.clone())).await;
+            answer.map(|page| page.map(|page| (page, Vec::new())))
         } else {
             return Err(HistoryError::Unsupported(format!("{address}: its version gives only the first page")));
         };
         match answer {
-            Ok(Ok(page)) => Ok(page),
+            Ok(Ok(answer)) => Ok(answer),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
             Err(error) => Err(HistoryError::Unavailable(error.to_string())),
         }
     }
 
-    async fn ask_added(&self, tls: Option<&Tls>, call: AddedCall) -> Result<Result<HistoryPage, Refusal>, QueryError> {
+    async fn ask_added(&self, tls: Option<&Tls>, call: AddedCall) -> Result<Result<Answer, Refusal>, QueryError> {
         let silent = || QueryError::Refused(format!("{}: no answer", self.address));
         let endpoint: Endpoint = self.address.parse().map_err(|_| silent())?;
         match level::ask(&endpoint, tls, call).await {
-            Ok(AddedAnswer::History(page)) => Ok(Ok(page)),
+            Ok(AddedAnswer::History(page)) => Ok(Ok((page, Vec::new()))),
+            Ok(AddedAnswer::HistoryWithOutages(page, outages)) => Ok(Ok((page, outages))),
             Ok(_) | Err(Refusal::Unknown) => Err(silent()),
             Err(refusal) => Ok(Err(refusal)),
         }

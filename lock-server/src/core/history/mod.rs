@@ -1,4 +1,4 @@
-//! The decisions of a member's history: the times of records, and which records are kept.
+//! The decisions of a member's history: the times of records, which records are kept, and outages.
 //!
 //! # Invariants
 //!
@@ -8,6 +8,7 @@
 
 mod budget;
 mod clock;
+mod outages;
 mod sampler;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use budget::Budget;
 pub(crate) use clock::Segment;
+pub(crate) use outages::{Clocks, OutageDetector, Progress, Served};
 pub(crate) use sampler::{Batch, SAMPLE_INTERVAL_MS, Sampler, Standing};
 
 /// Most prefixes in [`Dropped`]. With more, all names count as affected.

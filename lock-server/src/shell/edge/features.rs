@@ -92,7 +92,13 @@ impl Service {
         match call {
             AddedCall::Level => self.level().await.map(AddedAnswer::Level),
             AddedCall::Upgrade => self.upgrade().await.map(AddedAnswer::Level),
-            AddedCall::History(asked) => self.on_filtered_history(asked.0, asked.1).await.map(AddedAnswer::History),
+            AddedCall::History(asked) => {
+                self.on_filtered_history(asked.0, asked.1).await.map(|(page, _)| AddedAnswer::History(page))
+            }
+            AddedCall::HistoryWithOutages(asked) => {
+                let (page, outages) = self.on_filtered_history(asked.0, asked.1).await?;
+                Ok(AddedAnswer::HistoryWithOutages(page, outages))
+            }
             AddedCall::Submit(submission, uses) => self.on_submit(submission, &uses).await.map(AddedAnswer::Outcomes),
             AddedCall::Parked { prefix, after } => {
                 self.count(Request::Query, self.on_parked(prefix, after)).await.map(AddedAnswer::Parked)

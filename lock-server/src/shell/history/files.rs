@@ -1,20 +1,22 @@
-//! The files of the history: lines of JSON in `START_MS.jsonl`, and the file `clock`.
+//! The files of the history: lines of JSON in `START_MS.jsonl`, and the files `clock` and `served`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use lock_protocol::history::Outage;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::core::history::{Dropped, Segment};
+use crate::core::history::{Dropped, Segment, Served};
 
 /// A new file begins when the newest one has this fraction of the history's size.
 const FILES: u64 = 16;
 /// The history leaves this much of the disk to the store, or a tenth of a small disk.
 const RESERVE_BYTES: u64 = 256 << 20;
-/// Most bytes that are read of the file `clock`.
-const CLOCK_MAX_BYTES: u64 = 1 << 16;
+/// Most bytes that are read of the files `clock` and `served`.
+const VALUE_MAX_BYTES: u64 = 1 << 16;
 
 /// A line that says: the lines since the previous such line are all records that ended in this span.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,14 @@ impl Coverage {
     pub(super) fn at(time_ms: u64) -> Coverage {
         Coverage { start_ms: time_ms, end_ms: time_ms, ..Coverage::default() }
     }
+}
+
+/// The line of an outage. Versions that do not know its kind skip it.
+#[derive(Serialize)]
+#[serde(tag = "kind", rename = "outage")]
+pub(super) struct OutageLine {
+    #[serde(flatten)]
+    pub(super) outage: Outage,
 }
 
 /// A file of records.
@@ -94,20 +104,34 @@ pub(super) fn append(dir: &Path, history_bytes: u64, path: &Path, lines: &[u8]) 
     file.write_all(lines)
 }
 
-/// Overwrites the file `clock` in place, because a rename makes some file systems flush.
 pub(super) fn write_clock(dir: &Path, segments: &[Segment]) -> io::Result<()> {
-    let mut bytes = postcard::to_stdvec(segments).map_err(io::Error::other)?;
-    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-    OpenOptions::new().write(true).create(true).truncate(false).open(dir.join("clock"))?.write_all(&bytes)
+    write_value(&dir.join("clock"), segments)
 }
 
 /// Reads the file `clock`. If it is missing or damaged, the starts of ongoing uses are estimated.
 pub(super) fn read_clock(dir: &Path) -> Vec<Segment> {
-    let read = || {
-        let mut bytes = Vec::new();
-        File::open(dir.join("clock")).ok()?.take(CLOCK_MAX_BYTES).read_to_end(&mut bytes).ok()?;
-        let (segments, rest) = postcard::take_from_bytes(&bytes).ok()?;
-        rest.starts_with(&crc32c::crc32c(&bytes[..bytes.len() - rest.len()]).to_le_bytes()).then_some(segments)
-    };
-    read().unwrap_or_default()
+    read_value(&dir.join("clock")).unwrap_or_default()
+}
+
+pub(super) fn write_served(dir: &Path, served: Served) -> io::Result<()> {
+    write_value(&dir.join("served"), &served)
+}
+
+/// Reads the file `served`. If it is missing or damaged, this member reports no outage that began before its start.
+pub(super) fn read_served(dir: &Path) -> Option<Served> {
+    read_value(&dir.join("served"))
+}
+
+/// Overwrites a file in place, because a rename makes some file systems flush.
+fn write_value(path: &Path, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
+    let mut bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    OpenOptions::new().write(true).create(true).truncate(false).open(path)?.write_all(&bytes)
+}
+
+fn read_value<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(VALUE_MAX_BYTES).read_to_end(&mut bytes).ok()?;
+    let (value, rest) = postcard::take_from_bytes(&bytes).ok()?;
+    rest.starts_with(&crc32c::crc32c(&bytes[..bytes.len() - rest.len()]).to_le_bytes()).then_some(value)
 }

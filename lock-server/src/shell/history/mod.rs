@@ -8,6 +8,7 @@
 //! the queue is full. No file of the history is flushed.
 
 mod files;
+mod outages;
 mod query;
 #[cfg(test)]
 mod tests;
@@ -28,10 +29,11 @@ use crate::core::machine::Machine;
 use crate::shell::application::LockApplication;
 use crate::shell::options::history::HistorySettings;
 use files::Coverage;
+pub(crate) use outages::OutageReporter;
 use writer::{Message, Writer};
 
-/// Most batches that wait for the writer. They span about 6 s.
-const BATCHES_MAX: usize = 64;
+/// Most messages that wait for the writer. They span about 6 s.
+const MESSAGES_MAX: usize = 128;
 /// Most queries that run at once. Further ones wait.
 const QUERIES_MAX: usize = 2;
 /// Longest wait for the writer, in a query and when the member stops.
@@ -67,7 +69,7 @@ impl History {
     /// the returned value.
     pub(crate) fn start(data_dir: &Path, settings: HistorySettings) -> std::io::Result<Arc<History>> {
         let (dir, counts) = (data_dir.join("history"), Arc::default());
-        let (sender, messages) = bounded(BATCHES_MAX);
+        let (sender, messages) = bounded(MESSAGES_MAX);
         let writer = Writer::new(dir.clone(), settings.bytes, Arc::clone(&counts));
         std::thread::Builder::new().name("history".into()).spawn(move || writer.run(&messages))?;
         Ok(Arc::new(History { settings, dir, writer: sender, counts, queries: Arc::new(Semaphore::new(QUERIES_MAX)) }))
@@ -89,10 +91,10 @@ impl History {
                 self.0.ask_writer(Message::Finish);
             }
         }
-        let finish = Finish(self);
+        let _finish = Finish(self);
         let mut interval = tokio::time::interval(Duration::from_millis(SAMPLE_INTERVAL_MS));
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        while finish.0.settings.is_on() {
+        loop {
             interval.tick().await;
             sample(&handle).await;
         }
@@ -124,7 +126,8 @@ impl Recording {
     }
 }
 
-async fn sample(handle: &Handle) {
+/// Lets the history and the detector of outages look at the replica.
+pub(crate) async fn sample(handle: &Handle) {
     let status = handle.status();
     let slot = status.view.as_ref().and_then(|view| view.slot(handle.member()));
     let is_in_sync = slot.is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync);

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_protocol::Refusal;
-use lock_protocol::history::{GAPS_MAX, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Record, RecordJson, Selection};
+use lock_protocol::history::{
+    GAPS_MAX, Gap, GapCause, HistoryPage, HistoryQuery, Kind, OUTAGES_MAX, Outage, Record, RecordJson, Selection,
+};
 use rsm::Handle;
 use serde::Deserialize;
 use serde::de::value::{Error, StrDeserializer};
@@ -28,13 +30,16 @@ const SLICE_PAUSE: Duration = Duration::from_micros(100);
 /// A longer line is damaged.
 const LINE_MAX_BYTES: u64 = 1 << 16;
 
+/// A page, and the outages in its span, oldest first.
+pub(crate) type Answer = (HistoryPage, Vec<Outage>);
+
 impl History {
     pub(crate) async fn answer(
         self: &Arc<Self>,
         handle: &Handle,
         query: HistoryQuery,
         selection: Selection,
-    ) -> Result<HistoryPage, Refusal> {
+    ) -> Result<Answer, Refusal> {
         let busy = || Refusal::Busy("this member is overloaded".into());
         let turn = Arc::clone(&self.queries).acquire_owned().await.map_err(|_| busy())?;
         let (history, handle) = (Arc::clone(self), handle.clone());
@@ -47,12 +52,12 @@ impl History {
     }
 
     /// `None` if the replica does not answer.
-    fn read(&self, handle: &Handle, query: &HistoryQuery, selection: Selection) -> Option<HistoryPage> {
+    fn read(&self, handle: &Handle, query: &HistoryQuery, selection: Selection) -> Option<Answer> {
         let (began, now_ms, runtime) = (Instant::now(), now_ms(), runtime::Handle::current());
         let kind = handle.status().view.as_ref().and_then(|view| view.slot(handle.member())).map(|slot| slot.kind);
         if !self.settings.is_on() || kind == Some(rsm::Kind::Witness) {
             let gap = Gap { start_ms: query.since_ms, end_ms: query.until_ms, cause: GapCause::Off };
-            return Some(HistoryPage { gaps: vec![gap], now_ms, ..HistoryPage::default() });
+            return Some((HistoryPage { gaps: vec![gap], now_ms, ..HistoryPage::default() }, Vec::new()));
         }
         let mut reader = Reader { selection, ..Reader::new(query, began + QUERY_TIMEOUT) };
         runtime.block_on(sample(handle));
@@ -74,8 +79,8 @@ impl History {
         reader.is_cut_short = after.is_some();
         // A use that has ended meanwhile must be in the files before they are read.
         runtime.block_on(sample(handle));
-        let page = reader.finish(&self.dir, self.ask_writer(Message::Ask), now_ms);
-        Some(HistoryPage { threshold_ms: self.settings.threshold_ms, ..page })
+        let (page, outages) = reader.finish(&self.dir, self.ask_writer(Message::Ask), now_ms);
+        Some((HistoryPage { threshold_ms: self.settings.threshold_ms, ..page }, outages))
     }
 }
 
@@ -97,16 +102,19 @@ pub(super) struct Reader<'a> {
     selection: Selection,
     /// Start and end of each covered span, and its fault if it has one. The time limit bounds their number.
     spans: Vec<(u64, u64, Option<GapCause>)>,
+    /// The outages in the span. The time limit bounds their number, too.
+    outages: Vec<Outage>,
     is_cut_short: bool,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(query: &'a HistoryQuery, deadline: Instant) -> Self {
-        Reader { query, deadline, selection: Selection::new(query.clone()), spans: Vec::new(), is_cut_short: false }
+        let selection = Selection::new(query.clone());
+        Reader { query, deadline, selection, spans: Vec::new(), outages: Vec::new(), is_cut_short: false }
     }
 
     /// Reads the files. `open` is the coverage that the writer has not written yet.
-    pub(super) fn finish(mut self, dir: &Path, open: Option<Coverage>, now_ms: u64) -> HistoryPage {
+    pub(super) fn finish(mut self, dir: &Path, open: Option<Coverage>, now_ms: u64) -> Answer {
         open.iter().for_each(|open| self.cover(open));
         let files = files::list(dir);
         let first = files.partition_point(|file| file.start_ms < self.query.since_ms).saturating_sub(1);
@@ -119,7 +127,9 @@ impl<'a> Reader<'a> {
         }
         let gaps = self.gaps(first > 0, self.query.until_ms.min(now_ms));
         let (records, more) = self.selection.finish();
-        HistoryPage { records, more, gaps, now_ms, threshold_ms: 0 }
+        self.outages.sort_by_key(|outage| outage.end_ms);
+        let outages = self.outages.split_off(self.outages.len().saturating_sub(OUTAGES_MAX));
+        (HistoryPage { records, more, gaps, now_ms, threshold_ms: 0 }, outages)
     }
 
     fn read_file(&mut self, path: &Path) -> io::Result<()> {
@@ -147,6 +157,9 @@ impl<'a> Reader<'a> {
         let head: Head<'_> = serde_json::from_slice(line)?;
         if head.kind == "coverage" {
             return serde_json::from_slice(line).map(Some);
+        }
+        if head.kind == "outage" && head.start_ms <= self.query.until_ms && head.end_ms >= self.query.since_ms {
+            self.outages.push(serde_json::from_slice(line)?);
         }
         if head.name.starts_with(&self.query.prefix)
             && self.selection.wants_named(&head.name, head.number)

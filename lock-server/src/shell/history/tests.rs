@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
-use lock_protocol::history::{GAPS_MAX, GapCause, HistoryPage, HistoryQuery, Order, RecordJson};
+use lock_protocol::history::{GAPS_MAX, GapCause, HistoryPage, HistoryQuery, Impact, Order, Outage, RecordJson};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -46,7 +46,7 @@ fn query(prefix: &str, since_ms: u64, until_ms: u64) -> HistoryQuery {
 }
 
 fn read(dir: &Path, query: &HistoryQuery) -> HistoryPage {
-    Reader::new(query, Instant::now() + Duration::from_secs(600)).finish(dir, None, u64::MAX)
+    Reader::new(query, Instant::now() + Duration::from_secs(600)).finish(dir, None, u64::MAX).0
 }
 
 fn gaps(page: &HistoryPage) -> Vec<(u64, u64, GapCause)> {
@@ -62,6 +62,23 @@ fn the_lines_of_a_file_never_change() {
     assert_eq!(text, format!("{}\n{LINE}\n{}\n", coverage(1), coverage(2)));
     assert_eq!(read(dir.path(), &query("a \"", 0, 9)).records, [parsed(LINE).record]);
     assert_eq!(read(dir.path(), &HistoryQuery { exact: true, ..query("a", 0, 9) }).records, []);
+}
+
+#[test]
+fn the_line_of_an_outage_never_changes_and_is_found_for_each_prefix_but_only_in_its_span() {
+    let (dir, impact) = (temporary(), Impact::LeaseExceeded);
+    let outage = Outage { start_ms: 10, end_ms: 20, start_estimated: false, shortest_lease_ms: Some(5), impact };
+    Writer::new(dir.path().into(), SIZE, Arc::default()).write_outage(outage);
+    let line = concat!(
+        r#"{"kind":"outage","start_ms":10,"end_ms":20,"start_estimated":false,"shortest_lease_ms":5,"#,
+        r#""impact":"lease_exceeded"}"#
+    );
+    assert_eq!(fs::read_to_string(&files::list(dir.path())[0].path).expect("a file").trim_end(), line);
+    for (since_ms, until_ms, count) in [(0, 9, 0), (12, 13, 1), (0, 30, 1), (21, 30, 0)] {
+        let query = query("a/", since_ms, until_ms);
+        let (_, outages) = Reader::new(&query, Instant::now() + Duration::from_secs(600)).finish(dir.path(), None, 30);
+        assert_eq!(outages, vec![outage; count]);
+    }
 }
 
 #[test]
@@ -114,7 +131,7 @@ fn too_many_gaps_are_joined_and_a_query_without_time_says_so() {
     write(dir.path(), (0..150).map(|step| Batch { uses: Vec::new(), ..batch("a", step * 20) }));
     let found = gaps(&read(dir.path(), &query));
     assert_eq!((found.len(), found[0]), (GAPS_MAX, (10, 1020, GapCause::Down)));
-    let page = Reader::new(&query, Instant::now()).finish(dir.path(), None, 2000);
+    let (page, _) = Reader::new(&query, Instant::now()).finish(dir.path(), None, 2000);
     assert_eq!(gaps(&page), [(0, 2000, GapCause::Unread)]);
 }
 

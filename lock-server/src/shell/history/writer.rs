@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender};
-use lock_protocol::history::RecordJson;
+use lock_protocol::history::{Outage, RecordJson};
 use serde::Serialize;
 
 use super::Counts;
-use super::files::{self, Coverage};
-use crate::core::history::{Batch, Budget};
+use super::files::{self, Coverage, OutageLine};
+use crate::core::history::{Batch, Budget, Served};
 
 /// Longest span of a coverage line. The gap of a crash begins at most this much too early.
 const IDLE_SPAN_MS: u64 = 60_000;
@@ -24,6 +24,8 @@ const BUSY_SPAN_MS: u64 = 10_000;
 #[derive(Debug)]
 pub(super) enum Message {
     Batch(Batch),
+    Outage(Outage),
+    Served(Served),
     /// Asks for the coverage that is not written yet.
     Ask(Sender<Option<Coverage>>),
     /// Writes that coverage, and then answers like `Ask`.
@@ -55,6 +57,12 @@ impl Writer {
         for message in messages {
             match message {
                 Message::Batch(batch) => self.write(batch),
+                Message::Outage(outage) => self.write_outage(outage),
+                Message::Served(served) => {
+                    if let Err(error) = files::write_served(&self.dir, served) {
+                        tracing::debug!(%error, "the time of the last service cannot be written");
+                    }
+                }
                 Message::Ask(reply) => drop(reply.send(self.open.clone())),
                 Message::Finish(reply) => {
                     self.close_span();
@@ -100,6 +108,14 @@ impl Writer {
         if let Some(Err(error)) = segments.map(|segments| files::write_clock(&self.dir, &segments)) {
             tracing::debug!(%error, "the clock of the history cannot be written");
         }
+    }
+
+    /// Outages need no budget, because each one takes at least a second.
+    pub(super) fn write_outage(&mut self, outage: Outage) {
+        let mut line = Vec::new();
+        push_line(&mut line, &OutageLine { outage });
+        let is_written = self.append(&line, outage.end_ms);
+        if is_written { &self.counts.written } else { &self.counts.failed }.fetch_add(1, Relaxed);
     }
 
     /// Writes the coverage line. If that fails, the span stays open.

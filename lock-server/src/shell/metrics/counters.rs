@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rsm_service::{Labelled, label};
 
 use super::named::Events;
+use super::outages::Outages;
 use super::usage::QUOTA_RESOURCES;
 use crate::core::machine::{Durations, JobFault, QUOTA_REFUSAL};
 
@@ -74,6 +75,7 @@ pub(crate) struct Counters {
     pub(super) names_max: usize,
     pub(super) job_faults: Events,
     pub(super) refused_identities: Events,
+    pub(crate) outages: Outages,
     /// Grants that holders were asked to give up.
     revokes: AtomicU64,
     /// Time from reading an acquire to answering it. Only a scrape competes for the mutex.
@@ -86,6 +88,7 @@ impl Counters {
             names_max,
             job_faults: Events::new(names_max),
             refused_identities: Events::new(names_max),
+            outages: Outages::default(),
             requests: Labelled::new(Request::NAMES),
             refusals: Labelled::new(Reason::NAMES),
             quota_refusals: Labelled::new(QUOTA_RESOURCES),

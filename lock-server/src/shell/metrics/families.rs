@@ -2,6 +2,9 @@
 
 rsm_service::families! {
     TERMS: Counter "terms_total" "Number of times that the member began to serve as primary.";
+    OUTAGES: Counter "outages_total" "Outages of at least 1 s that ended with this member as the primary.";
+    OUTAGE_LENGTH: Gauge "outage_seconds" "Length of the latest of these outages, for each impact on the leases in use.";
+    OUTAGE_AGE: Gauge "outage_age_seconds" "Time since the end of the latest of these outages, for each impact.";
     SESSIONS: Gauge "sessions" "Sessions, including those that have ended and are not cleaned up yet.";
     SHORTEST_LEASE: Gauge "shortest_lease_seconds" "Shortest lease of all sessions, or 0 without sessions.";
     CLOCK_TOKENS: Gauge "clock_tokens" "1 if each view raises the fencing tokens to the time of day.";

@@ -8,6 +8,7 @@ mod counters;
 mod families;
 mod jobs;
 mod named;
+mod outages;
 mod replay;
 mod report;
 mod usage;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rsm::Handle;
 
 use crate::shell::application::LockApplication;
+use crate::shell::history;
 
 /// Pause between two looks at the member's progress.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -18,7 +19,8 @@ pub(crate) async fn count_after_replay(handle: Handle) {
         let was_old = handle.founding_revision().is_none();
         let end = move |application: &mut LockApplication| application.end_replay(was_old);
         if (!was_old || handle.has_caught_up()) && handle.visit(end).await.is_some() {
-            return;
+            // In a rolling restart, this member can be the primary before its next regular sample.
+            return history::sample(&handle).await;
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -109,6 +109,7 @@ impl Families for LockFamilies {
             );
         }
         let counters = &self.counters;
+        counters.outages.write(page);
         page.value(&REVOKES, counters.revoke_count());
         page.labelled(&REQUESTS, "kind", counters.requests.iter());
         page.labelled(&REFUSALS, "reason", counters.refusals.iter());

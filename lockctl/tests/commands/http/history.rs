@@ -24,7 +24,11 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
     assert_eq!(service.of(&job, "PUT", "/v1/once?name=nightly").0, 200);
     service.of(&job, "DELETE", "/v1/session");
     server.cluster.terminate(1);
+    // The shortest outage that is reported.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     server.restart(0);
+    server.connect().close().expect("the session ends");
+    until("the outage is listed", || service.get("/v1/history")["outages"] != json!([]));
     assert_eq!(longest()["blockers"][0]["client"], "<b>alice");
     for query in ["name=db", "name=db/schema&kind=semaphore", "since=3h&until=2h"] {
         assert_eq!(service.get(&format!("/v1/history?{query}"))["records"], json!([]), "{query}");
@@ -36,9 +40,12 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
     page.click("#job-waits .name");
     page.shows("#history .notice", "<i>OPS-7");
     page.value("location.reload()");
-    page.wait("['.stretch.wait', '.stretch.forced', '.axis .gap'].every((it) => document.querySelector(it))");
+    page.wait(
+        "['.stretch.wait', '.stretch.forced', '.axis .gap', '.axis .outage'].every((it) => document.querySelector(it))",
+    );
     assert_eq!(page.value("document.querySelector('.stretch.wait').offsetWidth > 10"), true, "the link keeps the zoom");
     page.shows(".records", "Taken by force");
+    page.shows("#history .outages", "Outage of");
     page.wait("document.getElementById('details').scrollWidth <= document.getElementById('details').clientWidth");
     page.value("location.hash = 'list=waits&text=ALICE'");
     page.shows("#rows", "db/schema");

@@ -12,11 +12,12 @@ mod runs;
 use std::collections::BTreeMap;
 
 use lock_protocol::history::{Ended, Kind, Record};
-use lock_protocol::{FencingToken, LockName, Resource, SessionId};
+use lock_protocol::{FencingToken, LEASE_MAX, LockName, Resource, SessionId};
 
 use super::Machine;
 use super::sessions::{Ending, Sessions};
-use crate::core::history::{Dropped, Moment, Use};
+use super::time::tick_cap_us;
+use crate::core::history::{Dropped, Moment, Progress, Use};
 use blockers::Blockers;
 use runs::Running;
 
@@ -96,6 +97,16 @@ impl Machine {
     /// The last op executed, and the service time after it.
     pub(crate) fn moment(&self) -> Moment {
         Moment { op: self.applied, service_us: self.time.0 }
+    }
+
+    /// The facts from which a member finds outages.
+    pub(crate) fn progress(&self) -> Progress {
+        Progress {
+            moment: self.moment(),
+            shortest_lease_ms: self.shortest_client_lease().and_then(|lease| lease.as_millis().try_into().ok()),
+            oldest_session_op: self.sessions.iter().next().map(|(session, _)| session.0),
+            tick_cap_ms: tick_cap_us(self.sessions.longest_lease().unwrap_or(LEASE_MAX)) / 1000,
+        }
     }
 }
 

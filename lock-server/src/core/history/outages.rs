@@ -1,0 +1,262 @@
+//! Finds the times in which no primary served.
+//!
+//! Each replica remembers when it last saw the cluster serve. A member that serves as primary after a
+//! longer time reports that time as an outage. So each outage has one report, also if all members were down.
+//!
+//! # Invariants
+//!
+//! - A backup reports nothing, because it cannot distinguish an outage from its own absence.
+//! - Service time that has passed without this member is not part of an outage.
+//! - A member that was paused does not trust its role until it has had time to learn of a new view.
+//! - Lengths come from a monotonic clock. Only the time between two processes comes from the time of day.
+
+use lock_protocol::history::{Impact, Outage};
+use serde::{Deserialize, Serialize};
+
+use super::{Moment, Standing};
+
+/// Shortest outage. A failover is shorter, also from a primary that hangs.
+const OUTAGE_MIN_MS: u64 = 1000;
+/// Time after a pause in which a member's role can be outdated. A primary without a majority steps down in half of it.
+const DOUBT_MS: i64 = 1000;
+/// Part of its lease that `lockctl run` is sure to survive, before its kill margin. A library survives 65 %.
+const SURVIVED_PERCENT: u64 = 45;
+/// The kill margin of `lockctl run`, plus the time for which a primary without a majority seems to serve.
+const MARGIN_MS: u64 = 250 + 500;
+
+/// One reading of two clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clocks {
+    pub(crate) monotonic_ms: i64,
+    /// Time of day, since 1970.
+    pub(crate) real_ms: u64,
+}
+
+/// What the detector needs to know about the machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub(crate) moment: Moment,
+    pub(crate) shortest_lease_ms: Option<u64>,
+    /// Op that opened the oldest session. Service time has been running since then.
+    pub(crate) oldest_session_op: Option<u64>,
+    /// Most service time that one tick adds. A tick can span an outage.
+    pub(crate) tick_cap_ms: u64,
+}
+
+/// The last time at which a member saw the cluster serve. Members store it, so the fields do not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Served {
+    real_ms: u64,
+    op: u64,
+    service_us: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Clocks,
+    progress: Progress,
+}
+
+#[derive(Debug)]
+pub(crate) struct OutageDetector {
+    /// The last sample in which the cluster served.
+    served: Option<Sample>,
+    /// The first sample after a pause of this member, until the member trusts its role again.
+    resumed: Option<Sample>,
+    /// Monotonic time of the last sample. `None` before the first one.
+    sampled_ms: Option<i64>,
+}
+
+impl OutageDetector {
+    /// `stored` is the last result of [`OutageDetector::served`] in the previous process.
+    pub(crate) fn new(stored: Option<Served>, now: Clocks) -> Self {
+        let served = stored.map(|Served { real_ms, op, service_us }| {
+            let monotonic_ms = now.monotonic_ms.saturating_sub_unsigned(now.real_ms.saturating_sub(real_ms));
+            let moment = Moment { op, service_us };
+            let progress = Progress { moment, shortest_lease_ms: None, oldest_session_op: None, tick_cap_ms: 0 };
+            Sample { at: Clocks { monotonic_ms, real_ms }, progress }
+        });
+        OutageDetector { served, resumed: None, sampled_ms: None }
+    }
+
+    pub(crate) fn served(&self) -> Option<Served> {
+        let Sample { at, progress: Progress { moment, .. } } = self.served?;
+        Some(Served { real_ms: at.real_ms, op: moment.op, service_us: moment.service_us })
+    }
+
+    /// This member begins to serve. It has executed no new op yet, so the sessions are those of the outage.
+    pub(crate) fn begin_serving(&mut self, progress: Progress, at: Clocks) -> Option<Outage> {
+        (self.resumed, self.sampled_ms) = (None, Some(at.monotonic_ms));
+        let now = Sample { at, progress };
+        between(self.served.replace(now)?, now, progress)
+    }
+
+    /// Called several times a second. Returns an outage if this member has stayed the primary during a pause.
+    pub(crate) fn sample(&mut self, standing: Standing, progress: Progress, at: Clocks) -> Option<Outage> {
+        let now = Sample { at, progress };
+        let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
+        if previous_ms.is_some_and(|previous_ms| at.monotonic_ms.abs_diff(previous_ms) >= OUTAGE_MIN_MS) {
+            self.resumed = Some(now);
+        }
+        let is_in_doubt = self.resumed.is_some_and(|resumed| at.monotonic_ms < resumed.at.monotonic_ms + DOUBT_MS);
+        if standing == Standing::Behind || is_in_doubt {
+            return None;
+        }
+        let (before, resumed) = (self.served.replace(now), self.resumed.take());
+        // Clients can have ended their sessions in the first ops after the pause, so the earlier sessions count.
+        before.filter(|_| standing == Standing::Primary).and_then(|before| between(before, resumed?, before.progress))
+    }
+}
+
+/// The outage between two samples in which the cluster served. `sessions` describes the sessions of that time.
+fn between(before: Sample, after: Sample, sessions: Progress) -> Option<Outage> {
+    let elapsed_ms = after.at.monotonic_ms.abs_diff(before.at.monotonic_ms);
+    let service_ms = after.progress.moment.service_us.saturating_sub(before.progress.moment.service_us) / 1000;
+    let missed_ms = if service_ms > sessions.tick_cap_ms { service_ms } else { 0 };
+    let duration_ms = elapsed_ms.checked_sub(missed_ms).filter(|duration_ms| *duration_ms >= OUTAGE_MIN_MS)?;
+    Some(Outage {
+        start_ms: after.at.real_ms.saturating_sub(duration_ms),
+        end_ms: after.at.real_ms,
+        // Other members can have served without sessions, and so without service time.
+        start_estimated: sessions.oldest_session_op.is_none_or(|op| op > before.progress.moment.op),
+        shortest_lease_ms: sessions.shortest_lease_ms,
+        impact: match sessions.shortest_lease_ms {
+            None => Impact::NoSessions,
+            Some(lease_ms) if duration_ms > lease_ms => Impact::LeaseExceeded,
+            Some(lease_ms) if duration_ms + MARGIN_MS > lease_ms * SURVIVED_PERCENT / 100 => Impact::LeaseAtRisk,
+            Some(_) => Impact::Harmless,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{Backup, Behind, Primary};
+    use super::*;
+
+    /// A member whose clocks begin at 0.
+    struct Member {
+        detector: OutageDetector,
+        now: Clocks,
+        progress: Progress,
+        outages: Vec<Outage>,
+    }
+
+    impl Member {
+        /// It has had this standing for 10 s. The cluster has a session with the default lease, or none.
+        fn new(standing: Standing, has_session: bool) -> Member {
+            let now = Clocks { monotonic_ms: 0, real_ms: 0 };
+            let progress = Progress {
+                moment: Moment { op: 1, service_us: 0 },
+                shortest_lease_ms: has_session.then_some(15_000),
+                oldest_session_op: has_session.then_some(1),
+                tick_cap_ms: 1500,
+            };
+            let mut member = Member { detector: OutageDetector::new(None, now), now, progress, outages: Vec::new() };
+            member.run(standing, 10_000);
+            member
+        }
+
+        fn pause(&mut self, ms: u64) {
+            self.now.monotonic_ms += ms.cast_signed();
+            self.now.real_ms += ms;
+        }
+
+        fn tick(&mut self, ms: u64) {
+            self.progress.moment.service_us += self.progress.oldest_session_op.map_or(0, |_| ms * 1000);
+        }
+
+        fn run(&mut self, standing: Standing, ms: u64) {
+            for _ in 0..ms / 100 {
+                self.pause(100);
+                self.tick(if standing == Behind { 0 } else { 100 });
+                self.outages.extend(self.detector.sample(standing, self.progress, self.now));
+            }
+        }
+
+        fn restart(&mut self, after_ms: u64) {
+            self.now = Clocks { monotonic_ms: 0, real_ms: self.now.real_ms + after_ms };
+            self.detector = OutageDetector::new(self.detector.served(), self.now);
+        }
+
+        /// Begins to serve. Returns the start and end of all outages.
+        fn take_over(&mut self) -> Vec<(u64, u64)> {
+            self.outages.extend(self.detector.begin_serving(self.progress, self.now));
+            self.run(Primary, 5000);
+            self.outages.iter().map(|outage| (outage.start_ms, outage.end_ms)).collect()
+        }
+    }
+
+    #[test]
+    fn the_next_primary_reports_an_outage_once_whether_it_ran_was_paused_or_was_killed() {
+        let faults: [fn(&mut Member); 3] = [
+            |member| member.run(Behind, 20_000),
+            |member| member.restart(20_000),
+            |member| {
+                member.pause(19_700);
+                // It reads a heartbeat that arrived before the pause.
+                member.run(Backup, 300);
+            },
+        ];
+        for (fault, has_session) in faults.into_iter().flat_map(|fault| [(fault, true), (fault, false)]) {
+            let mut member = Member::new(Backup, has_session);
+            fault(&mut member);
+            assert_eq!(member.take_over(), [(10_000, 30_000)]);
+            assert_eq!(member.outages[0].start_estimated, !has_session);
+        }
+    }
+
+    #[test]
+    fn a_primary_that_stays_after_a_pause_reports_the_leases_from_before_it() {
+        let mut member = Member::new(Primary, true);
+        member.pause(19_900);
+        member.progress.shortest_lease_ms = None;
+        member.run(Primary, 3000);
+        assert_eq!(member.take_over(), [(10_000, 30_000)]);
+        assert_eq!(member.outages[0].impact, Impact::LeaseExceeded);
+    }
+
+    #[test]
+    fn a_failover_a_step_of_the_clock_and_the_absence_of_one_member_are_no_outages() {
+        let events: [fn(&mut Member); 5] = [
+            |member| member.run(Behind, 600),
+            |member| member.now.real_ms += 3_600_000,
+            |member| member.now.real_ms -= 9000,
+            |member| {
+                member.restart(20_000);
+                member.run(Backup, 100);
+            },
+            |member| {
+                member.pause(20_000);
+                // It has not learned yet that another member is the primary.
+                member.run(Primary, 500);
+                member.run(Backup, 1000);
+            },
+        ];
+        for (event, has_session) in events.into_iter().flat_map(|event| [(event, true), (event, false)]) {
+            let mut member = Member::new(Primary, has_session);
+            event(&mut member);
+            assert_eq!(member.take_over(), []);
+        }
+    }
+
+    #[test]
+    fn the_time_in_which_the_other_members_served_does_not_count() {
+        for (served_ms, outages) in [(60_000, &[][..]), (55_000, &[(65_000, 70_000)])] {
+            let mut member = Member::new(Backup, true);
+            member.restart(60_000);
+            member.tick(served_ms);
+            assert_eq!(member.take_over(), outages);
+        }
+    }
+
+    #[test]
+    fn an_outage_is_harmless_only_if_lockctl_run_is_sure_to_survive_it() {
+        for (ms, impact) in [(6000, Impact::Harmless), (6100, Impact::LeaseAtRisk), (15_100, Impact::LeaseExceeded)] {
+            let mut member = Member::new(Primary, true);
+            member.run(Behind, ms);
+            member.take_over();
+            assert_eq!(member.outages[0].impact, impact);
+        }
+    }
+}
