@@ -28,6 +28,7 @@ public final class Builder {
     private Duration lease = Duration.ofSeconds(15);
     private Duration lockDelay = Duration.ZERO;
     private Duration connectTimeout = Duration.ofSeconds(10);
+    private boolean isConnectTimeoutSet;
     private @Nullable Caching caching;
     private int cacheLocks = 100_000;
     private Duration cacheIdle = HOUR;
@@ -63,7 +64,8 @@ public final class Builder {
     }
 
     /**
-     * Sets how long the cluster keeps the locks of a silent client. It must outlast the longest pause of the JVM.
+     * Sets how long the cluster keeps the locks of a silent client. A hold is sure to survive an outage or a pause of
+     * the JVM of 65 % of this time. {@link LockRequest#outageGrace} lets it survive a longer one.
      *
      * @param lease from 0.5 s to 1 h; 15 s by default
      * @return this builder
@@ -85,13 +87,17 @@ public final class Builder {
     }
 
     /**
-     * Sets how long a call waits for a new session.
+     * Sets how long each call waits for a new session, even if its own timeout is longer.
      *
-     * @param timeout 10 s by default
+     * <p>Without this setting, a call with a timeout can wait for all of that time, and a claim without one for 1 h.
+     * Any other call waits for 10 s, or for its outage grace if that is longer.
+     *
+     * @param timeout the longest wait
      * @return this builder
      */
     public Builder connectTimeout(Duration timeout) {
         connectTimeout = bounded("the connect timeout", timeout);
+        isConnectTimeoutSet = true;
         return this;
     }
 
@@ -190,6 +196,7 @@ public final class Builder {
                 lease,
                 lockDelay,
                 connectTimeout,
+                isConnectTimeoutSet,
                 chosen,
                 cacheLocks,
                 cacheIdle,
@@ -286,7 +293,7 @@ public final class Builder {
         return value.isEmpty() ? fallback : value;
     }
 
-    private static Duration within(String what, Duration value, Duration min, Duration max) {
+    static Duration within(String what, Duration value, Duration min, Duration max) {
         if (value.compareTo(min) < 0 || value.compareTo(max) > 0) {
             throw new IllegalArgumentException(what + " must be between " + min + " and " + max + ", not " + value);
         }

@@ -14,12 +14,20 @@ import org.jspecify.annotations.Nullable;
  * made for its secret (C13).
  */
 final class Claim extends LockWaiter implements Outbox.Handler {
+    /** Longest time for which a lock can be parked. */
+    private static final long PATIENCE = 3600 * Clerk.SECOND;
+
     private final Ticket ticket;
     private @Nullable Grant own;
 
     Claim(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold, Ticket ticket) {
         super(clerk, modes, caching, maxHold);
         this.ticket = ticket;
+    }
+
+    @Override
+    long patience() {
+        return Math.max(super.patience(), hasTimeout ? 0 : PATIENCE);
     }
 
     @Override

@@ -28,7 +28,7 @@ import org.jspecify.annotations.Nullable;
  * <ul>
  *   <li>One mutex guards this object and all that it refers to. No code blocks or calls the program under it.
  *   <li>Each step begins by reading the clocks, and ends the lease if its time is over. So safety depends on no
- *       timer, and a late renewal revives no hold (L10).
+ *       timer, and a late renewal revives no lost hold (L10).
  *   <li>A hold is valid only while the lease is live and its grant is neither released nor forced.
  *   <li>A step ends normally or with a {@link PlumeriaException}. Any other failure may have left half a change, so
  *       it closes the client (C12).
@@ -198,19 +198,24 @@ final class Clerk {
     private void readClocks() {
         now = mono();
         wall = settings.timeOfDayMs().getAsLong() * MS;
-        if (isLive && leaseLeft() == 0) {
+        if (!isLive) {
+            return;
+        }
+        Session current = openSession();
+        if (current.lease.hasNewLead(now, wall)) {
+            current.lease = current.lease.withLead(mono(), wall);
+            ticker.soon();
+        }
+        long left = current.lease.left(now, wall);
+        if (left <= 0) {
             isLive = false;
             ticker.soon();
-            long deadline = openSession().lease.deadline();
             for (HoldState hold : holds()) {
                 // After a step of the time of day, users get the rest of the lease to stop.
-                hold.promised = Math.max(hold.promised, deadline);
-                hold.lose(Loss.LEASE_ENDED);
+                hold.promised = Math.max(hold.promised, current.lease.deadline());
+                hold.onLeaseEnded(-left);
             }
-            log(
-                    Level.WARNING,
-                    "the lease of session " + openSession().id + " has ended, and its guards are invalid",
-                    null);
+            log(Level.WARNING, "the lease of session " + current.id + " has ended, and its guards are invalid", null);
         }
     }
 
@@ -248,7 +253,7 @@ final class Clerk {
     }
 
     long leaseLeft() {
-        return session == null ? 0 : session.lease.left(now, wall);
+        return session == null ? 0 : Math.max(session.lease.left(now, wall), 0);
     }
 
     long margin() {
@@ -403,8 +408,11 @@ final class Clerk {
         if (renewed.startMono() >= current.lease.startMono()) {
             current.lease = renewed;
         }
-        if (!isLive && leaseLeft() > 0 && !current.isAbandoned) {
+        if (!isLive && renewed.left(now, wall) > 0 && !current.isAbandoned) {
             isLive = true;
+            current.hasBegun = true;
+            writer.wake();
+            OutageGrace.resumeAll(this);
             locks.values().forEach(this::touch);
             List.copyOf(permits).forEach(PermitWaiter::settle);
             List.copyOf(connecting).forEach(caller -> caller.complete(true));

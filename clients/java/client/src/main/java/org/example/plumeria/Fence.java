@@ -5,6 +5,7 @@ import java.sql.SQLException;
 import java.sql.SQLRecoverableException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.example.plumeria.FenceConnection.Dialect;
 import org.jspecify.annotations.Nullable;
@@ -85,23 +86,37 @@ public final class Fence {
      * rolls back. Do not use values that a failed transaction has read. For a further lock or permit, call
      * {@link #enter} first in the work.
      *
+     * <p>If the hold is suspended, the call waits outside the transaction until it is valid again. The work runs at
+     * most once. Once it has run, the transaction commits also under a suspended hold, because the fence protects it.
+     *
      * @param <T> type of the result
      * @param <E> checked exception of the work
      * @param connection a connection without an open transaction
      * @param hold a guard, a permit, or the argument of a revoke hook
      * @param work the statements, which must use the connection that it gets
      * @return the result of the work
-     * @throws LockLostException if the lock is invalid
+     * @throws LockLostException if the lock is lost, or the program has seen it invalid and has not confirmed it since
+     * @throws UnavailableException if the lock is suspended and the thread is interrupted, or is in a fenced transaction
      * @throws FenceException if a transaction is open, the work ends the new one, or the fence refuses a valid lock
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
     public static <T extends @Nullable Object, E extends Exception> T call(
             Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
+        FenceConnection db = withoutTransaction(connection, hold);
+        return FenceAttempts.<T, SQLException, E>repeat(hold, () -> transact(db, connection, hold, work));
+    }
+
+    private static FenceConnection withoutTransaction(Connection connection, Hold hold) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         if (db.hasTransaction()) {
             throw new FenceException(hold.name(), ENCLOSED);
         }
+        return db;
+    }
+
+    private static <T extends @Nullable Object, E extends Exception> T transact(
+            FenceConnection db, Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         boolean autoCommit = connection.getAutoCommit();
         connection.setAutoCommit(false);
         T result;
@@ -117,7 +132,8 @@ public final class Fence {
     }
 
     /**
-     * Like {@link #call(Connection, Hold, Work)}, with a connection that it takes and closes.
+     * Like {@link #call(Connection, Hold, Work)}, with a connection that it takes and closes. It keeps none while it
+     * waits for a suspended hold.
      *
      * @param <T> type of the result
      * @param <E> checked exception of the work
@@ -135,8 +151,12 @@ public final class Fence {
             throw new FenceException(hold.name(), ENCLOSED);
         }
         open.add(pool);
-        try (Connection connection = pool.getConnection()) {
-            return call(connection, hold, work);
+        try {
+            return FenceAttempts.<T, SQLException, E>repeat(hold, () -> {
+                try (Connection connection = pool.getConnection()) {
+                    return transact(withoutTransaction(connection, hold), connection, hold, work);
+                }
+            });
         } finally {
             open.remove(pool);
         }
@@ -178,6 +198,20 @@ public final class Fence {
     }
 
     /**
+     * For the adapter of a transaction manager: waits while the hold is suspended, and then runs the transaction. It
+     * does both again if {@link #within} has found the hold suspended before its work.
+     *
+     * @param <T> type of the result
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param transaction begins a transaction, calls {@link #within}, and commits or rolls back
+     * @return the result of the transaction
+     * @throws LockLostException if the lock is lost, or the program has seen it invalid and has not confirmed it since
+     */
+    public static <T extends @Nullable Object> T whenConfirmed(Hold hold, Supplier<T> transaction) {
+        return FenceAttempts.<T, RuntimeException, RuntimeException>repeat(hold, transaction::get);
+    }
+
+    /**
      * For the adapter of a transaction manager: presents the token, runs the work, and checks that the transaction is
      * still open. The caller must then commit, or roll back after an exception.
      *
@@ -193,8 +227,9 @@ public final class Fence {
     public static <T extends @Nullable Object, E extends Exception> T within(
             Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         FenceConnection db = inTransaction(connection, hold);
-        String mark = new FenceRows(hold).present(db);
+        String mark = FenceAttempts.present(db, hold);
         db.mark();
+        FenceAttempts.onWorkBegins();
         try {
             T result = work.call(connection);
             if (!db.hasMark(mark)) {
@@ -211,7 +246,7 @@ public final class Fence {
             if (!connection.isValid(PING_SECONDS)) {
                 // The work's exception can be a mere consequence: Hibernate's find returns null after an idle timeout.
                 try {
-                    hold.check();
+                    hold.state.checkNotLost("");
                 } catch (LockLostException lost) {
                     lost.initCause(e);
                     throw lost;
@@ -220,6 +255,8 @@ public final class Fence {
                         "the connection broke inside the fenced transaction", CONNECTION_FAILURE, e);
             }
             throw e;
+        } finally {
+            FenceAttempts.onWorkEnds();
         }
     }
 
@@ -269,11 +306,13 @@ public final class Fence {
     /**
      * Protects the rest of a transaction that the program manages. Prefer {@link #run(Connection, Hold, Action)}. Call
      * this before any read, and commit before the release, also if the transaction only reads. Roll back if it throws.
+     * Call {@link Hold#confirm} only outside the transaction, because its wait would block the next holder.
      *
      * @param connection a connection without auto-commit, in a writable transaction
      * @param hold a guard, a permit, or the argument of a revoke hook
      * @param others further holds; one call orders them, which avoids deadlocks in the database
-     * @throws LockLostException if a lock is invalid, or a later holder has passed the fence
+     * @throws LockLostException if a lock is lost, or a later holder has passed the fence
+     * @throws UnavailableException if a lock is suspended
      * @throws FenceException if a fence would not protect this transaction, or has a greater token than a valid lock
      * @throws SQLException if the database fails
      */

@@ -53,7 +53,7 @@ final class FenceRows {
             }
         }
         // A later holder can have passed the fence in a transaction that rolled back.
-        claims.forEach(claim -> claim.hold().check());
+        claims.forEach(claim -> check(claim.hold(), ""));
         return mark;
     }
 
@@ -100,7 +100,7 @@ final class FenceRows {
         // The token comes first, so that a valid hold has read it before the release.
         long token = hold.token();
         return hold.state.clerk.get(() -> {
-            hold.check();
+            check(hold, "");
             if (token == 0) {
                 throw new LockLostException(hold.name(), Loss.RELEASED, "; the token 0 belongs to no grant");
             } else if (hold instanceof Permit permit) {
@@ -112,12 +112,24 @@ final class FenceRows {
         });
     }
 
+    /** Confirms the hold without a wait, because the transaction is open. */
+    private static void check(Hold hold, String detail) {
+        HoldState state = hold.state;
+        boolean isValid = state.isValid();
+        state.checkNotLost(detail);
+        if (state.outage != null && state.outage.wasSeenInvalid) {
+            throw state.outage.incomplete();
+        } else if (!isValid) {
+            throw FenceAttempts.suspended(hold.name());
+        }
+    }
+
     /** A writer needs a token of at least {@code seen}, and a reader one of at least {@code written}. */
     private static void judge(Claim claim, ResultSet row) throws SQLException {
         long greatest = row.getLong(claim.isReader() ? 3 : 2);
         if (greatest > claim.token()) {
             // A lock that is valid after the refusal was valid at the refusal.
-            claim.hold().check("; the fence has token " + greatest + ", and this lock had token " + claim.token());
+            check(claim.hold(), "; the fence has token " + greatest + ", and this lock had token " + claim.token());
             throw new FenceException(
                     claim.name(),
                     "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()

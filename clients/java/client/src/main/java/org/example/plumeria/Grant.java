@@ -66,6 +66,14 @@ final class Grant {
         return !isWanted || usedWith == null || (arrival <= lastArrival && startsLeft > 0 && now < startsUntil);
     }
 
+    /** A suspended user is valid again. Others can join it, but a grant that had a lost user is not cached. */
+    void onResumed() {
+        if (mode == Mode.SHARED && isSpent) {
+            isSpent = false;
+            isLastUse = true;
+        }
+    }
+
     void onStarted(Caching caching) {
         usedWith = caching;
         isLastUse |= caching == Caching.NEVER;

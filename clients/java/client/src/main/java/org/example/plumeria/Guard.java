@@ -67,7 +67,7 @@ public final class Guard extends Hold implements AutoCloseable {
 
     /**
      * Shows a text to all clients that inspect or watch the lock, such as the address of a leader. The value ends
-     * with this use.
+     * with this use. If the guard is suspended, the call first waits until it is valid again.
      *
      * @param value at most 1,024 bytes
      * @throws LockLostException if the lock is lost before a primary has answered
@@ -78,6 +78,7 @@ public final class Guard extends Hold implements AutoCloseable {
         if (state.locks.size() > 1) {
             throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + state.locks.size());
         }
+        state.confirm();
         checked(ask(Call.publish(nextWrite(), value)));
     }
 
@@ -85,14 +86,16 @@ public final class Guard extends Hold implements AutoCloseable {
      * Ends this guard and parks its lock, so that any client can {@linkplain Plumeria#claim claim} it once. The revoke
      * hook runs first. A later {@link #close} does nothing.
      *
-     * <p>The call waits at most for a lease or 5 s, whichever is longer, and ignores interrupts.
+     * <p>The call waits at most for a lease or 5 s, whichever is longer, and ignores interrupts. If the guard is
+     * suspended, the call first waits until it is valid again. An interrupt ends that wait with an
+     * {@link UnavailableException}.
      *
      * @param within time for which the lock waits for the claim, from 1 ms to 1 h
      * @return the ticket
      * @throws IllegalArgumentException if the time is out of range, or the lock is shared, part of a set, or owned by
      *     a job, task or view. The guard stays valid.
      * @throws TransferUnknownException if the request got no answer. After any other exception, the lock is not parked.
-     * @throws LockLostException if the guard is invalid
+     * @throws LockLostException if the guard is lost, or the program has seen it invalid and has not confirmed it since
      * @throws RefusedException if the cluster is too old or a limit is reached
      */
     public String transfer(Duration within) {
@@ -102,23 +105,23 @@ public final class Guard extends Hold implements AutoCloseable {
     /** Numbers a value or mark. */
     Call.Write nextWrite() {
         return state.clerk.get(() -> {
-            check();
+            state.checkNotLost("");
             state.locks.get(0).endAfterUse();
             Session session = state.clerk.openSession();
             return new Call.Write(session.id, name(), state.token, ++session.writes);
         });
     }
 
-    /** Makes a call about the grant. It waits as long as the guard is valid. */
+    /** Makes a call about the grant. It waits until the guard is lost. */
     <T> T ask(Call<T> call) throws InterruptedException {
         Promise<T> answer = state.clerk.get(() -> {
-            check();
+            state.checkNotLost("");
             return query(call);
         });
         try {
-            answer.await(Long.MAX_VALUE);
+            await(answer);
             if (answer.failure() instanceof CancellationException) {
-                check();
+                state.checkNotLost("");
             }
             return answer.get();
         } finally {
@@ -126,7 +129,17 @@ public final class Guard extends Hold implements AutoCloseable {
         }
     }
 
-    /** Starts a call that is cancelled when the guard becomes invalid. */
+    /** Waits for the end of a {@link #query}. Inside a fenced transaction, a suspension ends the wait with an error. */
+    void await(Promise<?> answer) throws InterruptedException {
+        boolean isLimited = state.outage != null && FenceAttempts.isInTransaction();
+        while (!answer.await(isLimited ? state.clerk.get(state.clerk::leaseLeft) : Long.MAX_VALUE)) {
+            if (state.clerk.get(state::isSuspended)) {
+                throw FenceAttempts.suspended(name());
+            }
+        }
+    }
+
+    /** Starts a call that is cancelled when the guard is lost. */
     <T> Promise<T> query(Call<T> call) {
         Promise<T> answer = state.clerk.queries.start(name(), call, false);
         answer.cancelOn(state.ended());
@@ -142,7 +155,7 @@ public final class Guard extends Hold implements AutoCloseable {
                     state.locks.get(0).onForced(state.token);
                 }
             });
-            check();
+            state.checkNotLost("");
         }
         if (written.limit() != null) {
             throw new LimitException(name(), written.limit());
@@ -154,7 +167,7 @@ public final class Guard extends Hold implements AutoCloseable {
      * Ends the use. Unless the lock stays cached, this waits at most 1 s until the release is written. Further
      * calls do nothing.
      *
-     * @throws LockLostException if the lock was lost before
+     * @throws LockLostException if the lock was lost before, is suspended, or was seen invalid and not confirmed since
      */
     @Override
     public void close() {

@@ -5,7 +5,13 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 
-/** One use of a lock, a set of locks or a permit. Once it is invalid, it stays invalid. */
+/**
+ * One use of a lock, a set of locks or a permit. A lost hold stays invalid.
+ *
+ * <p>A hold with an {@linkplain LockRequest#outageGrace outage grace} is <em>suspended</em> when its lease runs out. It
+ * is then invalid until a primary renews the lease. If {@link #isValid}, {@link #check} or {@link #validFor} has shown
+ * that, the work may be incomplete. The use then ends as lost, unless you call {@link #confirm()} afterwards.
+ */
 public sealed class Hold permits Guard, Permit {
     final HoldState state;
 
@@ -32,22 +38,46 @@ public sealed class Hold permits Guard, Permit {
 
     /** {@return whether the hold is valid at this moment} It reads the clock, and promises nothing about the future. */
     public boolean isValid() {
-        return state.currentLoss() == null;
+        return state.isValidForProgram();
     }
 
     /**
      * Checks that the hold is valid.
      *
-     * @throws LockLostException if it is not
+     * @throws LockLostException if it is lost or suspended
      */
     public void check() {
-        check("");
+        if (!state.isValidForProgram()) {
+            state.checkNotLost("");
+            throw LockLostException.suspended(name());
+        }
     }
 
-    void check(String detail) {
-        Loss lost = state.currentLoss();
-        if (lost != null) {
-            throw new LockLostException(name(), lost, detail);
+    /**
+     * Returns at once if the hold is valid, and waits while it is suspended. It makes no request. Without an outage
+     * grace, it equals {@link #check}.
+     *
+     * @throws LockLostException if the hold is lost
+     * @throws UnavailableException if it is suspended, and this thread is in the work of a fenced transaction
+     * @throws InterruptedException if the thread is interrupted while it waits
+     */
+    public void confirm() throws InterruptedException {
+        confirm(Builder.LONGEST);
+    }
+
+    /**
+     * Like {@link #confirm()}, but waits at most this long.
+     *
+     * @param timeout the longest wait
+     * @throws UnavailableException if the hold is still suspended after that time
+     * @throws InterruptedException if the thread is interrupted while it waits
+     */
+    public void confirm(Duration timeout) throws InterruptedException {
+        long limit = Builder.bounded("the timeout", timeout).toNanos();
+        if (state.outage != null) {
+            state.outage.confirm(true, limit);
+        } else {
+            check();
         }
     }
 
@@ -57,8 +87,8 @@ public sealed class Hold permits Guard, Permit {
     }
 
     /**
-     * Returns a stage that completes when the hold becomes invalid, also by its release. A loss completes it before
-     * another client can get the lock, unless the JVM is paused.
+     * Returns a stage that completes when the hold is lost or released. A loss completes it before another client can
+     * get the lock, unless the JVM is paused or the hold has an outage grace. A suspension does not complete it.
      *
      * @return a stage whose actions run on a thread of the client
      */
@@ -73,14 +103,14 @@ public sealed class Hold permits Guard, Permit {
 
     @Override
     public String toString() {
-        return "'" + name() + "' (" + (isValid() ? "valid" : "invalid") + ")";
+        return "'" + name() + "' (" + (state.isValid() ? "valid" : state.isSuspended() ? "suspended" : "invalid") + ")";
     }
 
     void releaseOrThrow() {
         try {
             Loss before = state.release(true);
             if (before != null) {
-                throw new LockLostException(name(), before, "");
+                throw state.error(before, "");
             }
         } finally {
             // Otherwise a guard in a try statement could count as dropped.

@@ -10,6 +10,8 @@ import org.jspecify.annotations.Nullable;
  * can find a hold that the program has dropped.
  */
 final class HoldState {
+    private static final String REMEDY = "; the option outageGrace lets work wait for the end of an outage";
+
     final Clerk clerk;
     final String name;
     final long token;
@@ -20,7 +22,13 @@ final class HoldState {
     /** Null unless this is a permit. */
     final @Nullable PermitWaiter permit;
 
-    /** Why the hold is invalid, or null. */
+    /** Null without the option. */
+    @Nullable
+    OutageGrace outage;
+    /** Whether the work has ended under a valid hold. The release then reports only a forced release. */
+    volatile boolean isFinished;
+
+    /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
     /** Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28). */
     long promised;
@@ -40,7 +48,7 @@ final class HoldState {
     /** Monotonic time at which the maximum hold ends. */
     private volatile long deadline = Long.MAX_VALUE;
     /** Time that the user gets to stop after its maximum hold. */
-    private long grace;
+    private long timeToStop;
 
     private boolean isReleased;
     private @Nullable Timer timer;
@@ -99,7 +107,10 @@ final class HoldState {
 
     /** Returns the time for which the user may rely on the grant, and keeps the grant that long (L28). */
     long promise() {
-        long left = updatedLoss() == null ? Math.min(clerk.leaseLeft(), deadline - clerk.now) : 0;
+        long left = updatedLoss() == null && !isSuspended() ? Math.min(clerk.leaseLeft(), deadline - clerk.now) : 0;
+        if (left == 0 && outage != null) {
+            outage.wasSeenInvalid = true;
+        }
         promised = Math.max(promised, clerk.now + left);
         return left;
     }
@@ -114,16 +125,83 @@ final class HoldState {
     }
 
     /**
-     * A valid hold needs no mutex. A step makes the holds of an ended lease invalid before it renews the lease, so the
-     * loss is read after the lease.
+     * A valid hold needs no mutex. A step makes the holds of an ended lease invalid before it renews the lease, and
+     * sets a loss before it ends a suspension. So the order of the reads is: lease, suspension, loss.
      */
-    @Nullable
-    Loss currentLoss() {
+    boolean isValid() {
         long now = Clerk.mono();
-        if (loss == null && (now >= deadline || !clerk.isLeased(now))) {
-            clerk.step(this::updatedLoss);
+        if (loss == null && (now >= deadline || !clerk.isLeased(now) || isSuspended())) {
+            return clerk.get(() -> updatedLoss() == null && !isSuspended());
         }
-        return loss;
+        return loss == null;
+    }
+
+    /** A program that sees a suspension may cut its work short, so this read is recorded. */
+    boolean isValidForProgram() {
+        boolean isValid = isValid();
+        if (!isValid && outage != null) {
+            outage.wasSeenInvalid = true;
+        }
+        return isValid;
+    }
+
+    boolean isSuspended() {
+        return outage != null && outage.isSuspended();
+    }
+
+    /** A suspended hold passes. */
+    void checkNotLost(String detail) {
+        Loss lost = isValid() ? null : loss;
+        if (lost != null) {
+            throw error(lost, detail);
+        }
+    }
+
+    LockLostException error(Loss lost, String detail) {
+        return lost == Loss.LEASE_ENDED
+                ? LockLostException.inOutage(name, describe(lost) + detail)
+                : new LockLostException(name, lost, detail);
+    }
+
+    String describe(Loss lost) {
+        if (lost != Loss.LEASE_ENDED || isOfHook()) {
+            return lost.text;
+        }
+        return outage != null ? outage.cause : lost.text + REMEDY;
+    }
+
+    /** The library's own confirmation. It throws unless the hold is valid, and first waits while it is suspended. */
+    void confirm() throws InterruptedException {
+        if (outage != null) {
+            outage.confirm(false, Long.MAX_VALUE);
+        }
+        checkNotLost("");
+    }
+
+    /** Like {@link #confirm}, for a call that declares no {@link InterruptedException}. The interrupt stays set. */
+    void confirmUnlessInterrupted() {
+        try {
+            confirm();
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new UnavailableException(name, "the thread was interrupted while the lock was suspended");
+        }
+    }
+
+    /** The work of a block has succeeded. See {@link OutageGrace#finish}. */
+    void finish() {
+        if (outage != null) {
+            outage.finish();
+        }
+    }
+
+    /** Takes the time since the end of the lease. */
+    void onLeaseEnded(long since) {
+        if (outage != null && loss == null) {
+            outage.suspend(since);
+        } else {
+            lose(Loss.LEASE_ENDED);
+        }
     }
 
     @Nullable
@@ -132,21 +210,24 @@ final class HoldState {
             invalidate(Loss.CLOSED);
         }
         if (loss == null && clerk.now >= deadline) {
-            promised = Math.max(promised, clerk.now + grace);
+            promised = Math.max(promised, clerk.now + timeToStop);
             lose(Loss.MAX_HOLD);
+        }
+        if (outage != null && outage.isOver()) {
+            lose(Loss.LEASE_ENDED);
         }
         return loss;
     }
 
-    boolean isPastGrace() {
-        return clerk.now - deadline >= grace;
+    boolean isPastTimeToStop() {
+        return clerk.now - deadline >= timeToStop;
     }
 
-    /** Sets or replaces the maximum hold of a valid hold. */
-    void limit(long maxHold, long timeToStop) {
+    /** Sets or replaces the maximum hold of a hold that is not lost. */
+    void limit(long maxHold, long toStop) {
         cancelTimer();
         deadline = clerk.now + maxHold;
-        grace = timeToStop;
+        timeToStop = toStop;
         timer = clerk.after(maxHold, this::updatedLoss);
     }
 
@@ -154,11 +235,14 @@ final class HoldState {
         if (loss == null) {
             loss = because;
             if (use != Use.BARE && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
-                clerk.blocks.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + grace);
+                clerk.blocks.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
         }
         if (end != null) {
             end.complete(loss);
+        }
+        if (outage != null) {
+            outage.endSuspension();
         }
     }
 
@@ -174,7 +258,7 @@ final class HoldState {
             if (deadline == Long.MAX_VALUE) {
                 return;
             }
-            promised = Math.max(promised, deadline + grace);
+            promised = Math.max(promised, deadline + timeToStop);
         }
         if (promised <= clerk.now) {
             stopCounting();
@@ -239,8 +323,15 @@ final class HoldState {
     private record Released(
             @Nullable Loss earlierLoss, @Nullable Link unwrittenOn) {}
 
+    private @Nullable Loss lossAtRelease() {
+        if (updatedLoss() == null && outage != null && !isFinished) {
+            outage.onRelease();
+        }
+        return isFinished && loss != Loss.FORCED ? null : loss;
+    }
+
     private Released stop() {
-        Loss before = isReleased ? null : updatedLoss();
+        Loss before = isReleased ? null : lossAtRelease();
         isReleased = true;
         invalidate(Loss.RELEASED);
         stopCounting();

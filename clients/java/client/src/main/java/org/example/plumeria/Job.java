@@ -120,6 +120,17 @@ public final class Job {
     }
 
     /**
+     * Lets a run wait for the end of an outage, like {@link LockRequest#outageGrace}. That includes its start and the
+     * report of its success.
+     *
+     * @param grace the longest suspension, up to 24 h; zero means none
+     * @return a new job
+     */
+    public Job outageGrace(Duration grace) {
+        return new Job(client, name, start, end, isRegular, retries, lock.outageGrace(grace));
+    }
+
+    /**
      * Runs the work on this thread, unless the period has had its run or a run is active.
      *
      * @param <E> the exception of the work
@@ -185,7 +196,12 @@ public final class Job {
                     turn.failed();
                     throw e;
                 }
-                turn.succeeded();
+                try {
+                    turn.succeeded();
+                } catch (LockLostException e) {
+                    turn.failed(); // The work may be incomplete.
+                    throw e;
+                }
             }
             return turn;
         }

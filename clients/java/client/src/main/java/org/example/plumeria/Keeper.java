@@ -203,7 +203,12 @@ final class Keeper {
                     clerk.greatestToken = Math.max(clerk.greatestToken, session.id);
                     clerk.session = session;
                     clerk.link = link;
-                    clerk.onRenewed(session.lease);
+                    // The lease counts from the first attempt, so a session that opens late must renew it first.
+                    Lease lease = session.lease;
+                    if (known.isEmpty()
+                            && lease.left(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
+                        clerk.onRenewed(lease);
+                    }
                     link.begin();
                     clerk.log(Level.INFO, "session " + session.id + " is connected to " + connection.endpoint, null);
                     return Optional.of(link);
@@ -243,7 +248,7 @@ final class Keeper {
         Lease lease = opening;
         if (lease == null || Clerk.mono() - lease.startMono() > lease.length() / 2) {
             nonce = new BigInteger(128, SECRETS);
-            lease = clerk.get(() -> new Lease(settings.lease().toNanos(), clerk.now, clerk.wall));
+            lease = clerk.get(() -> new Lease(settings.lease().toNanos(), clerk.now, clerk.wall, 0));
             opening = lease;
         }
         long pid = ProcessHandle.current().pid();

@@ -1,7 +1,15 @@
 package org.example.plumeria;
 
-/** A lease as the client counts it: from the time of sending (L2), and shorter by a margin (L9). Times are in ns. */
-record Lease(long length, long startMono, long startWall) {
+/**
+ * A lease as the client counts it: from the time of sending (L2), and shorter by a margin (L9). Times are in ns.
+ *
+ * <p>Only the time of day shows that the machine has slept. So its lead over the monotonic clock counts as elapsed
+ * time. {@code slept} is the greatest lead so far, which a backward step does not undo.
+ */
+record Lease(long length, long startMono, long startWall, long slept) {
+    /** A smaller change of the lead can come from rounding, and is not stored. */
+    static final long CLOCK_NOISE = 5 * Clerk.MS;
+
     long margin() {
         return Math.max(length / 10, 50 * Clerk.MS);
     }
@@ -11,9 +19,21 @@ record Lease(long length, long startMono, long startWall) {
         return startMono + length - margin();
     }
 
-    /** Only the time of day shows that the machine was suspended, so the clock that is further ahead counts. */
+    /** Time until the end of the lease. It is negative after the end. */
     long left(long mono, long wall) {
-        long lead = (wall - startWall) - (mono - startMono);
-        return lead > margin() ? 0 : Math.max(deadline() - mono - Math.max(lead, 0), 0);
+        return deadline() - mono - Math.max(lead(mono, wall), slept);
+    }
+
+    boolean hasNewLead(long mono, long wall) {
+        return lead(mono, wall) > slept + CLOCK_NOISE;
+    }
+
+    /** Read the time of day first. Otherwise a pause between the two reads would count twice. */
+    Lease withLead(long mono, long wall) {
+        return new Lease(length, startMono, startWall, Math.max(lead(mono, wall), slept));
+    }
+
+    private long lead(long mono, long wall) {
+        return (wall - startWall) - (mono - startMono);
     }
 }

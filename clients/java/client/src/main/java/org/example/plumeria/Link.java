@@ -255,7 +255,7 @@ final class Link {
     }
 
     private void submit() {
-        while (submissions.size() < SUBMISSIONS_MAX) {
+        while (session.hasBegun && submissions.size() < SUBMISSIONS_MAX) {
             List<Outbox.Entry> batch = session.outbox.take();
             if (batch.isEmpty()) {
                 return;
@@ -352,7 +352,9 @@ final class Link {
             interval = Math.min(interval, WAITING_RENEWAL);
         }
         long spacing = interval / RENEWAL_GROUPS;
-        return (lastKeepAlive + interval) / spacing * spacing;
+        // A forward step of the time of day has used up a part of the interval, too.
+        long slept = lastKeepAlive == session.lease.startMono() ? session.lease.slept() : 0;
+        return (lastKeepAlive + interval - slept) / spacing * spacing;
     }
 
     /** Monotonic time at which the link needs a tick. A repeated question about the members waits for the next renewal. */
@@ -409,7 +411,7 @@ final class Link {
     }
 
     private void keepAlive() {
-        Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall);
+        Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall, 0);
         lastKeepAlive = clerk.now;
         Call<Renewed> call = Call.renewWaits(session.id, ++session.stamp, session.outbox.floor());
         if (!knows(call)) {

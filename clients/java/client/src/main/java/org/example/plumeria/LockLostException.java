@@ -4,12 +4,27 @@ package org.example.plumeria;
 public final class LockLostException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
+    private static final String LOST = "the lock is lost: ";
+
     /** Why it is invalid. */
     private final Loss loss;
 
     LockLostException(String name, Loss loss, String detail) {
-        super(name, "the lock is lost: " + loss.text + detail);
+        this(name, LOST + loss.text + detail, loss);
+    }
+
+    private LockLostException(String name, String message, Loss loss) {
+        super(name, message);
         this.loss = loss;
+    }
+
+    static LockLostException inOutage(String name, String cause) {
+        return new LockLostException(name, LOST + cause, Loss.LEASE_ENDED);
+    }
+
+    static LockLostException suspended(String name) {
+        String message = "the lock is suspended: " + Loss.LEASE_ENDED.text + "; confirm() waits for the renewal";
+        return new LockLostException(name, message, Loss.LEASE_ENDED);
     }
 
     /** {@return why the lock is invalid} */

@@ -22,7 +22,7 @@ public final class LockRequest extends Request<Guard> {
     private final @Nullable Ticket ticket;
 
     LockRequest(Clerk clerk, String name, Mode mode, @Nullable Ticket ticket) {
-        this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null, ticket);
+        this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null, 0, ticket);
         locks.put(Names.check(name), Objects.requireNonNull(mode, "mode"));
     }
 
@@ -31,8 +31,9 @@ public final class LockRequest extends Request<Guard> {
             SortedMap<String, Mode> locks,
             Caching caching,
             @Nullable Duration maxHold,
+            long outageGrace,
             @Nullable Ticket ticket) {
-        super(clerk);
+        super(clerk, outageGrace);
         this.ticket = ticket;
         this.locks = locks;
         this.caching = caching;
@@ -58,7 +59,7 @@ public final class LockRequest extends Request<Guard> {
         if (more.size() > SET_MAX) {
             throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
         }
-        return new LockRequest(clerk, more, caching, maxHold, null);
+        return new LockRequest(clerk, more, caching, maxHold, outageGrace, null);
     }
 
     /**
@@ -68,7 +69,7 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest cache(boolean cache) {
-        return new LockRequest(clerk, locks, cache ? Caching.EXPLICIT : Caching.NEVER, maxHold, ticket);
+        return new LockRequest(clerk, locks, cache ? Caching.EXPLICIT : Caching.NEVER, maxHold, outageGrace, ticket);
     }
 
     /**
@@ -78,7 +79,23 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest maxHold(Duration maxHold) {
-        return new LockRequest(clerk, locks, caching, Builder.bounded("the maximum hold", maxHold), ticket);
+        return new LockRequest(
+                clerk, locks, caching, Builder.bounded("the maximum hold", maxHold), outageGrace, ticket);
+    }
+
+    /**
+     * Lets the use wait for the end of an outage. When the lease runs out, the guard is suspended instead of lost. It
+     * is valid again, with the same token, if the cluster has kept its grant. The request also waits this long for a
+     * primary, unless it has a timeout above zero.
+     *
+     * <p>A client that is cut off cannot tell that another holder has begun. So work that continues without
+     * {@link Hold#confirm()} or a {@link Fence} can overlap that holder for as long as the grace.
+     *
+     * @param grace the longest suspension, up to 24 h; zero means none
+     * @return a new request
+     */
+    public LockRequest outageGrace(Duration grace) {
+        return new LockRequest(clerk, locks, caching, maxHold, OutageGrace.checked(grace), ticket);
     }
 
     @Override
@@ -91,7 +108,7 @@ public final class LockRequest extends Request<Guard> {
     @Override
     @Nullable
     Guard useCached(Use use) {
-        return locks.size() == 1 && maxHold == null && ticket == null
+        return locks.size() == 1 && maxHold == null && outageGrace == 0 && ticket == null
                 ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, use)
                 : null;
     }

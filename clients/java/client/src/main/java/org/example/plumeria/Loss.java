@@ -10,7 +10,7 @@ public enum Loss {
     CLOSED("the client is closed"),
     /** The cluster has ended the session. */
     SESSION_LOST("the cluster has ended the session"),
-    /** No primary has renewed the lease in time, or the time of day has stepped forward. */
+    /** No primary has renewed the lease in time, or the program has not confirmed the hold after an outage. */
     LEASE_ENDED("the lease ended before a primary renewed it"),
     /** An operator has taken it by force. */
     FORCED("an operator has taken it by force");

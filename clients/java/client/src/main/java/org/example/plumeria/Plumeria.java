@@ -139,7 +139,7 @@ public final class Plumeria implements AutoCloseable {
      * @return a request
      */
     public Semaphore semaphore(String name, int limit) {
-        return new Semaphore(clerk, name, limit, 1, null);
+        return new Semaphore(clerk, name, limit, 1, null, 0);
     }
 
     /**

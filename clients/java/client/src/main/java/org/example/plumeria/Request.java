@@ -37,9 +37,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     final Clerk clerk;
+    /** In ns, or 0 for none. */
+    final long outageGrace;
 
-    Request(Clerk clerk) {
+    Request(Clerk clerk, long outageGrace) {
         this.clerk = clerk;
+        this.outageGrace = outageGrace;
     }
 
     abstract Waiter<T> waiter();
@@ -73,7 +76,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits only until it is known that the lock or semaphore is in use. An outage is an exception.
+     * Waits only until it is known that the lock or semaphore is in use. An outage is an exception, after about 5 s or
+     * after the outage grace.
      *
      * @return the hold, or nothing if it is in use
      * @throws InterruptedException if the thread is interrupted
@@ -105,7 +109,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
 
     /**
      * Acquires, runs the work on this thread, and releases. If the hold is lost in an outage, this client neither gives
-     * the lock back nor starts other such work under it before the work has ended.
+     * the lock back nor starts other such work under it before the work has ended. If the work returns while the hold
+     * is suspended, the call waits until the hold is valid again or lost. An interrupt ends that wait as a loss.
      *
      * <p>The hold does not cover a future that the work only starts. Use {@link #useAsync(Duration, Function)} for that.
      *
@@ -127,6 +132,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         T hold = await(timeout, Use.BLOCK);
         try {
             work.run(hold);
+            hold.state.finish();
         } catch (Throwable failure) {
             releaseAfter(hold, failure);
             throw failure;
@@ -211,14 +217,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     @SuppressWarnings("FutureReturnValueIgnored") // The action passes all results on.
     private <R extends @Nullable Object> void startWork(
             T hold, Function<? super T, ? extends CompletionStage<R>> work, CompletableFuture<R> result) {
-        BiConsumer<@Nullable R, @Nullable Throwable> end = (value, failure) -> {
-            Throwable first = releaseAfter(hold, failure);
-            if (first == null) {
-                result.complete(value);
-            } else {
-                result.completeExceptionally(first);
-            }
-        };
+        BiConsumer<@Nullable R, @Nullable Throwable> end = (value, failure) -> endWork(hold, value, failure, result);
         try {
             // Only while the function runs is a call of this thread nested in the work.
             clerk.step(() -> hold.state.runner = Thread.currentThread());
@@ -229,6 +228,28 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             // The work may be running, and nothing would release its lock.
             clerk.failure = e;
             result.completeExceptionally(e);
+        }
+    }
+
+    /** Work that has succeeded under a suspended hold waits without a thread, unless the program cancels the result. */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action passes all results on.
+    private <R extends @Nullable Object> void endWork(
+            T hold, @Nullable R value, @Nullable Throwable failure, CompletableFuture<R> result) {
+        OutageGrace outage = hold.state.outage;
+        Optional<Promise<Boolean>> suspension =
+                outage != null && failure == null && !result.isDone() ? outage.tryFinish() : Optional.empty();
+        if (suspension.isPresent()) {
+            CompletableFuture<Boolean> ended = new CompletableFuture<>();
+            CompletableFuture.anyOf(ended, result)
+                    .whenCompleteAsync((first, cancel) -> endWork(hold, value, null, result), clerk.callbacks);
+            clerk.step(() -> suspension.get().onDone(() -> clerk.callbacks.execute(() -> ended.complete(true))));
+            return;
+        }
+        Throwable first = releaseAfter(hold, failure);
+        if (first == null) {
+            result.complete(value);
+        } else {
+            result.completeExceptionally(first);
         }
     }
 
@@ -316,6 +337,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Headroom.require(Headroom.CALL_FRAMES);
         Waiter<T> waiter = waiter();
         waiter.use = use;
+        waiter.outageGrace = outageGrace;
         waiter.runner = use.runner();
         return waiter;
     }

@@ -125,9 +125,15 @@ final class Route {
 
     /** Whether the handshake with each configured member has failed because of TLS itself, and not of the network. */
     boolean allFailedInTls() {
-        return settings.endpoints().stream()
-                .map(failures::get)
-                .allMatch(last -> last instanceof SSLException && !(last.getCause() instanceof IOException));
+        return settings.endpoints().stream().map(failures::get).allMatch(Route::isOfTls);
+    }
+
+    boolean hasFailedInTls() {
+        return failures.values().stream().anyMatch(Route::isOfTls);
+    }
+
+    private static boolean isOfTls(@Nullable IOException failure) {
+        return failure instanceof SSLException && !(failure.getCause() instanceof IOException);
     }
 
     /** A fraction of the lease, so that dead hosts do not use it up. It doubles after each round of silence. */

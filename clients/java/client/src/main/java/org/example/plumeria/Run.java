@@ -21,7 +21,7 @@ final class Run {
     /** Whether the cluster waits for the outcome. */
     private final AtomicBoolean isOpen = new AtomicBoolean();
 
-    private volatile boolean isMarked;
+    private volatile boolean hasSucceeded;
 
     Run(Guard guard, Instant start, Instant end, boolean marksOnSuccess) {
         this.guard = guard;
@@ -39,27 +39,48 @@ final class Run {
         Optional<Written> begun = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess));
         isOpen.set(begun.isPresent());
         Written written = begun.isPresent() ? begun.get() : mark(write, marksOnSuccess);
-        return guard.checked(written).taken();
+        Answers.Mark other = guard.checked(written).taken();
+        // After an outage, this answer can come before the renewal.
+        if (other == null && guard.state.outage != null) {
+            guard.state.confirm();
+        }
+        return other;
     }
 
+    /** Repeats the report until the guard is lost. Work that has ended under a valid guard stays a success. */
     void succeed() throws InterruptedException {
+        HoldState state = guard.state;
+        if (state.outage != null && !hasSucceeded) {
+            state.confirm();
+        }
+        boolean wasValid = state.outage != null || state.isValid();
         if (!marksOnSuccess) {
             report(RunOutcome.SUCCEEDED);
-        } else if (!isMarked) {
-            if (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED))) {
-                guard.checked(mark(guard.nextWrite(), false));
-            }
-            isMarked = true;
+        } else if (!hasSucceeded && (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED)))) {
+            guard.checked(mark(guard.nextWrite(), false));
         }
+        // The program can go on under a bare guard that is still valid.
+        if (!hasSucceeded && wasValid && (state.use != Use.BARE || !state.isValid())) {
+            state.isFinished = true;
+        }
+        hasSucceeded = true;
     }
 
     /** The first report counts. It only informs operators, so an outage or a refusal is no error. */
     void report(RunOutcome outcome) {
         if (isOpen.getAndSet(false)) {
             Promise<Boolean> answer = clerk.get(() -> guard.query(end(outcome)));
-            // The wait ends before the lease. Otherwise the release would report a loss for finished work.
+            // This wait ends before the lease. Otherwise it could cause a loss, which the release would report.
             answer.awaitUninterruptibly(clerk.get(() -> Math.min(clerk.answerTimeout(), clerk.leaseLeft() / 2)));
-            clerk.step(answer::cancel);
+            try {
+                if (outcome == RunOutcome.SUCCEEDED) {
+                    guard.await(answer);
+                }
+            } catch (InterruptedException e) {
+                Thread.currentThread().interrupt();
+            } finally {
+                clerk.step(answer::cancel);
+            }
         }
     }
 

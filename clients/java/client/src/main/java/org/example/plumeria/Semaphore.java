@@ -10,8 +10,8 @@ public final class Semaphore extends Request<Permit> {
     final int weight;
     private final @Nullable Duration maxHold;
 
-    Semaphore(Clerk clerk, String name, int limit, int weight, @Nullable Duration maxHold) {
-        super(clerk);
+    Semaphore(Clerk clerk, String name, int limit, int weight, @Nullable Duration maxHold, long outageGrace) {
+        super(clerk, outageGrace);
         if (weight < 1 || weight > limit) {
             throw new IllegalArgumentException("the weight " + weight + " must be between 1 and the limit " + limit);
         }
@@ -28,7 +28,7 @@ public final class Semaphore extends Request<Permit> {
      * @return a new request
      */
     public Semaphore weight(int weight) {
-        return new Semaphore(clerk, name, limit, weight, maxHold);
+        return new Semaphore(clerk, name, limit, weight, maxHold, outageGrace);
     }
 
     /**
@@ -38,7 +38,17 @@ public final class Semaphore extends Request<Permit> {
      * @return a new request
      */
     public Semaphore maxHold(Duration maxHold) {
-        return new Semaphore(clerk, name, limit, weight, Builder.bounded("the maximum hold", maxHold));
+        return new Semaphore(clerk, name, limit, weight, Builder.bounded("the maximum hold", maxHold), outageGrace);
+    }
+
+    /**
+     * Lets the use wait for the end of an outage, like {@link LockRequest#outageGrace}.
+     *
+     * @param grace the longest suspension, up to 24 h; zero means none
+     * @return a new request
+     */
+    public Semaphore outageGrace(Duration grace) {
+        return new Semaphore(clerk, name, limit, weight, maxHold, OutageGrace.checked(grace));
     }
 
     @Override

@@ -21,6 +21,8 @@ final class Session {
     long stamp;
 
     long writes;
+    /** Whether the session has had a fresh lease. Until then it submits nothing. */
+    boolean hasBegun;
     /** Whether a test ends the session. No renewal resumes it then. */
     boolean isAbandoned;
     /** Whether the primary has allowed permits. */

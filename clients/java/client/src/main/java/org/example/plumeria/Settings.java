@@ -14,6 +14,7 @@ record Settings(
         Duration lease,
         Duration lockDelay,
         Duration connectTimeout,
+        boolean isConnectTimeoutSet,
         Caching caching,
         int cacheLocks,
         Duration cacheIdle,

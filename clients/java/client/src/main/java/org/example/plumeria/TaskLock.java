@@ -43,13 +43,34 @@ public final class TaskLock implements AutoCloseable {
     public static Optional<TaskLock> tryAcquire(
             Plumeria client, String name, Instant start, Duration atLeast, Duration atMost)
             throws InterruptedException {
+        return tryAcquire(client, name, start, atLeast, atMost, Duration.ZERO);
+    }
+
+    /**
+     * Like {@link #tryAcquire(Plumeria, String, Instant, Duration, Duration)}, with an
+     * {@linkplain LockRequest#outageGrace outage grace}.
+     *
+     * @param client the client
+     * @param name name of the lock and the mark
+     * @param start the time of day from which {@code atLeast} counts
+     * @param atLeast the shortest time, up to 366 days
+     * @param atMost the longest time, from the end of this call. It includes suspensions.
+     * @param outageGrace the longest wait for a primary, and the longest suspension; zero means none
+     * @return the lock, or nothing if the task must be skipped
+     * @throws UnavailableException if no primary answers
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public static Optional<TaskLock> tryAcquire(
+            Plumeria client, String name, Instant start, Duration atLeast, Duration atMost, Duration outageGrace)
+            throws InterruptedException {
         Duration longest = checked(start, atLeast, atMost);
-        Guard guard = client.request(name).cache(false).attempt(Use.TASK);
+        Guard guard = client.request(name).cache(false).outageGrace(outageGrace).attempt(Use.TASK);
         Optional<TaskLock> taken = Optional.empty();
         if (guard != null) {
             try {
                 TaskLock lock = new TaskLock(guard);
                 if (atLeast.toMillis() == 0 ? lock.isUnmarked(start) : lock.mark(start, start.plus(atLeast))) {
+                    guard.state.confirm();
                     lock.limit(longest);
                     taken = Optional.of(lock);
                 }
@@ -69,7 +90,7 @@ public final class TaskLock implements AutoCloseable {
 
     /**
      * Sets both times anew. A mark never becomes shorter. It can grow only in its last five minutes, and an earlier
-     * attempt logs a warning.
+     * attempt logs a warning. If the guard is suspended, the call waits until it is valid again or lost.
      *
      * @param start the time of day from which {@code atLeast} counts
      * @param atLeast the shortest time, up to 366 days
@@ -83,11 +104,15 @@ public final class TaskLock implements AutoCloseable {
         Instant from = markedUntil.isAfter(start) ? markedUntil : start;
         Instant until = start.plus(atLeast);
         try {
+            // The new limit comes first, because the old one could pass during the wait.
             limit(longest);
+            if (guard.state.isSuspended()) {
+                guard.state.confirm();
+            }
             return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
             // The caller learns that the lock has expired, so other nodes must find it free.
-            if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastGrace)) {
+            if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastTimeToStop)) {
                 release(guard);
             }
             return false;
@@ -99,13 +124,17 @@ public final class TaskLock implements AutoCloseable {
         }
     }
 
-    /** Releases the lock. It only logs an earlier loss, because an exception could hide that of the task. */
+    /**
+     * Releases the lock. It only logs an earlier loss, because an exception could hide that of the task. If the guard
+     * is suspended, it first waits like {@link ThreadLock#unlock}.
+     */
     @Override
     public void close() {
+        guard.state.finish();
         Loss loss = release(guard);
         if (loss != null) {
-            guard.state.clerk.log(
-                    Level.WARNING, "the task '" + guard.name() + "' has outlasted its lock: " + loss.text, null);
+            String text = "the task '" + guard.name() + "' has outlasted its lock: " + guard.state.describe(loss);
+            guard.state.clerk.log(Level.WARNING, text, null);
         }
     }
 
@@ -126,9 +155,9 @@ public final class TaskLock implements AutoCloseable {
 
     private void limit(Duration atMost) {
         guard.state.clerk.step(() -> {
-            guard.check();
-            long grace = Math.min(atMost.toNanos() / 10, guard.state.clerk.margin());
-            guard.state.limit(atMost.toNanos() - grace, grace);
+            guard.state.checkNotLost("");
+            long toStop = Math.min(atMost.toNanos() / 10, guard.state.clerk.margin());
+            guard.state.limit(atMost.toNanos() - toStop, toStop);
         });
     }
 

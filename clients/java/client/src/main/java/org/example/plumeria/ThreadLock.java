@@ -23,6 +23,10 @@ import org.jspecify.annotations.Nullable;
  * returns {@code false}. The thread's next attempt then acquires the lock anew. A leader's loop does not unlock after
  * that result, so a hold that began with {@code tryLock} also ends one lease later. Either end is logged, and a later
  * {@code unlock} of that hold throws a {@link LockLostException}.
+ *
+ * <p>If the hold is {@linkplain #outageGrace suspended}, the owner's {@code lock} and its last {@code unlock} wait until
+ * it is valid again or lost. An interrupt ends these waits. Its {@code tryLock} returns {@code false} at once, with the
+ * same effects as after a loss. A successful {@link Hold#confirm()} undoes those effects while the hold lasts.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
@@ -39,11 +43,18 @@ public final class ThreadLock implements Lock {
         /** Ends the hold if both are true. */
         @Nullable
         Timer expiry;
+        /** The value of {@link OutageGrace#confirmations} at that report. */
+        volatile long confirmationsAtTry;
 
         Owned(Guard guard, Mode mode) {
             this.guard = guard;
             guard.isManaged = true;
             this.mode = mode;
+        }
+
+        boolean isConfirmedAfterTry() {
+            OutageGrace outage = guard.state.outage;
+            return outage != null && outage.confirmations.get() > confirmationsAtTry;
         }
 
         int count(Mode part) {
@@ -85,6 +96,16 @@ public final class ThreadLock implements Lock {
     }
 
     /**
+     * Lets the holds that begin through the result wait for the end of an outage, like {@link LockRequest#outageGrace}.
+     *
+     * @param grace the longest suspension, up to 24 h; zero means none
+     * @return a new view, which has the same owner
+     */
+    public ThreadLock outageGrace(Duration grace) {
+        return new ThreadLock(owners, name, mode, request.outageGrace(grace));
+    }
+
+    /**
      * Returns the hold of this thread, for its token and its validity.
      *
      * @return the hold
@@ -119,9 +140,15 @@ public final class ThreadLock implements Lock {
     @Override
     public void lockInterruptibly() throws InterruptedException {
         Threads.checkInterrupt();
-        if (!reenters(false)) {
-            keep(request.await(null, Use.BLOCK), false);
+        try {
+            if (reenters(false)) {
+                return;
+            }
+        } catch (UnavailableException e) {
+            Threads.checkInterrupt();
+            throw e;
         }
+        keep(request.await(null, Use.BLOCK), false);
     }
 
     @Override
@@ -162,14 +189,16 @@ public final class ThreadLock implements Lock {
                 throw new IllegalMonitorStateException("'" + name + "': this thread does not own the "
                         + (mode == Mode.SHARED ? "read" : "write") + " lock");
             }
+            undoFailedTryIfConfirmed(owned);
             owned.add(mode, -1);
             if (owned.hasFailedTry) {
                 endLostLevel();
             }
             if (owned.reads > 0 || owned.writes > 0) {
-                owned.guard.check();
+                owned.guard.state.checkNotLost("");
             } else {
                 forget(owned);
+                owned.guard.state.finish();
                 owned.guard.close();
             }
         } catch (Error e) {
@@ -190,31 +219,18 @@ public final class ThreadLock implements Lock {
         }
         // The matching unlock must not overflow the stack.
         Headroom.require(Headroom.CALL_FRAMES);
+        undoFailedTryIfConfirmed(owned);
         if (owned.hasFailedTry) {
             forget(owned);
             endWithoutUnlock(owned);
             return false;
         }
-        if (!owned.guard.isValid()) {
-            owned.hasFailedTry = isTry;
-            if (isTry) {
-                owners.lost
-                        .get()
-                        .merge(
-                                name,
-                                new LostLevels(
-                                        (long) owned.reads + owned.writes,
-                                        Objects.requireNonNull(owned.guard.state.loss)),
-                                (outer, inner) -> new LostLevels(outer.count() + inner.count(), inner.loss()));
-            }
-            if (isTry && owned.beganWithTry) {
-                Key key = key();
-                owned.expiry = Timer.after(request.clerk.settings.lease().toNanos(), () -> {
-                    owners.owned.remove(key, owned);
-                    endWithoutUnlock(owned);
-                });
-            }
-            owned.guard.check();
+        HoldState state = owned.guard.state;
+        if (isTry && !state.isValidForProgram()) {
+            onFailedTry(owned);
+            throw LockLostException.suspended(name); // The try only reports false.
+        } else if (!isTry && !state.isValid()) {
+            state.confirmUnlessInterrupted();
         }
         if (mode == Mode.EXCLUSIVE && owned.mode == Mode.SHARED) {
             throw new IllegalStateException(
@@ -222,6 +238,40 @@ public final class ThreadLock implements Lock {
         }
         owned.add(mode, 1);
         return true;
+    }
+
+    private void onFailedTry(Owned owned) {
+        owned.hasFailedTry = true;
+        OutageGrace outage = owned.guard.state.outage;
+        owned.confirmationsAtTry = outage == null ? 0 : outage.confirmations.get();
+        Loss loss = Objects.requireNonNullElse(owned.guard.state.loss, Loss.LEASE_ENDED);
+        owners.lost
+                .get()
+                .merge(
+                        name,
+                        new LostLevels((long) owned.reads + owned.writes, loss),
+                        (outer, inner) -> new LostLevels(outer.count() + inner.count(), inner.loss()));
+        if (owned.beganWithTry) {
+            Key key = key();
+            owned.expiry = Timer.after(request.clerk.settings.lease().toNanos(), () -> {
+                if (!owned.isConfirmedAfterTry()) {
+                    owners.owned.remove(key, owned);
+                    endWithoutUnlock(owned);
+                }
+            });
+        }
+    }
+
+    private void undoFailedTryIfConfirmed(Owned owned) {
+        if (owned.hasFailedTry && owned.isConfirmedAfterTry()) {
+            owned.hasFailedTry = false;
+            for (long level = (long) owned.reads + owned.writes; level > 0; level--) {
+                endLostLevel();
+            }
+            if (owned.expiry != null) {
+                owned.expiry.cancel();
+            }
+        }
     }
 
     private void endWithoutUnlock(Owned owned) {

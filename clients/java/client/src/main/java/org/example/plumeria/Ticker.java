@@ -71,10 +71,17 @@ final class Ticker {
             nextDropCheck = clerk.now + DROP_CHECK_INTERVAL;
             clerk.holds().forEach(HoldState::warnIfDropped);
         }
+        if (!clerk.isLive) {
+            // The timer of an outage grace does not notice that the machine has slept.
+            clerk.holds().forEach(HoldState::updatedLoss);
+        }
         if (clerk.session == null) {
-            long since = clerk.now - clerk.settings.connectTimeout().toNanos();
+            Route route = clerk.keeper.route;
+            boolean isPatient =
+                    !clerk.settings.isConnectTimeoutSet() && !route.hasMetLimit() && !route.hasFailedInTls();
             for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {
-                if (Math.max(waiter.began, clerk.sessionEndedAt) <= since) {
+                long limit = Math.max(clerk.settings.connectTimeout().toNanos(), isPatient ? waiter.patience() : 0);
+                if (clerk.now - Math.max(waiter.began, clerk.sessionEndedAt) >= limit) {
                     waiter.fail(clerk.unavailable(waiter.name, false));
                 }
             }

@@ -38,6 +38,7 @@ final class Transfer {
 
     /** Returns the ticket. Call it outside a step. */
     String run() {
+        guard.state.confirmUnlessInterrupted();
         Session session = clerk.get(this::begin);
         String ticket = new Ticket(session.cluster, secret, lock.name).text();
         long limit = Math.max(session.lease.length(), clerk.get(clerk::answerTimeout));
@@ -47,13 +48,14 @@ final class Transfer {
     }
 
     private Session begin() {
-        guard.check();
+        guard.state.checkNotLost("");
         Link link = clerk.link;
         if (link != null && !link.knowsTickets()) {
             throw RefusedException.of(lock.name, TOO_OLD);
         }
         clerk.openSession().transfers.put(lock, this);
         lock.giveUp();
+        guard.state.isFinished = true;
         guard.state.release(false);
         return clerk.openSession();
     }

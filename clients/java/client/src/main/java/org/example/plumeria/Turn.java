@@ -51,8 +51,10 @@ public final class Turn implements AutoCloseable {
 
     /**
      * Records that the run has succeeded. For a job with {@link Job#retryAfterFailure}, this marks the period as done.
+     * In an outage, it repeats the report until the job's lock is lost.
      *
-     * @throws LockLostException if the job's lock is lost before the period is marked
+     * @throws LockLostException if the job's lock is lost before the period is marked. With an outage grace, also if
+     *     it cannot be confirmed.
      * @throws InterruptedException if the thread is interrupted
      */
     public void succeeded() throws InterruptedException {

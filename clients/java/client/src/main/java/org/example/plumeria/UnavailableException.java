@@ -6,6 +6,8 @@ public sealed class UnavailableException extends PlumeriaException permits Trans
 
     /** Whether the timeout of the caller has passed. */
     private final boolean isTimeout;
+    /** Whether a fenced transaction has met a suspended hold before its work, so it can begin again. */
+    transient boolean isBeforeWork;
 
     UnavailableException(String name, String answers, boolean isTimeout) {
         super(

@@ -26,7 +26,12 @@ abstract class Waiter<T extends Hold> {
     @Nullable
     Thread runner;
 
+    /** In ns, or 0 for none. */
+    long outageGrace;
+
     boolean isTry;
+    /** Whether the caller has set a timeout. That of a try is zero. */
+    boolean hasTimeout;
     /** Whether the calling thread waits for the result without a timeout. */
     boolean blocksCaller;
     /** Position among all waiters of the client. */
@@ -72,11 +77,17 @@ abstract class Waiter<T extends Hold> {
         arrival = ++clerk.arrivals;
         began = clerk.now;
         beganWithoutSession = clerk.session == null;
+        hasTimeout = timeout != null;
         isTry = timeout != null && timeout.isZero();
         if (timeout != null) {
             expireAfter(isTry ? clerk.answerTimeout() : timeout.toNanos());
         }
         join();
+    }
+
+    /** Time for which the caller agrees to wait for a session (C6). A timeout has a timer of its own. */
+    long patience() {
+        return hasTimeout && !isTry ? Long.MAX_VALUE : outageGrace;
     }
 
     /** The primary has queued the request, or the lock is busy in this client. */
@@ -102,6 +113,8 @@ abstract class Waiter<T extends Hold> {
         }
         if ((isKnownInUse && clerk.isServed()) || clerk.blocks.excludes(this)) {
             fail(new InUseException(name));
+        } else if (isTry && clerk.now - began < outageGrace) {
+            expireAfter(Math.min(TRY_WAIT, began + outageGrace - clerk.now));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
             expireAfter(Math.min(OUTAGE_CHECK, began + FIRST_ANSWER_WAIT - clerk.now));
@@ -117,6 +130,9 @@ abstract class Waiter<T extends Hold> {
     void grant(T hold) {
         granted = hold;
         hold.state.begin(hold, use, runner);
+        if (outageGrace > 0) {
+            hold.state.outage = new OutageGrace(hold.state, outageGrace);
+        }
         if (maxHold != null) {
             hold.state.limit(maxHold.toNanos(), clerk.margin());
         }

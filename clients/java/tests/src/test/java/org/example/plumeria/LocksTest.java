@@ -195,7 +195,7 @@ class LocksTest {
         try (Plumeria client = builder.connect()) {
             Guard guard = client.acquire("stepped");
             assertTrue(guard.validFor().toSeconds() > 5);
-            step.set(2000);
+            step.set(15_000);
             assertFalse(guard.isValid());
             client.awaitSession();
             assertFalse(guard.isValid(), "a renewal revives no guard");
@@ -353,7 +353,7 @@ class LocksTest {
         try (Plumeria client = builder.connect()) {
             Permit permit =
                     client.semaphore("hung", 1).maxHold(Duration.ofSeconds(2)).acquire();
-            step.set(2000);
+            step.set(5000);
             assertFalse(permit.isValid());
             other.semaphore("hung", 1).acquire(DEADLINE).close();
         }

@@ -86,7 +86,7 @@ class ShedLockTest {
                     .lock(task("resumed", HOUR, Duration.ZERO))
                     .orElseThrow();
             Guard guard = PlumeriaLockProvider.currentGuard();
-            step.set(2000);
+            step.set(5000);
             assertFalse(guard.isValid());
             waitUntil(() -> client.clerk.get(() -> client.clerk.isLive && !guard.state.counts));
             assertEquals(Optional.empty(), other.tryAcquire("resumed"));

@@ -4,6 +4,7 @@ import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -124,6 +125,24 @@ class SpringTest {
             application.getBean(Plumeria.class).acquire("hanging", DEADLINE).close();
             brief.unlock();
         }
+    }
+
+    @Test
+    void theOutageGraceReachesBothAdaptersAndAWrongOneStopsTheStart() {
+        try (ConfigurableApplicationContext application = start("plumeria.outage-grace=5m")) {
+            ThreadLock view =
+                    (ThreadLock) application.getBean(LockRegistry.class).obtain("graced");
+            view.lock();
+            assertNotNull(view.hold().state.outage);
+            view.unlock();
+            SimpleLock lock = application
+                    .getBean(LockProvider.class)
+                    .lock(new LockConfiguration(Instant.now(), "graced-task", DEADLINE, Duration.ZERO))
+                    .orElseThrow();
+            assertNotNull(PlumeriaLockProvider.currentGuard().state.outage);
+            lock.unlock();
+        }
+        assertThrows(BeanCreationException.class, () -> start("plumeria.outage-grace=25h"));
     }
 
     @Test

@@ -17,7 +17,9 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.Builder;
 import org.example.plumeria.ClosedException;
@@ -42,9 +44,12 @@ public final class Driver {
     private final Plumeria client;
     private final AtomicInteger losses;
     private final Map<String, Hold> holds = new ConcurrentHashMap<>();
-    /** The commands for each block of {@code enter}. */
+    /** The signal of a loss for each hold. */
+    private final Map<String, CountDownLatch> signals = new ConcurrentHashMap<>();
+    /** The commands for each block of {@code enter} or {@code job}. */
     private final Map<String, BlockingQueue<String>> blocks = new ConcurrentHashMap<>();
 
+    private volatile Duration grace = Duration.ZERO;
     private boolean isEnding;
 
     private Driver(Plumeria client, AtomicInteger losses) {
@@ -66,6 +71,11 @@ public final class Driver {
             System.exit(2);
             return;
         }
+        for (String setting : List.of(arguments).subList(3, arguments.length)) {
+            if (setting.startsWith("grace_ms=")) {
+                driver.grace = millis(setting.substring("grace_ms=".length()));
+            }
+        }
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line; (line = input.readLine()) != null; ) {
             List<String> words = List.of(line.split(" ", -1));
@@ -84,6 +94,8 @@ public final class Driver {
             switch (setting.substring(0, setting.indexOf('='))) {
                 case "cache" -> builder.cache(Boolean.parseBoolean(value));
                 case "lock_delay_ms" -> builder.lockDelay(millis(value));
+                case "connect_timeout_ms" -> builder.connectTimeout(millis(value));
+                case "grace_ms" -> {} // It is an option of each use.
                 case "hook" ->
                     builder.onRevoke(lock -> Files.writeString(
                             Path.of(value), lock.name() + "\n", StandardOpenOption.CREATE, StandardOpenOption.APPEND));
@@ -116,7 +128,7 @@ public final class Driver {
 
     private void serve(String command, String id, List<String> words) {
         BlockingQueue<String> block = blocks.get(id);
-        if (block != null && !command.equals("valid") && !command.equals("transfer")) {
+        if (block != null && List.of("nest", "release", "finish").contains(command)) {
             block.add(command);
             return;
         }
@@ -144,11 +156,10 @@ public final class Driver {
             case "acquire" -> {
                 Mode mode = words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE;
                 yield "granted "
-                        + acquire(id, client.request(words.get(0), mode), words.get(2))
-                                .token();
+                        + acquire(id, request(words.get(0), mode), words.get(2)).token();
             }
             case "all" -> {
-                LockRequest set = client.request(words.get(1));
+                LockRequest set = request(words.get(1), Mode.EXCLUSIVE);
                 for (String name : words.subList(2, words.size())) {
                     set = set.and(name, Mode.EXCLUSIVE);
                 }
@@ -156,28 +167,45 @@ public final class Driver {
             }
             case "hold" ->
                 "granted "
-                        + acquire(id, client.request(words.get(0)).maxHold(millis(words.get(1))), "-1")
+                        + acquire(id, request(words.get(0), Mode.EXCLUSIVE).maxHold(millis(words.get(1))), "-1")
                                 .token();
             case "permit" -> {
                 Request<Permit> request = client.semaphore(words.get(0), Integer.parseInt(words.get(1)))
-                        .weight(Integer.parseInt(words.get(2)));
+                        .weight(Integer.parseInt(words.get(2)))
+                        .outageGrace(grace);
                 Permit permit = acquire(id, request, words.get(3));
                 yield "granted " + permit.token() + " " + permit.slot();
             }
             case "valid" ->
                 "valid " + Objects.requireNonNull(holds.get(id)).validFor().toMillis();
+            // The signal comes on another thread, so it gets a moment to arrive.
+            case "signal" -> "signal " + Objects.requireNonNull(signals.get(id)).await(20, TimeUnit.MILLISECONDS);
+            case "confirm" -> {
+                Objects.requireNonNull(holds.get(id)).confirm();
+                yield "confirmed";
+            }
+            case "grace" -> {
+                grace = millis(words.get(0));
+                yield "set";
+            }
             case "transfer" ->
                 "ticket " + ((Guard) Objects.requireNonNull(holds.get(id))).transfer(millis(words.get(0)));
             case "claim" -> {
-                Guard guard = client.claim(new String(HexFormat.of().parseHex(words.get(0)), UTF_8));
-                holds.put(id, guard);
-                yield "granted " + guard.token();
+                String ticket = new String(HexFormat.of().parseHex(words.get(0)), UTF_8);
+                yield "granted "
+                        + acquire(id, client.requestClaim(ticket).outageGrace(grace), "-1")
+                                .token();
             }
             case "enter" -> enter(id, words);
             case "late" -> late(words.get(0), Integer.parseInt(words.get(1)));
             case "throw" -> fail(words.get(0));
             case "release" -> release(id);
-            case "once" -> once(client.job(words.get(0), millis(words.get(1)), Duration.ZERO));
+            case "finish" -> finish(id);
+            case "once" -> once(job(words));
+            case "job" -> {
+                Job job = job(words).retryAfterFailure();
+                yield runBlock(id, work -> job.runOnce(work::run));
+            }
             case "use" ->
                 use(words.get(0), Integer.parseInt(words.get(1)), words.get(2).equals("token"));
             case "last" -> last(words.get(0), Integer.parseInt(words.get(1)));
@@ -194,54 +222,87 @@ public final class Driver {
 
     private <T extends Hold> T acquire(String id, Request<T> request, String timeoutMs) throws InterruptedException {
         T hold = timeoutMs.equals("-1") ? request.acquire() : request.acquire(millis(timeoutMs));
-        holds.put(id, hold);
+        keep(id, hold);
         return hold;
     }
 
+    private LockRequest request(String name, Mode mode) {
+        return client.request(name, mode).outageGrace(grace);
+    }
+
+    private Job job(List<String> words) {
+        return client.job(words.get(0), millis(words.get(1)), Duration.ZERO).outageGrace(grace);
+    }
+
+    private void keep(String id, Hold hold) {
+        CountDownLatch signal = new CountDownLatch(1);
+        hold.lost().thenRun(signal::countDown);
+        signals.put(id, signal);
+        holds.put(id, hold);
+    }
+
     private String enter(String id, List<String> words) throws InterruptedException {
-        LockRequest request =
-                client.request(words.get(0), words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE);
-        request = words.size() > 3 ? request.maxHold(millis(words.get(3))) : request;
-        Request.Work<Guard, InterruptedException> work = guard -> {
-            BlockingQueue<String> commands = new LinkedBlockingQueue<>();
-            holds.put(id, guard);
-            blocks.put(id, commands);
-            say(id, "granted " + guard.token());
-            while (commands.take().equals("nest")) {
-                long[] token = {0};
-                client.request(guard.name()).use(inner -> token[0] = inner.token());
-                say(id, "nested " + token[0]);
-            }
-        };
-        try {
+        LockRequest plain = request(words.get(0), words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE);
+        LockRequest request = words.size() > 3 ? plain.maxHold(millis(words.get(3))) : plain;
+        return runBlock(id, work -> {
             if (words.get(2).equals("-1")) {
                 request.use(work);
             } else {
                 request.use(millis(words.get(2)), work);
             }
+        });
+    }
+
+    /** A call of the library that runs work as a block. */
+    private interface Block {
+        void run(Request.Work<Guard, InterruptedException> work) throws InterruptedException;
+    }
+
+    /** Returns the answer to the command that ends the block, or "skipped" if the work does not run. */
+    private String runBlock(String id, Block block) throws InterruptedException {
+        String[] answer = {"skipped"};
+        Request.Work<Guard, InterruptedException> work = guard -> {
+            BlockingQueue<String> commands = new LinkedBlockingQueue<>();
+            keep(id, guard);
+            blocks.put(id, commands);
+            say(id, "granted " + guard.token());
+            String command = commands.take();
+            for (; command.equals("nest"); command = commands.take()) {
+                long[] token = {0};
+                request(guard.name(), Mode.EXCLUSIVE).use(inner -> token[0] = inner.token());
+                say(id, "nested " + token[0]);
+            }
+            answer[0] = command.equals("finish") ? "finished" : "released";
+        };
+        try {
+            block.run(work);
         } catch (LockLostException e) {
+            if (!answer[0].equals("released")) {
+                throw e;
+            }
             System.err.println(e.getMessage());
         } finally {
             blocks.remove(id);
             holds.remove(id);
+            signals.remove(id);
         }
-        return "released";
+        return answer[0];
     }
 
     private String late(String name, int count) throws InterruptedException {
         List<Guard> guards = new ArrayList<>();
         for (int i = 0; i < count; i++) {
-            client.request(name).use(guards::add);
+            request(name, Mode.EXCLUSIVE).use(guards::add);
         }
         StringBuilder answer = new StringBuilder("used " + guards.get(count - 2).token() + " "
                 + guards.get(count - 1).token());
-        client.request(name).use(guard -> answer.append(' ').append(guard.token()));
+        request(name, Mode.EXCLUSIVE).use(guard -> answer.append(' ').append(guard.token()));
         return answer.toString();
     }
 
     private String fail(String name) throws InterruptedException {
         try {
-            client.request(name).use(guard -> {
+            request(name, Mode.EXCLUSIVE).use(guard -> {
                 throw new IOException("the block fails");
             });
             return "error the exception did not leave the block";
@@ -250,14 +311,20 @@ public final class Driver {
         }
     }
 
-    private String release(String id) {
+    private String finish(String id) {
         Hold hold = holds.remove(id);
+        signals.remove(id);
+        if (hold instanceof Guard guard) {
+            guard.close();
+        } else if (hold instanceof Permit permit) {
+            permit.close();
+        }
+        return "finished";
+    }
+
+    private String release(String id) {
         try {
-            if (hold instanceof Guard guard) {
-                guard.close();
-            } else if (hold instanceof Permit permit) {
-                permit.close();
-            }
+            finish(id);
         } catch (LockLostException e) {
             System.err.println(e.getMessage());
         }
@@ -278,11 +345,14 @@ public final class Driver {
 
     private String use(String name, int count, boolean readsToken) throws InterruptedException {
         StringBuilder answer = new StringBuilder("used");
+        Request.Work<Guard, RuntimeException> work = guard -> answer.append(readsToken ? " " + guard.token() : "");
         for (int i = 0; i < count; i++) {
-            try (Guard guard = client.acquire(name)) {
-                if (readsToken) {
-                    answer.append(' ').append(guard.token());
+            if (grace.isZero()) {
+                try (Guard guard = client.acquire(name)) {
+                    work.run(guard);
                 }
+            } else {
+                request(name, Mode.EXCLUSIVE).use(work);
             }
         }
         return answer.toString();
@@ -301,7 +371,7 @@ public final class Driver {
     }
 
     private String block(String id, String name, Duration stop) throws InterruptedException {
-        try (Guard guard = client.acquire(name)) {
+        try (Guard guard = request(name, Mode.EXCLUSIVE).acquire()) {
             say(id, "entered");
             guard.lost().toCompletableFuture().join();
             Thread.sleep(stop.toMillis());

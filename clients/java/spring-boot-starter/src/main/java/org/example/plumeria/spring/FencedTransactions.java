@@ -74,6 +74,7 @@ public final class FencedTransactions {
     /**
      * Runs the work in a new transaction that no earlier holder of the lock can follow. It commits if the work returns,
      * and otherwise rolls back. JPA entities that were loaded earlier become detached, so the work must load its own.
+     * If the hold is suspended, the call first waits outside the transaction until it is valid again.
      *
      * @param <T> type of the result
      * @param hold a guard, a permit, or the argument of a revoke hook
@@ -81,13 +82,18 @@ public final class FencedTransactions {
      * @return the result of the work
      * @throws IllegalTransactionStateException if a transaction is open, or the work merges a detached entity without
      *     a version, or changes an entity that the call has detached
-     * @throws org.example.plumeria.LockLostException if the lock is invalid
+     * @throws org.example.plumeria.LockLostException if the lock is lost, or the program has seen it invalid and has
+     *     not confirmed it since
      * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
      */
     public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new IllegalTransactionStateException(ENCLOSED);
         }
+        return Fence.whenConfirmed(hold, () -> attempt(hold, work));
+    }
+
+    private <T extends @Nullable Object> T attempt(Hold hold, Supplier<T> work) {
         if (jpa == null) {
             return transact(hold, work);
         }

@@ -106,7 +106,8 @@ public final class PlumeriaAutoConfiguration {
         @ConditionalOnMissingBean(LockRegistry.class)
         @SuppressWarnings({"rawtypes", "UnnecessaryMethodReference"})
         LockRegistry plumeriaLockRegistry(Plumeria client, Environment environment) {
-            PlumeriaLockRegistry registry = new PlumeriaLockRegistry(client, prefix(environment));
+            PlumeriaLockRegistry registry =
+                    new PlumeriaLockRegistry(client, prefix(environment), OutageGraces.of(environment));
             return LockRegistry.class.getTypeParameters().length > 0 ? registry : registry::obtain;
         }
     }
@@ -117,7 +118,7 @@ public final class PlumeriaAutoConfiguration {
         @Bean
         @ConditionalOnMissingBean(LockProvider.class)
         ExtensibleLockProvider plumeriaLockProvider(Plumeria client, Environment environment) {
-            return new PlumeriaLockProvider(client, prefix(environment));
+            return new PlumeriaLockProvider(client, prefix(environment), OutageGraces.of(environment));
         }
     }
 }

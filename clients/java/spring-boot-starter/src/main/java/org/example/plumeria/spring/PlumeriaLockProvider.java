@@ -27,6 +27,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
 
     private final Plumeria client;
     private final String prefix;
+    private final Duration outageGrace;
 
     /**
      * Makes a provider.
@@ -35,8 +36,21 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
      * @param prefix text before each name, which keeps the jobs of applications apart; it can be empty
      */
     public PlumeriaLockProvider(Plumeria client, String prefix) {
+        this(client, prefix, Duration.ZERO);
+    }
+
+    /**
+     * Makes a provider whose locks have an {@linkplain org.example.plumeria.LockRequest#outageGrace outage grace}. A task
+     * that is due during an outage waits for a primary, so give it a {@code lockAtLeastFor}.
+     *
+     * @param client the client
+     * @param prefix text before each name, which keeps the jobs of applications apart; it can be empty
+     * @param outageGrace up to 24 h; zero means none
+     */
+    public PlumeriaLockProvider(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;
         this.prefix = prefix;
+        this.outageGrace = OutageGraces.checked(client, outageGrace);
     }
 
     /**
@@ -59,7 +73,12 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
         List<TaskLock> open = OPEN.get();
         try {
             return TaskLock.tryAcquire(
-                            client, prefix + task.getName(), start, task.getLockAtLeastFor(), task.getLockAtMostFor())
+                            client,
+                            prefix + task.getName(),
+                            start,
+                            task.getLockAtLeastFor(),
+                            task.getLockAtMostFor(),
+                            outageGrace)
                     .map(lock -> {
                         open.add(0, lock);
                         return new Handle(lock, open);

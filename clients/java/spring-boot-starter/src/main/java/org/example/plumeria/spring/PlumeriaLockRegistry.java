@@ -1,5 +1,6 @@
 package org.example.plumeria.spring;
 
+import java.time.Duration;
 import java.util.concurrent.locks.Lock;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.ThreadLock;
@@ -9,6 +10,7 @@ import org.springframework.integration.support.locks.LockRegistry;
 public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
     private final Plumeria client;
     private final String prefix;
+    private final Duration outageGrace;
 
     /**
      * Makes a registry.
@@ -17,8 +19,21 @@ public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
      * @param prefix text before each key, which keeps the locks of applications apart; it can be empty
      */
     public PlumeriaLockRegistry(Plumeria client, String prefix) {
+        this(client, prefix, Duration.ZERO);
+    }
+
+    /**
+     * Makes a registry whose locks have an {@linkplain ThreadLock#outageGrace outage grace}. A leader still steps down
+     * when its lease runs out.
+     *
+     * @param client the client
+     * @param prefix text before each key, which keeps the locks of applications apart; it can be empty
+     * @param outageGrace up to 24 h; zero means none
+     */
+    public PlumeriaLockRegistry(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;
         this.prefix = prefix;
+        this.outageGrace = OutageGraces.checked(client, outageGrace);
     }
 
     /** The key must be a string, because the text of another object can differ between processes. */
@@ -28,6 +43,6 @@ public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
             throw new IllegalArgumentException(
                     "the key of a lock must be a String, not " + key.getClass().getName());
         }
-        return client.lock(prefix + name);
+        return client.lock(prefix + name).outageGrace(outageGrace);
     }
 }

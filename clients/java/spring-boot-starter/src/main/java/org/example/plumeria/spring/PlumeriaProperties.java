@@ -16,7 +16,7 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param name name that operators see as the holder; by default that of the application
  * @param lease how long the cluster keeps the locks of a silent client
  * @param lockDelay how long exclusive locks stay closed after the lease has expired
- * @param connectTimeout how long a call waits for a new session
+ * @param connectTimeout how long each call waits for a new session, even if its timeout or outage grace is longer
  * @param cache true for explicit caching, false for none
  * @param tlsCert the client's certificate, in PEM
  * @param tlsKey its private key

@@ -1,0 +1,177 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.atomic.AtomicLong;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The outage grace of one hold (C14). Times are in ns.
+ *
+ * <p>Invariants:
+ *
+ * <ul>
+ *   <li>A suspended hold is invalid, but still counts as a user. So the client does not release its grant.
+ *   <li>It is valid again only in the step of an answered renewal whose lease is in force, after the notices of that
+ *       answer. The session and the grant have then never ended.
+ *   <li>A loss is final, and takes precedence over a suspension.
+ *   <li>No thread waits for the end of a suspension inside a fenced transaction.
+ * </ul>
+ */
+final class OutageGrace {
+    private static final Duration MAX = Duration.ofHours(24);
+
+    private static final String OVER = "no primary has renewed its lease within its outage grace";
+    private static final String INCOMPLETE =
+            "the program has seen it invalid during an outage and has not confirmed it since, so its work may be incomplete";
+    private static final String UNCONFIRMED = "its use has ended during an outage, before a primary renewed its lease";
+
+    /** Whether the program has seen the hold suspended, and has not confirmed it since. */
+    volatile boolean wasSeenInvalid;
+    /** Number of times that the program has confirmed the hold after it had seen it suspended. */
+    final AtomicLong confirmations = new AtomicLong();
+    /** The text for {@link Loss#LEASE_ENDED}. */
+    volatile String cause = OVER;
+
+    private final HoldState hold;
+    private final Clerk clerk;
+    private final long length;
+    /** Completes when the hold is valid again or lost. Null unless it is suspended. */
+    private volatile @Nullable Promise<Boolean> suspension;
+    /** End of the grace, by the monotonic clock and by the time of day. The earlier one counts. */
+    private long endMono;
+
+    private long endWall;
+    private @Nullable Timer timer;
+
+    OutageGrace(HoldState hold, long length) {
+        this.hold = hold;
+        this.length = length;
+        clerk = hold.clerk;
+    }
+
+    static long checked(Duration grace) {
+        return Builder.within("the outage grace", grace, Duration.ZERO, MAX).toNanos();
+    }
+
+    boolean isSuspended() {
+        return suspension != null;
+    }
+
+    /** The grace counts from the end of the lease, which can be long ago after a pause of the JVM. */
+    void suspend(long sinceLeaseEnd) {
+        suspension = new Promise<>();
+        endWall = clerk.wall + length - sinceLeaseEnd;
+        endAt(clerk.now + length - sinceLeaseEnd);
+    }
+
+    private void endAt(long mono) {
+        cancelTimer();
+        endMono = mono;
+        timer = clerk.after(mono - clerk.now, hold::updatedLoss);
+    }
+
+    boolean isOver() {
+        if (!isSuspended()) {
+            return false;
+        }
+        long byTimeOfDay = clerk.now + (endWall - clerk.wall);
+        if (byTimeOfDay < endMono - Lease.CLOCK_NOISE) {
+            endAt(byTimeOfDay);
+        }
+        return clerk.now >= endMono;
+    }
+
+    /** Makes the suspended holds valid again, unless their time is over. */
+    static void resumeAll(Clerk clerk) {
+        // The losses come first, because they spend the grants that other holds share.
+        clerk.holds().forEach(HoldState::updatedLoss);
+        int count = 0;
+        for (HoldState hold : clerk.holds()) {
+            if (hold.outage != null && hold.outage.isSuspended()) {
+                hold.grants.forEach(Grant::onResumed);
+                hold.outage.endSuspension();
+                count++;
+            }
+        }
+        if (count > 0) {
+            clerk.log(Level.INFO, "the lease is renewed, so suspended guards are valid again: " + count, null);
+        }
+    }
+
+    void endSuspension() {
+        Promise<Boolean> ended = suspension;
+        if (ended != null) {
+            cancelTimer();
+            ended.complete(true);
+            suspension = null;
+        }
+    }
+
+    private void cancelTimer() {
+        if (timer != null) {
+            timer.cancel();
+        }
+    }
+
+    /** Waits outside a step until the hold is valid. Only a call of the program makes up for an invalid read. */
+    void confirm(boolean isOfProgram, long timeout) throws InterruptedException {
+        long began = Clerk.mono();
+        while (!hold.isValid() || wasSeenInvalid) {
+            Optional<Promise<Boolean>> wait = clerk.get(() -> {
+                hold.checkNotLost("");
+                if (wasSeenInvalid && !isOfProgram) {
+                    throw incomplete();
+                }
+                if (wasSeenInvalid && !isSuspended()) {
+                    wasSeenInvalid = false;
+                    confirmations.incrementAndGet();
+                }
+                return Optional.ofNullable(suspension);
+            });
+            if (wait.isEmpty()) {
+                return;
+            } else if (FenceAttempts.isInTransaction()) {
+                throw FenceAttempts.suspended(hold.name);
+            } else if (!wait.get().await(timeout - (Clerk.mono() - began))) {
+                throw clerk.unavailable(hold.name, true);
+            }
+        }
+    }
+
+    LockLostException incomplete() {
+        return LockLostException.inOutage(hold.name, INCOMPLETE);
+    }
+
+    /** Records that the work has succeeded. If it returns a suspension, wait for its end and call this again. */
+    Optional<Promise<Boolean>> tryFinish() {
+        return clerk.getOrClose(() -> {
+            if (hold.updatedLoss() != null || wasSeenInvalid) {
+                return Optional.empty();
+            }
+            hold.isFinished |= !isSuspended();
+            return Optional.ofNullable(suspension);
+        });
+    }
+
+    /** Waits until the release can report the result of the work. An interrupt ends the wait, and stays set. */
+    void finish() {
+        try {
+            for (var wait = tryFinish(); wait.isPresent() && !FenceAttempts.isInTransaction(); wait = tryFinish()) {
+                wait.get().await(Long.MAX_VALUE);
+            }
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    /** Ends a hold as lost if it is released without a confirmation. Other shared users can still join its grants. */
+    void onRelease() {
+        if (isSuspended() || wasSeenInvalid) {
+            cause = wasSeenInvalid ? INCOMPLETE : UNCONFIRMED;
+            hold.loss = Loss.LEASE_ENDED;
+            hold.grants.forEach(grant -> grant.isLastUse = true);
+        }
+    }
+}

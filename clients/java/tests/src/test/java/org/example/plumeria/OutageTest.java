@@ -1,0 +1,332 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Outage.GRACE;
+import static org.example.plumeria.Outage.LEASE;
+import static org.example.plumeria.Outage.assertLost;
+import static org.example.plumeria.Outage.assertWaits;
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.lockctl;
+import static org.example.plumeria.Support.lossOf;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+@ExtendWith(LongTimeouts.class)
+class OutageTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    private static final String INCOMPLETE = "may be incomplete";
+    private static final Duration YEAR = Duration.ofDays(366);
+
+    private static Future<Boolean> confirming(Hold hold) {
+        return inThread(() -> {
+            hold.confirm();
+            return true;
+        });
+    }
+
+    private static Throwable failureOf(Future<?> call) {
+        return assertThrows(ExecutionException.class, () -> get(call)).getCause();
+    }
+
+    private static String outcomeOf(String job) throws Exception {
+        return lockctl(cluster.endpoints(), "marks", "--jobs", "--json", job);
+    }
+
+    @Test
+    void aSuspendedHoldIsValidAgainWithItsTokenAndItsCallsWaitForThat(Plumeria other) throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Guard set = outage.request("set/a").and("set/b", Mode.SHARED).acquire();
+            Permit permit = outage.client
+                    .semaphore("pool", 1)
+                    .outageGrace(GRACE)
+                    .weight(1)
+                    .acquire();
+            Guard published = outage.request("published").acquire();
+            Guard passed = outage.request("passed").acquire();
+            Guard plain = outage.client.acquire("plain");
+            CompletableFuture<Loss> signal = set.lost().toCompletableFuture();
+            outage.begin();
+
+            assertLost("the option outageGrace", plain::confirm);
+            assertLost("suspended", set::check);
+            assertEquals(Duration.ZERO, permit.validFor());
+            assertTrue(assertThrows(UnavailableException.class, () -> set.confirm(Duration.ZERO))
+                    .isTimeout());
+            assertEquals(Optional.empty(), outage.client.tryAcquire("set/a"));
+            // A log line is no read of the program, so the publication does not fail.
+            assertEquals("'published' (suspended)", published.toString());
+            Future<Boolean> publication = inThread(() -> {
+                published.publish("here");
+                return true;
+            });
+            Future<String> ticket = inThread(() -> passed.transfer(GRACE));
+            List<Future<Boolean>> calls = List.of(confirming(set), confirming(permit), publication);
+            assertWaits(calls.get(0), publication, ticket);
+            outage.end();
+
+            for (Future<Boolean> call : calls) {
+                get(call);
+            }
+            assertFalse(signal.isDone() || plain.isValid());
+            assertEquals(set.token(), other.inspect("set/a").holders().get(0).token());
+            assertEquals(Optional.of("here"), other.inspect("published").value());
+            Guard claimed =
+                    outage.client.requestClaim(get(ticket)).outageGrace(GRACE).acquire();
+            set.close();
+            permit.close();
+            passed.close();
+
+            outage.step(LEASE);
+            claimed.confirm();
+            claimed.close();
+        }
+    }
+
+    @Test
+    void aForcedReleaseOrAnEvictionDuringTheSuspensionIsALoss(Plumeria other) throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Guard forced = outage.request("forced").acquire();
+            Guard spared = outage.request("spared").acquire();
+            String token = "--token=" + forced.token();
+            outage.cutOffDuring(() -> lockctl(cluster.endpoints(), "force-release", "forced", token, "--now"));
+            assertEquals(
+                    Loss.FORCED,
+                    assertThrows(LockLostException.class, forced::confirm).loss());
+            spared.confirm();
+
+            String session =
+                    String.valueOf(other.inspect("spared").holders().get(0).session());
+            outage.cutOffDuring(() -> lockctl(cluster.endpoints(), "end-session", session, "--now"));
+            assertEquals(
+                    Loss.SESSION_LOST,
+                    assertThrows(LockLostException.class, spared::confirm).loss());
+            outage.client.acquire("spared", DEADLINE).close();
+            assertFalse(spared.isValid() || forced.isValid());
+        }
+    }
+
+    @Test
+    void aSessionThatExpiresDuringTheSuspensionIsALoss() throws Exception {
+        try (Outage outage = new Outage(cluster, Duration.ofSeconds(2))) {
+            Guard guard = outage.request("expired").acquire();
+            outage.cutOffDuring(
+                    () -> waitUntil(() -> !lockctl(cluster.endpoints(), "locks").contains("expired")));
+            assertEquals(
+                    Loss.SESSION_LOST,
+                    assertThrows(LockLostException.class, guard::confirm).loss());
+        }
+    }
+
+    @Test
+    void theGraceCountsSleepBeginsAnewAndEndsByItself(Plumeria other) throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Duration most = GRACE.multipliedBy(2).dividedBy(3);
+            Guard guard = outage.request("long").acquire();
+            outage.cutOffDuring(() -> outage.step(most));
+            guard.confirm();
+            Guard brief = outage.client
+                    .request("brief")
+                    .outageGrace(Duration.ofMillis(500))
+                    .acquire();
+            CompletableFuture<Loss> signal = brief.lost().toCompletableFuture();
+            outage.stopMember();
+            outage.step(brief.validFor());
+            assertEquals(Loss.LEASE_ENDED, get(signal));
+            assertLost("within its outage grace", brief::confirm);
+
+            outage.step(most);
+            assertThrows(UnavailableException.class, () -> guard.confirm(Duration.ZERO));
+            Future<Boolean> waiting = confirming(guard);
+            outage.step(most);
+            outage.client.clerk.step(outage.client.clerk.ticker::soon); // The next tick can be 5 s away.
+            assertInstanceOf(LockLostException.class, failureOf(waiting));
+            outage.end();
+            assertFalse(guard.isValid() || brief.isValid());
+            other.acquire("brief", DEADLINE).close();
+        }
+    }
+
+    @Test
+    void aRenewalAfterTheGraceRevivesNothing() throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Guard guard = outage.request("slept").acquire();
+            outage.step(GRACE.plus(LEASE));
+            outage.client.awaitSession();
+            assertLost("within its outage grace", guard::close);
+            assertThrows(
+                    IllegalArgumentException.class, () -> outage.request("a").outageGrace(Duration.ofNanos(-1)));
+            assertThrows(
+                    IllegalArgumentException.class, () -> outage.request("a").outageGrace(Duration.ofHours(25)));
+        }
+    }
+
+    @Test
+    void sharedUsersJoinAResumedGuardAndAGrantWithALostUserIsNotCached(Plumeria other) throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            LockRequest reader = outage.client.request("read", Mode.SHARED).cache(true);
+            Guard kept = reader.outageGrace(GRACE).acquire();
+            Guard lost = reader.acquire();
+            outage.step(LEASE);
+            kept.confirm();
+            assertLost("outageGrace", lost::close);
+            try (Guard joined = reader.acquire(DEADLINE)) {
+                assertEquals(kept.token(), joined.token());
+                kept.close();
+            }
+            waitUntil(() -> other.inspect("read").holders().isEmpty());
+        }
+    }
+
+    @Test
+    void halfAJobIsNoSuccess() throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Guard bare = outage.request("half/bare").acquire();
+            Guard confirmed = outage.request("half/confirmed").acquire();
+            Job job = outage.client
+                    .job("half/job", YEAR, Duration.ZERO)
+                    .outageGrace(GRACE)
+                    .retryAfterFailure();
+            Job.Work<Exception> half = guard -> outage.request("half/block").use(inner -> {
+                outage.begin();
+                assertFalse(guard.isValid() || inner.isValid() || bare.isValid() || confirmed.isValid());
+                assertLost(INCOMPLETE, () -> bare.publish("done"));
+                outage.end();
+                assertTrue(inner.isValid());
+            });
+            assertLost(INCOMPLETE, () -> job.runOnce(guard -> assertLost(INCOMPLETE, () -> half.run(guard))));
+            assertTrue(outcomeOf("half/job").contains("\"failed\""));
+            assertEquals(Turn.Status.RUNS, job.runOnce(guard -> {}).status());
+
+            assertLost(INCOMPLETE, () -> bare.transfer(GRACE));
+            assertLost(INCOMPLETE, bare::close);
+            confirmed.confirm();
+            confirmed.close();
+        }
+    }
+
+    @Test
+    void onlyWorkThatHasSucceededWaitsForTheEndOfTheOutage() throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            CountDownLatch begun = new CountDownLatch(5);
+            CompletableFuture<Boolean> end = new CompletableFuture<>();
+            Request.Work<Guard, Exception> work = guard -> {
+                begun.countDown();
+                get(end);
+            };
+            Callable<Boolean> block = () -> {
+                outage.request("ends/block").use(work);
+                return true;
+            };
+            List<Future<?>> successes = List.of(
+                    inThread(block),
+                    outage.request("ends/async").useAsync(guard -> {
+                        begun.countDown();
+                        return end;
+                    }),
+                    outage.client
+                            .job("ends/job", YEAR, Duration.ZERO)
+                            .outageGrace(GRACE)
+                            .runOnceAsync(work::run));
+            Future<?> cancelled = outage.request("ends/cancelled").useAsync(guard -> {
+                begun.countDown();
+                return end;
+            });
+            Future<?> failed = inThread(() -> {
+                outage.request("ends/failed").use(guard -> {
+                    work.run(guard);
+                    throw new IllegalStateException("the work fails");
+                });
+                return true;
+            });
+            Guard bare = outage.request("ends/bare").acquire();
+            begun.await();
+            outage.begin();
+            end.complete(true);
+
+            assertInstanceOf(IllegalStateException.class, failureOf(failed));
+            assertLost("ended during an outage", bare::close);
+            assertWaits(successes.toArray(Future<?>[]::new));
+            cancelled.cancel(false);
+            waitUntil(() -> outage.client.clerk.get(outage.client.clerk::holds).size() == successes.size());
+            outage.end();
+            for (Future<?> success : successes) {
+                get(success);
+            }
+            assertTrue(outcomeOf("ends/job").contains("\"succeeded\""));
+        }
+    }
+
+    @Test
+    void aSuccessWithoutAGraceIsReportedUntilTheLossAndStaysASuccess() throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            CompletableFuture<Guard> running = new CompletableFuture<>();
+            Future<Turn> run = outage.client
+                    .job("reported", YEAR, Duration.ZERO)
+                    .runOnceAsync(guard -> {
+                        outage.stopMember();
+                        outage.step(guard.validFor().minusSeconds(2));
+                        running.complete(guard);
+                    });
+            Guard guard = get(running);
+            assertEquals(Turn.Status.RUNS, get(run).status());
+            assertEquals(Loss.LEASE_ENDED, lossOf(guard));
+        }
+    }
+
+    @Test
+    void aSessionThatOpensLateRenewsItsLeaseBeforeItsFirstUse() throws Exception {
+        AtomicReference<Clerk> clerk = new AtomicReference<>();
+        AtomicLong leadMs = new AtomicLong();
+        Builder builder = cluster.builder().lease(Duration.ofHours(1));
+        // Until the session exists, each read of the clock takes a fifth of the lease.
+        builder.timeOfDayMs =
+                () -> System.currentTimeMillis() + leadMs.addAndGet(clerk.get().session == null ? 720_000 : 0);
+        try (Plumeria client = builder.build()) {
+            clerk.set(client.clerk);
+            try (Guard guard = client.acquire("late", DEADLINE)) {
+                assertTrue(guard.validFor().toMinutes() > 50);
+            }
+        }
+    }
+
+    @Test
+    void aStepOfTheClockCountsAsElapsedTime() throws Exception {
+        try (Outage outage = new Outage(cluster, Duration.ofHours(1))) {
+            Guard guard = outage.client.acquire("stepped");
+            outage.stopMember();
+            outage.step(Duration.ofMinutes(30));
+            outage.step(Duration.ofMinutes(-60));
+            long left = guard.validFor().toMinutes();
+            assertTrue(left > 20 && left < 25, left + " minutes");
+            outage.end();
+            waitUntil(() -> guard.validFor().toMinutes() > 50);
+
+            // The step makes a renewal due, which would otherwise come after 12 minutes.
+            outage.step(Duration.ofMinutes(30));
+            waitUntil(() -> guard.validFor().toMinutes() > 50);
+            guard.close();
+        }
+    }
+}
