@@ -25,7 +25,10 @@ export interface ConnectOptions {
   lease?: number;
   /** Further time for which the exclusive locks of such a client stay closed. Default: 0. */
   lockDelay?: number;
-  /** Longest search for a primary, also for each later session. Default: 10,000. */
+  /**
+   * Longest search for a primary, also for each later session. Default: the `timeout` or `outageGrace` of the call, or
+   * else 10,000.
+   */
   connectTimeout?: number;
   tls?: TlsOptions;
   /**
@@ -170,6 +173,12 @@ export interface WaitOptions {
   timeout?: number;
   /** Time after which the grant becomes invalid and goes back, even if the event loop hangs. Default: no limit. */
   maxHold?: number;
+  /**
+   * Time for which the grant is only suspended after its lease has run out, at most 24 hours. {@link Held.confirm} and
+   * the end of a successful callback then wait for the cluster. Another client may have the lock meanwhile, so confirm it
+   * before each step, or use a fence. Default: 0.
+   */
+  outageGrace?: number;
 }
 
 export interface LockOptions extends WaitOptions {
@@ -214,14 +223,25 @@ export interface Held extends Disposable {
    * It is 0 if the first read comes after the release, and a later use has had the same grant.
    */
   readonly token: number;
-  /** Whether it is still held. Once false, it stays false. It reads the clock, so it needs no turn of the event loop. */
+  /**
+   * Whether it is still held. It reads the clock, so it needs no turn of the event loop. Once false, it stays false,
+   * unless it has an `outageGrace`. If you have seen such a use invalid, call `confirm`. Otherwise it ends as lost.
+   */
   readonly valid: boolean;
   /** Whole ms for which it stays valid even if the lease is not renewed. 0 if it is invalid. */
   readonly validFor: number;
-  /** Aborts with a `LockLostError` at a loss. A release does not abort it. */
+  /** Aborts with a `LockLostError` at a loss. A release or a suspension does not abort it. */
   readonly signal: AbortSignal;
   /** Throws `LockLostError` unless it is valid. */
   check(): void;
+  /**
+   * Waits while it is suspended, and keeps the process alive; see {@link WaitOptions.outageGrace}. If it is valid, the
+   * call sends no request. `signal` ends only this wait.
+   *
+   * @throws {LockLostError} It is lost.
+   * @throws {UnavailableError} The call would wait inside a fenced transaction.
+   */
+  confirm(options?: { signal?: AbortSignal }): Promise<void>;
   /** Resolves when it is lost or released. All calls share one promise, which keeps the process alive. */
   lost(): Promise<void>;
   /**
@@ -294,10 +314,12 @@ export interface OnceOptions {
   retry?: boolean;
   /** See {@link WaitOptions.maxHold}. */
   maxHold?: number;
+  /** See {@link WaitOptions.outageGrace}. The call also waits this long for a primary. */
+  outageGrace?: number;
 }
 
 /** Options for one period with any start and end, such as a month. Numbers are ms since 1970 in UTC. */
-export interface OnceBetweenOptions extends Pick<OnceOptions, 'retry' | 'maxHold'> {
+export interface OnceBetweenOptions extends Pick<OnceOptions, 'retry' | 'maxHold' | 'outageGrace'> {
   start: Date | number;
   end: Date | number;
 }

@@ -8,7 +8,8 @@ import { type Held, PlumeriaError, type Revocation } from './index.js';
  * ```
  *
  * The transaction commits if `work` succeeds, also if it only read, and otherwise rolls back. Do not use values that a
- * failed transaction has read. Only the statements on `tx` are fenced.
+ * failed transaction has read. Only the statements on `tx` are fenced. If a lock is suspended, the call first waits for
+ * its confirmation.
  *
  * @param db A pool or connection of `pg` or `mysql2/promise`, a database of `better-sqlite3`, Knex or Drizzle with one
  *   of these drivers, or an {@link Adapter}. With `better-sqlite3`, `work` must be synchronous, except under Knex.

@@ -19,27 +19,50 @@ const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences')
   ${SQL.postgresql.createInSchema};
   EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$`;
 
+/** The method of `Held`, which can belong to a separate copy of this package. */
+const CHECK_STEP = Symbol.for('plumeria.checkStep');
+
+/** Rolls back a transaction whose lock became suspended before the program's callback. */
+class Suspended extends Error {}
+
 /** @type {typeof import('./sql.js').fenced} */
 const fenced = async (db, held, work, options = {}) => {
   check('the callback', work, RULES.callback);
   checkOptions(options, { isolationLevel: [`one of '${LEVELS.join("', '")}'`, (level) => LEVELS.some((known) => known === level)] });
   const claims = claimsOf(held);
-  return await transact(db, options, function* (session) {
-    const { dialect, run } = session;
-    const mark = yield* present(session, claims);
-    // A later holder can have passed the fence in a transaction that rolled back.
-    claims.forEach(checkLock);
-    if (dialect !== 'postgresql') yield run(SQL[dialect].mark);
-    try {
-      const result = yield session.call(work);
-      const rows = yield run(SQL[dialect].check);
-      if (dialect === 'postgresql' && rows[0].mark !== mark) throw unsafe('ended');
-      return result;
-    } catch (error) {
-      throw explained(error);
+  for (;;) {
+    for (const confirm of claims.map(checkLock)) {
+      if (confirm) await confirm();
     }
-  });
+    try {
+      return await transact(db, options, (session) => fencedSteps(session, claims, work));
+    } catch (error) {
+      if (!(error instanceof Suspended)) throw error;
+    }
+  }
 };
+
+/**
+ * @param {Session} session
+ * @param {Claim[]} claims
+ * @param {(tx: any) => unknown} work
+ * @returns {Steps}
+ */
+function* fencedSteps(session, claims, work) {
+  const { dialect, run } = session;
+  const mark = yield* present(session, claims);
+  // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
+  if (claims.some(checkLock)) throw new Suspended();
+  if (dialect !== 'postgresql') yield run(SQL[dialect].mark);
+  try {
+    const result = yield session.call(work);
+    const rows = yield run(SQL[dialect].check);
+    if (dialect === 'postgresql' && rows[0].mark !== mark) throw unsafe('ended');
+    return result;
+  } catch (error) {
+    throw explained(error);
+  }
+}
 
 /** @type {typeof import('./sql.js').createTable} */
 const createTable = async (db, options = {}) => {
@@ -57,7 +80,7 @@ const createTable = async (db, options = {}) => {
 };
 
 /**
- * Returns what valid holders present. All libraries use this order, which keeps two sets from deadlocking.
+ * Returns what the holders present. All libraries use this order, which keeps two sets from deadlocking.
  * @param {any} given
  * @returns {Claim[]}
  */
@@ -72,15 +95,21 @@ function claimsOf(given) {
     const { name, slot = LOCK_SLOT, token, mode } = held;
     return { held, name, slot, token, written: mode === 'shared' ? 0 : token };
   });
-  claims.forEach(checkLock);
   return claims.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)) || a.slot - b.slot);
 }
 
-/** @param {Claim} claim */
+/**
+ * Throws if the lock is lost. If it is suspended, returns the function that confirms it.
+ * @param {Claim} claim
+ * @returns {(() => Promise<void>) | undefined}
+ */
 function checkLock({ held, name, token }) {
-  if ('check' in held) held.check();
+  let confirm;
+  if (Reflect.has(held, CHECK_STEP)) confirm = Reflect.get(held, CHECK_STEP).call(held);
+  else if ('check' in held) held.check();
   else if (held.validFor === 0) throw new LockLostError(`'${name}': the lock of this revoke hook is lost`);
   if (token === 0) throw new LockLostError(`'${name}': the token 0 belongs to no grant`);
+  return confirm;
 }
 
 /**
@@ -120,7 +149,9 @@ function* present({ dialect, run }, claims) {
  * @param {bigint} greatest
  */
 function refuse(claim, greatest) {
-  // A lock that is valid after the refusal was valid at the refusal.
+  // A lock that is valid after the refusal was valid at the refusal. The program gets this answer, so the use of a
+  // suspended lock then ends as lost.
+  if ('check' in claim.held) claim.held.check();
   checkLock(claim);
   throw new TokenRegressedError(
     `'${claim.name}': the fence has token ${greatest}, but this lock is valid and has token ${claim.token}. If the lock ` +

@@ -33,8 +33,9 @@ class Callbacks {
   #idle = [];
 
   /**
-   * Runs the callback, then releases all locks and waits until the releases have left the process. A loss replaces the
-   * callback's result. If the callback has failed, its error becomes the cause.
+   * Runs the callback, then releases all locks and waits until the releases have left the process. After a success, it
+   * first confirms locks that have an outage grace. A loss replaces the callback's result. If the callback has failed,
+   * its error becomes the cause.
    * @template T
    * @param {Held[]} locks
    * @param {AbortSignal | undefined} signal Can still abort between the grant and the callback.
@@ -86,6 +87,7 @@ class Callbacks {
           signal?.throwIfAborted();
           for (const lock of locks) Held.beginBlock(lock);
           value = await callback();
+          if (locks.some(Held.needsConfirmation)) await Promise.all(locks.map(Held.confirmEnd));
         } catch (error) {
           failure = { cause: error };
         }

@@ -8,7 +8,7 @@ const { Callbacks } = require('./callbacks.js');
 const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
 const { SessionEvents } = require('./events.js');
 const { endAtExit, forget } = require('./exit.js');
-const { Lock, Run } = require('./held.js');
+const { CHECK_STEP, Held, Lock, Run } = require('./held.js');
 const { Hook } = require('./hook.js');
 const native = require('./native.js');
 const { Semaphore } = require('./semaphore.js');
@@ -48,10 +48,10 @@ const CONNECT = {
   signal,
 };
 const TLS = { cert: text, key: text, ca: text, cluster: text };
-const WAIT = { signal, timeout: time, maxHold: time };
+const WAIT = { signal, timeout: time, maxHold: time, outageGrace: time };
 const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ...WAIT };
 const SET = { shared: texts, ifAvailable: flag, cache: flag, ...WAIT };
-const ONCE = { period: time, offset: time, start: date, end: date, retry: flag, maxHold: time };
+const ONCE = { period: time, offset: time, start: date, end: date, retry: flag, maxHold: time, outageGrace: time };
 const WATCH = { prefix: flag, signal };
 
 /** @type {typeof api.connect} */
@@ -141,7 +141,7 @@ class Client {
   async #acquire(name, options, purpose) {
     check('the name', name, text);
     checkOptions(options, LOCK);
-    const { mode = 'exclusive', cache, maxHold, signal } = options;
+    const { mode = 'exclusive', cache, maxHold, outageGrace, signal } = options;
     if (options.steal) throw notSupported('steal is not supported; an operator can use lockctl force-release');
     timeoutOf(options);
     signal?.throwIfAborted();
@@ -150,12 +150,12 @@ class Client {
     const client = this.#client;
     const isShared = mode === 'shared';
     const key = --this.#key;
-    const token = maxHold === undefined ? client.acquireCached(key, name, isShared, cache, purpose) : null;
+    const token = maxHold === undefined && !outageGrace ? client.acquireCached(key, name, isShared, cache, purpose) : null;
     try {
       if (token === null && purpose === BLOCK && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
       const grant = token !== null
         ? { key, token, name, mode }
-        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, purpose), options))?.[0];
+        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose), options))?.[0];
       const lock = grant ? new Lock(client, grant, this.#uses.count(grant, cache)) : null;
       if (grant && lock && purpose === GUARD) this.#uses.expectRelease(lock, grant);
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
@@ -185,7 +185,8 @@ class Client {
     /** @type {native.Purpose} */
     let purpose = callback ? BLOCK : GUARD;
     if (callback && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
-    const grant = await wait(() => client.claim(ticket, options.timeout, options.maxHold, purpose), options.signal);
+    const { timeout, maxHold, outageGrace } = options;
+    const grant = await wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal);
     const lock = new Lock(client, grant, this.#uses.count(grant));
     if (callback) return await this.#callbacks.run([lock], options.signal, () => callback(lock));
     this.#uses.expectRelease(lock, grant);
@@ -211,13 +212,13 @@ class Client {
     check('the names', names, texts);
     checkOptions(options, SET);
     this.#hook?.refuseInside();
-    const { shared = [], cache, maxHold, signal } = options;
+    const { shared = [], cache, maxHold, outageGrace, signal } = options;
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
     const all = [...pairs(names, false), ...pairs(shared, true)];
     const lost = [...names, ...shared].filter((name) => this.#client.hasLostBlock(name));
     const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : BLOCK;
-    const grants = await waitForGrant((timeout) => this.#client.acquire(all, timeout, cache, maxHold, purpose), options);
+    const grants = await waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options);
     const locks = grants?.map((grant) => new Lock(this.#client, grant, this.#uses.count(grant, cache))) ?? [];
     return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
@@ -242,12 +243,12 @@ class Client {
   async runOnce(name, options, job) {
     check('the name', name, text);
     checkOptions(options, ONCE);
-    const { retry = false, maxHold } = options;
+    const { retry = false, maxHold, outageGrace } = options;
     const schedule = scheduleOf(options);
     checkWork('the job', job);
     this.#hook?.refuseInside();
     const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
-    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold, purpose));
+    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     this.#uses.count(turn.grant);
     const run = new Run(this.#client, turn.grant);
@@ -259,7 +260,8 @@ class Client {
         await wait(() => this.#client.failed(turn.grant.key)).catch(() => {});
         throw error;
       }
-      if (retry) run.check();
+      if (Held.needsConfirmation(run)) await Held.confirmEnd(run);
+      if (retry) run[CHECK_STEP]();
       await wait(() => this.#client.succeeded(turn.grant.key)).catch((error) => {
         // Without retry, the period is marked already.
         if (retry) throw error;

@@ -3,12 +3,17 @@
 
 const { inspect } = require('node:util');
 const { RULES, check, checkOptions } = require('./arguments.js');
-const { lostError, typed } = require('./errors.js');
+const { LockLostError, lostError, typed } = require('./errors.js');
+const { openCalls } = require('./transactions.js');
 const { keepAlive, wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
-/** @import { LockLostError } from './errors.js' */
-/** @import { Client, Grant, Loss, Period } from './native.js' */
+/** @import { Client, Confirmation, Grant, Loss, Period } from './native.js' */
+
+/** The values of `native.Confirmation`. */
+const [BY_PROGRAM, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
+/** sql.js can belong to a separate copy of this package. */
+const CHECK_STEP = Symbol.for('plumeria.checkStep');
 
 /** @implements {Omit<api.Held, 'token'>} */
 class Held {
@@ -33,8 +38,10 @@ class Held {
   #key;
   #token;
   #readLate;
+  #hasGrace;
   #isTokenRead = false;
   #isBlock = false;
+  #isEndConfirmed = false;
   #isReleased = false;
   /**
    * Resolves when the release of a block has left the process.
@@ -42,7 +49,7 @@ class Held {
    */
   #sent;
   /**
-   * Set when the loss is first seen. A release is no loss.
+   * Set when the loss is first seen. A release or a suspension is no loss.
    * @type {LockLostError | undefined}
    */
   #loss;
@@ -67,8 +74,9 @@ class Held {
    * @param {Grant} grant
    * @param {() => number} [readLate] Returns the token if its first read comes after the release.
    */
-  constructor(client, { key, name, token }, readLate) {
+  constructor(client, { key, name, token, hasGrace = false }, readLate) {
     this.#readLate = readLate;
+    this.#hasGrace = hasGrace;
     this.#client = client;
     this.#key = key;
     this.#token = token;
@@ -77,7 +85,7 @@ class Held {
   }
 
   /**
-   * Makes a close of the client wait for the release. Throws unless the use is valid.
+   * Makes a close of the client wait for the release. Throws if the use is lost.
    * @param {Held} held
    */
   static beginBlock(held) {
@@ -102,9 +110,30 @@ class Held {
     return held.#sent;
   }
 
+  /**
+   * Whether the end of a successful block must confirm the use.
+   * @param {Held} held
+   */
+  static needsConfirmation(held) {
+    return held.#hasGrace && !held.#isReleased && !held.#isEndConfirmed;
+  }
+
+  /**
+   * Confirms the use after the work of its block has succeeded. The release reports a loss, so this does not.
+   * @param {Held} held
+   */
+  static async confirmEnd(held) {
+    try {
+      await held.#confirm(AT_END);
+      held.#isEndConfirmed = true;
+    } catch (error) {
+      if (!(error instanceof LockLostError)) throw error;
+    }
+  }
+
   get valid() {
     this.#look();
-    return !this.#isReleased && !this.#loss;
+    return !this.#isReleased && !this.#loss && !(this.#hasGrace && this.#client.check(this.#key));
   }
 
   get validFor() {
@@ -122,7 +151,25 @@ class Held {
   }
 
   check() {
-    if (!this.valid) throw this.#loss ?? lostError({ message: `'${this.name}' was released`, reason: 'released' });
+    const invalidity = this.#hasGrace && this.#client.check(this.#key);
+    this.#checkNotLost();
+    if (invalidity) throw lostError(invalidity);
+  }
+
+  /** @param {{ signal?: AbortSignal }} options */
+  async confirm(options = {}) {
+    checkOptions(options, { signal: RULES.signal });
+    await this.#confirm(BY_PROGRAM, options.signal);
+  }
+
+  /**
+   * Like `check`, before a step of the library, which does not count as a read by the program. If the use is suspended,
+   * it returns the function that confirms it.
+   */
+  [CHECK_STEP]() {
+    this.#checkNotLost();
+    if (!this.#hasGrace || !typed(() => this.#client.mustWait(this.#key))) return undefined;
+    return () => this.#confirm(BEFORE_STEP);
   }
 
   lost() {
@@ -157,6 +204,25 @@ class Held {
    */
   [inspect.custom](_depth, options) {
     return `${this.constructor.name} ${inspect({ ...this }, options)}`;
+  }
+
+  /**
+   * @param {Confirmation} confirmation
+   * @param {AbortSignal} [signal]
+   */
+  async #confirm(confirmation, signal) {
+    try {
+      await wait(() => this.#client.confirm(this.#key, confirmation, openCalls().length > 0), signal);
+    } catch (error) {
+      if (error instanceof LockLostError && error !== signal?.reason) this.#checkNotLost();
+      throw error;
+    }
+  }
+
+  #checkNotLost() {
+    this.#look();
+    if (this.#loss) throw this.#loss;
+    if (this.#isReleased) throw lostError({ message: `'${this.name}' was released`, reason: 'released' });
   }
 
   #untilEnded() {
@@ -195,7 +261,8 @@ class Lock extends Held {
   /** @param {string} value */
   async publish(value) {
     check('the value', value, RULES.text);
-    this.check();
+    const confirm = this[CHECK_STEP]();
+    if (confirm) await confirm();
     await wait(() => this.#client.publish(this.#key, value));
   }
 
@@ -203,7 +270,8 @@ class Lock extends Held {
   async transfer(options) {
     checkOptions(options, { within: RULES.time });
     check('within', options.within, RULES.time);
-    this.check();
+    const confirm = this[CHECK_STEP]();
+    if (confirm) await confirm();
     const operation = typed(() => this.#client.transfer(this.#key, options.within));
     // The operation has the lock, so this only ends the use.
     this.release();
@@ -236,4 +304,4 @@ class Permit extends Held {
   }
 }
 
-module.exports = { Held, Lock, Permit, Run };
+module.exports = { CHECK_STEP, Held, Lock, Permit, Run };

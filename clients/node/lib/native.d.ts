@@ -10,6 +10,9 @@ export type Operation<T> = number & { [result]?: T };
 /** A bare guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
 export type Purpose = 0 | 1 | 2 | 3;
 
+/** By the program, by the library before one of its steps, or at the end of a block. */
+export type Confirmation = 0 | 1 | 2;
+
 export class Operations {
   constructor(wake: (operation: number) => void);
   poll<T>(operation: Operation<T>): [T] | null;
@@ -36,6 +39,7 @@ export interface Grant {
   name: string;
   mode: LockMode;
   token: number;
+  hasGrace?: boolean;
 }
 
 export interface Period {
@@ -73,10 +77,17 @@ export class Client {
     timeout: number | undefined,
     cache: boolean | undefined,
     maxHold: number | undefined,
+    outageGrace: number | undefined,
     purpose: Purpose,
   ): Operation<Grant[]>;
   nameIn(ticket: string): string;
-  claim(ticket: string, timeout: number | undefined, maxHold: number | undefined, purpose: Purpose): Operation<Grant>;
+  claim(
+    ticket: string,
+    timeout: number | undefined,
+    maxHold: number | undefined,
+    outageGrace: number | undefined,
+    purpose: Purpose,
+  ): Operation<Grant>;
   transfer(key: number, within: number): Operation<string>;
   acquirePermit(
     name: string,
@@ -84,12 +95,14 @@ export class Client {
     weight: number,
     timeout: number | undefined,
     maxHold: number | undefined,
+    outageGrace: number | undefined,
   ): Operation<Grant & { slot: number }>;
   runOnce(
     name: string,
     schedule: { period?: number; offset?: number; start?: number; end?: number },
     retry: boolean,
     maxHold: number | undefined,
+    outageGrace: number | undefined,
     purpose: Purpose,
   ): Operation<{ status: 'ran'; grant: Grant & Period } | { status: 'done' | 'active'; by: Party | null }>;
   failed(key: number): Operation<void>;
@@ -98,6 +111,9 @@ export class Client {
   endGrant(name: string, token: number): boolean;
   hasLostBlock(name: string): boolean;
   loss(key: number): Loss | null;
+  check(key: number): Loss | null;
+  mustWait(key: number): boolean;
+  confirm(key: number, confirmation: Confirmation, isInTransaction: boolean): Operation<void>;
   beginBlock(key: number): Loss | null;
   endBlock(key: number): void;
   validFor(key: number): number;

@@ -8,7 +8,7 @@ const { waitForGrant } = require('./waiting.js');
 /** @import { Callback, PermitOptions } from '../index.js' */
 
 const { count, flag, signal, time } = RULES;
-const PERMIT = { weight: count, ifAvailable: flag, signal, timeout: time, maxHold: time };
+const PERMIT = { weight: count, ifAvailable: flag, signal, timeout: time, maxHold: time, outageGrace: time };
 
 class Semaphore {
   #client;
@@ -40,9 +40,9 @@ class Semaphore {
   /** @param {PermitOptions} options */
   async acquire(options = {}) {
     checkOptions(options, PERMIT);
-    const { weight = 1, maxHold } = options;
+    const { weight = 1, maxHold, outageGrace } = options;
     const { name, limit } = this;
-    const grant = await waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold), options);
+    const grant = await waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold, outageGrace), options);
     return grant && new Permit(this.#client, grant);
   }
 }

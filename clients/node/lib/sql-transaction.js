@@ -1,11 +1,11 @@
 // Runs steps in the outermost transaction of a driver, Knex or Drizzle. It imports none of them, so their types are `any`.
 'use strict';
 
-const { AsyncLocalStorage } = require('node:async_hooks');
 const { isAsyncFunction } = require('node:util').types;
 const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
 const { unsafe } = require('./sql-errors.js');
 const { InvalidArgumentError } = require('./errors.js');
+const { enclosing, openCalls } = require('./transactions.js');
 
 /** @import { Adapter, FenceOptions } from '../sql.js' */
 /**
@@ -19,11 +19,6 @@ const { InvalidArgumentError } = require('./errors.js');
  * @property {(work: (tx: any) => unknown) => unknown} call Calls the program's code with the transaction.
  */
 
-/**
- * The calls that enclose the running code. A nested call could wait forever for the row that its caller has locked.
- * @type {AsyncLocalStorage<{ source: unknown, isOpen: boolean }[]>}
- */
-const enclosing = new AsyncLocalStorage();
 /** Connections that a call uses, also if its transaction has not begun yet. */
 const busy = new WeakSet();
 
@@ -35,7 +30,8 @@ const busy = new WeakSet();
  */
 async function transact(db, options, steps) {
   const call = { source: db?.$client ?? db, isOpen: true };
-  const outer = enclosing.getStore()?.filter(({ isOpen }) => isOpen) ?? [];
+  // A nested call could wait forever for the row that its caller has locked.
+  const outer = openCalls();
   const isTransaction = db?.isTransaction || db?.nestedIndex !== undefined;
   if (isTransaction || outer.some(({ source }) => source === call.source)) throw unsafe('enclosed');
   if (isSqlite(call.source)) return transactSynchronously(db, call.source, steps);

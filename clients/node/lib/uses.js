@@ -83,7 +83,7 @@ class Uses {
 
   /** @param {{ lock: Held, key: number }} guard */
   #register({ lock, key }) {
-    if (!lock.valid) return;
+    if (this.#client.loss(key)) return;
     const { name } = lock;
     guards.register(lock, () => {
       if (this.#client.loss(key)) return;

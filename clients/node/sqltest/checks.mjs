@@ -2,12 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { integer, pgTable } from 'drizzle-orm/pg-core';
 import knex from 'knex';
 import pg from 'pg';
-import { InvalidArgumentError, LockLostError, connect } from '../index.js';
+import { InvalidArgumentError, LockLostError, UnavailableError, connect } from '../index.js';
 import { createTable, fenced } from '../sql.js';
+import { startCluster } from '../testing.js';
 
 const locks = await connect();
 const url = process.env.DATABASE_URL;
@@ -115,6 +117,47 @@ test('a lock that ends after the first check is refused before the callback', as
   const call = fenced(pool, lock, () => assert.fail('the callback runs'));
   lock.release();
   await assert.rejects(call, LockLostError);
+});
+
+test('a transaction never waits for an outage while it is open', async (t) => {
+  const cluster = await startCluster();
+  const own = await connect({ endpoints: cluster.endpoints, lease: 2000 });
+  const builder = knex({ client: 'pg', connection: url });
+  t.after(() => own.close().finally(() => Promise.all([cluster.stop(), builder.destroy()])));
+  /** @type {(rows: string, count: number) => Promise<void>} */
+  const untilThereAre = async (rows, count) => {
+    while ((await pool.query(`SELECT FROM pg_stat_activity WHERE ${rows}`)).rowCount !== count) await sleep(10);
+  };
+  const [before, add] = [await items(), 'UPDATE orders SET items = items + 1'];
+  const options = { outageGrace: 3_600_000 };
+  const [seen, witness] = [await own.acquire('seen', options), await own.acquire('witness')];
+
+  await own.request(t.name, options, async (lock) => {
+    const inBlock = fenced(pool, lock, async (tx) => {
+      await tx.query(add);
+      await untilThereAre("wait_event_type = 'Lock'", 3);
+      await cluster.stopMember(1);
+      await witness.lost();
+      const calls = [lock.confirm(), lock.transfer({ within: 9000 }), lock.publish('')];
+      await Promise.all(calls.map((call) => assert.rejects(call, UnavailableError)));
+    });
+    await untilThereAre("state = 'idle in transaction' AND query LIKE 'UPDATE orders%'", 1);
+    const beforeBlock = Promise.all([
+      fenced(pool, lock, (tx) => tx.query(add)),
+      fenced(builder, lock, (tx) => tx.raw(add)),
+      fenced(drizzle(pool), lock, (tx) => tx.execute(add)),
+    ]);
+    await inBlock;
+    await untilThereAre("backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()", 0);
+    assert.equal(await items(), before + 1);
+    assert(!seen.valid);
+    await assert.rejects(fenced(pool, seen, nothing), /may be incomplete/);
+    await cluster.startMember(1);
+    await beforeBlock;
+  });
+  assert.equal(await items(), before + 4);
+  await seen.confirm();
+  await fenced(pool, seen, nothing);
 });
 
 test('the idle timeout of the server fails the call, and not the process', async (t) => {

@@ -16,7 +16,7 @@ use napi_derive::napi;
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};
 use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Revoked, SessionEvent};
-use crate::settings::{Arguments, Schedule, from_ms, to_ms};
+use crate::settings::{Arguments, Schedule, from_ms, outage_grace, to_ms};
 use crate::table::{Key, Table};
 
 /// Longest wait for the cluster when the thread or process ends. After it, the locks end with their lease.
@@ -95,6 +95,7 @@ impl Client {
         timeout_ms: Option<f64>,
         cache: Option<bool>,
         max_hold_ms: Option<f64>,
+        grace_ms: Option<f64>,
         purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
@@ -102,7 +103,8 @@ impl Client {
             let table = self.held.clone();
             let keep =
                 move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
-            Ok(self.client.acquire_for(request, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
+            let client = self.client.with_grace(outage_grace(grace_ms)?);
+            Ok(client.acquire(request, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
         })
     }
 
@@ -118,12 +120,14 @@ impl Client {
         ticket: String,
         timeout_ms: Option<f64>,
         max_hold_ms: Option<f64>,
+        grace_ms: Option<f64>,
         purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let (ticket, table) = (ticket.parse().map_err(Error::invalid)?, self.held.clone());
+            let client = self.client.with_grace(outage_grace(grace_ms)?);
             let claimed =
-                self.client.claim(ticket, from_ms(max_hold_ms)?, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?));
+                client.claim(ticket, from_ms(max_hold_ms)?, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?));
             Ok(claimed.map_ok(move |lock| Grant::keep(lock, &table)))
         })
     }
@@ -142,12 +146,13 @@ impl Client {
         weight: u32,
         timeout_ms: Option<f64>,
         max_hold_ms: Option<f64>,
+        grace_ms: Option<f64>,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let name = LockName::new(name).map_err(Error::invalid)?;
             let (size, table) = (PermitSize::new(limit, weight).map_err(Error::invalid)?, self.held.clone());
-            let acquired =
-                self.client.acquire_permit(name, size, from_ms(max_hold_ms)?, Wait::of(from_ms(timeout_ms)?));
+            let client = self.client.with_grace(outage_grace(grace_ms)?);
+            let acquired = client.acquire_permit(name, size, from_ms(max_hold_ms)?, Wait::of(from_ms(timeout_ms)?));
             Ok(acquired.map_ok(move |permit| Grant::keep(permit, &table)))
         })
     }
@@ -159,13 +164,14 @@ impl Client {
         schedule: Schedule,
         retry: bool,
         max_hold_ms: Option<f64>,
+        grace_ms: Option<f64>,
         purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
             let is_regular = schedule.period.is_some();
             let job = Job { name, period: schedule.period()?, retry, max_hold: from_ms(max_hold_ms)? };
-            let turn = self.client.run_once_for(job, purpose_of(purpose), is_regular);
+            let turn = self.client.with_grace(outage_grace(grace_ms)?).run_once(job, purpose_of(purpose), is_regular);
             Ok(turn.map_ok(move |turn| Decision::keep(turn, &table)))
         })
     }
@@ -198,16 +204,46 @@ impl Client {
         LockName::new(name).is_ok_and(|name| self.client.has_lost_block(&name))
     }
 
-    /// Returns why the lock is invalid, or null if it is valid.
+    /// Returns why the lock is lost, or null if it is valid or suspended.
     #[napi]
     pub fn loss(&self, key: Key) -> Option<Loss> {
-        self.with_held(key, |held| check(held)).err().map(Into::into)
+        self.with_held(key, |held| check_not_lost(held)).err().map(Into::into)
+    }
+
+    /// Returns why the lock is invalid, or null. Call it only if the program asks, which then has seen the answer.
+    #[napi]
+    pub fn check(&self, key: Key) -> Option<Loss> {
+        self.with_held(key, |held| if held.is_valid() { Ok(()) } else { Err(held.loss()) }).err().map(Into::into)
+    }
+
+    /// Returns whether the library's confirmation of a step would wait. Throws if it would fail.
+    #[napi]
+    pub fn must_wait(&self, key: Key) -> napi::Result<bool, Code> {
+        self.with_held(key, |held| Ok(held.confirm_step().now_or_never().transpose()?.is_none())).map_err(thrown)
+    }
+
+    /// `lib/native.d.ts` has the numbers of `confirmation`.
+    #[napi]
+    pub fn confirm(&self, key: Key, confirmation: u32, is_in_transaction: bool) -> napi::Result<Key, Code> {
+        let start = |held: &mut Held| {
+            let confirmed = match confirmation {
+                0 => held.confirm().boxed(),
+                1 => held.confirm_step().boxed(),
+                _ => held.confirm_end().boxed(),
+            };
+            if !is_in_transaction {
+                return Ok(confirmed);
+            }
+            let result = confirmed.now_or_never().ok_or_else(|| Error::in_transaction(held.name()))?;
+            Ok(std::future::ready(result).boxed())
+        };
+        self.try_start(|| self.with_held(key, start))
     }
 
     /// Makes a close wait for the release. Returns the same as `loss`.
     #[napi]
     pub fn begin_block(&self, key: Key) -> Option<Loss> {
-        self.with_held(key, |held| if held.begin_block() { check(held) } else { Err(held.loss()) })
+        self.with_held(key, |held| if held.begin_block() { check_not_lost(held) } else { Err(held.loss()) })
             .err()
             .map(Into::into)
     }
@@ -237,7 +273,7 @@ impl Client {
         self.try_start(|| self.with_held(key, |held| Ok(held.publish(value))))
     }
 
-    /// The operation finishes when the lock is invalid or released.
+    /// The operation finishes when the lock is lost or released.
     #[napi]
     pub fn lost(&self, key: Key) -> Key {
         let lost = self.held.with(key, |held| held.lost());
@@ -359,8 +395,8 @@ fn purpose_of(number: u32) -> Purpose {
     }
 }
 
-fn check(held: &Held) -> Result<(), Error> {
-    if held.is_valid() { Ok(()) } else { Err(held.loss()) }
+fn check_not_lost(held: &Held) -> Result<(), Error> {
+    if held.is_lost() { Err(held.loss()) } else { Ok(()) }
 }
 
 fn released() -> Error {

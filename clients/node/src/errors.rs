@@ -24,5 +24,10 @@ pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
         ErrorKind::Other => "other",
     };
     let code = error.loss().map_or_else(|| kind.to_owned(), |loss| format!("{kind}/{}", loss.as_str()));
-    napi::Error::new(code, error.message())
+    napi::Error::new(code, message(&error))
+}
+
+/// The message with this library's spelling of the option that it names.
+pub(crate) fn message(error: &Error) -> String {
+    error.message().replace("; the option outage_grace ", "; the option outageGrace ")
 }

@@ -6,6 +6,7 @@ use lock_binding::v2::{Error, Event, Held, Turn, Update};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi_derive::napi;
 
+use crate::errors::message;
 use crate::table::{Key, Table};
 
 #[napi(object, object_from_js = false)]
@@ -14,6 +15,7 @@ pub struct Grant {
     pub name: String,
     pub mode: &'static str,
     pub token: f64,
+    pub has_grace: bool,
     pub slot: Option<u32>,
     pub period_start: Option<f64>,
     pub period_end: Option<f64>,
@@ -25,7 +27,7 @@ impl Grant {
         let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.peek_token() as f64);
         let (slot, period_start) = (held.slot(), held.period().map(|period| period.from_ms() as f64));
         let period_end = held.period().map(|period| period.until_ms() as f64);
-        Grant { key: table.add(held), name, mode, token, slot, period_start, period_end }
+        Grant { has_grace: held.has_grace(), key: table.add(held), name, mode, token, slot, period_start, period_end }
     }
 }
 
@@ -38,7 +40,7 @@ pub struct Loss {
 
 impl From<Error> for Loss {
     fn from(error: Error) -> Self {
-        Loss { message: error.message().to_owned(), reason: error.loss().map(|loss| loss.as_str()) }
+        Loss { message: message(&error), reason: error.loss().map(|loss| loss.as_str()) }
     }
 }
 

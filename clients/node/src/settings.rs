@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lock_binding::v2::{Error, Options, Settings, between, duration, every};
-use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, Period};
+use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, Period};
 use napi_derive::napi;
 
 /// The options, after JavaScript has checked their types. Times are in ms.
@@ -58,7 +58,13 @@ impl Schedule {
     }
 }
 
-/// [`Settings`] checks the same range, but its error would state it in seconds.
+/// Checks the option `outageGrace`.
+pub(crate) fn outage_grace(ms: Option<f64>) -> Result<Duration, Error> {
+    Ok(seconds_within("outageGrace", ms, Duration::ZERO, OUTAGE_GRACE_MAX)?
+        .map_or(Duration::ZERO, Duration::from_secs_f64))
+}
+
+/// The engine checks the same range, but its error would state it in seconds.
 fn seconds_within(option: &str, ms: Option<f64>, min: Duration, max: Duration) -> Result<Option<f64>, Error> {
     let (min_ms, max_ms) = (to_ms(min), to_ms(max));
     match ms {

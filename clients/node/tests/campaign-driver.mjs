@@ -19,7 +19,9 @@ import {
 
 const [endpoints, name, lease, ...pairs] = process.argv.slice(2);
 /** @type {Record<string, string | undefined>} */
-const { cache, lock_delay_ms: lockDelay, hook } = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
+const settings = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
+const { cache, lock_delay_ms: lockDelay, connect_timeout_ms: connectTimeout, hook } = settings;
+let outageGrace = Number(settings.grace_ms) || undefined;
 const ending = new AbortController();
 let losses = 0;
 
@@ -29,6 +31,7 @@ const options = {
   name,
   lease: Number(lease),
   lockDelay: lockDelay ? Number(lockDelay) : undefined,
+  connectTimeout: connectTimeout ? Number(connectTimeout) : undefined,
   cache: cache ? cache === 'true' : undefined,
   onRevoke: hook ? (lock) => appendFileSync(hook, `${lock.name}\n`) : undefined,
   onSessionLost: () => losses++,
@@ -59,7 +62,7 @@ const client = connectUntilItWorks();
 const sets = new Map();
 /** @type {Map<string, import('plumeria').Held>} */
 const uses = new Map();
-/** Passes commands to the callbacks of `enter`. The name of each event is an id. */
+/** Passes commands to the callbacks of `enter` and `job`. The name of each event is an id. */
 const entered = new EventEmitter();
 
 /** @param {string} ms */
@@ -72,32 +75,75 @@ function use(id) {
   return held;
 }
 
+/**
+ * Lets `run` call a block, which executes commands until `release` or `finish`.
+ * @param {string} id
+ * @param {(work: (lock: import('plumeria').Lock) => Promise<void>) => Promise<unknown>} run
+ */
+async function runBlock(id, run) {
+  const locks = await client;
+  let answer = 'skipped';
+  try {
+    await run(async (lock) => {
+      answer = 'released';
+      uses.set(id, lock);
+      console.log(id, `granted ${lock.token}`);
+      for await (const [command] of on(entered, id)) {
+        if (command === 'finish') answer = 'finished';
+        if (command === 'release' || command === 'finish') break;
+        if (command === 'valid') console.log(id, `valid ${lock.validFor}`);
+        else console.log(id, `nested ${await locks.request(lock.name, { outageGrace }, (inner) => inner.token)}`);
+      }
+    });
+  } catch (error) {
+    if (!(error instanceof LockLostError) || answer !== 'released') throw error;
+  }
+  return answer;
+}
+
 /** @type {Record<string, (id: string, ...words: string[]) => Promise<string>>} */
 const COMMANDS = {
   async acquire(id, name, word, ms) {
     const mode = word === 'shared' ? word : 'exclusive';
-    const lock = await (await client).acquire(name, { mode, timeout: timeoutOf(ms) });
+    const lock = await (await client).acquire(name, { mode, timeout: timeoutOf(ms), outageGrace });
     uses.set(id, lock);
     return `granted ${lock.token}`;
   },
 
   async permit(id, name, limit, weight, ms) {
     const semaphore = (await client).semaphore(name, Number(limit));
-    const permit = await semaphore.acquire({ weight: Number(weight), timeout: timeoutOf(ms) });
+    const permit = await semaphore.acquire({ weight: Number(weight), timeout: timeoutOf(ms), outageGrace });
     uses.set(id, permit);
     return `granted ${permit.token} ${permit.slot}`;
   },
 
   valid: async (id) => `valid ${use(id).validFor}`,
 
-  async release(id) {
+  signal: async (id) => `signal ${use(id).signal.aborted}`,
+
+  confirm: async (id) => await use(id).confirm().then(() => 'confirmed'),
+
+  async grace(_id, ms) {
+    outageGrace = Number(ms) || undefined;
+    return 'set';
+  },
+
+  async finish(id) {
     try {
       await (sets.get(id) ?? (() => use(id).release()))();
+    } finally {
+      uses.delete(id);
+      sets.delete(id);
+    }
+    return 'finished';
+  },
+
+  async release(id) {
+    try {
+      await COMMANDS.finish(id);
     } catch (error) {
       if (!(error instanceof LockLostError)) throw error;
     }
-    uses.delete(id);
-    sets.delete(id);
     return 'released';
   },
 
@@ -107,7 +153,7 @@ const COMMANDS = {
   },
 
   async claim(id, hex) {
-    const lock = await (await client).claim(Buffer.from(hex, 'hex').toString());
+    const lock = await (await client).claim(Buffer.from(hex, 'hex').toString(), { outageGrace });
     uses.set(id, lock);
     return `granted ${lock.token}`;
   },
@@ -115,7 +161,7 @@ const COMMANDS = {
   async once(_id, name, period) {
     let answer = 'skipped';
     try {
-      await (await client).runOnce(name, { period: Number(period) }, (run) => {
+      await (await client).runOnce(name, { period: Number(period), outageGrace }, (run) => {
         answer = `started ${run.periodStart.getTime()}`;
       });
     } catch (error) {
@@ -128,14 +174,14 @@ const COMMANDS = {
     const locks = await client;
     const words = ['used'];
     for (let uses = 0; uses < Number(count); uses++) {
-      await locks.request(name, (lock) => word === 'token' && words.push(String(lock.token)));
+      await locks.request(name, { outageGrace }, (lock) => word === 'token' && words.push(String(lock.token)));
     }
     return words.join(' ');
   },
 
   async last(_id, name, count) {
     const locks = await client;
-    for (let uses = 0; uses < Number(count); uses++) await locks.request(name, () => {});
+    for (let uses = 0; uses < Number(count); uses++) await locks.request(name, { outageGrace }, () => {});
     process.kill(process.pid, 'SIGKILL');
     return '';
   },
@@ -143,7 +189,7 @@ const COMMANDS = {
   async block(id, name, stop) {
     let hasLeft = false;
     try {
-      await (await client).request(name, async (lock) => {
+      await (await client).request(name, { outageGrace }, async (lock) => {
         console.log(id, 'entered');
         await lock.lost();
         await sleep(Number(stop));
@@ -159,31 +205,25 @@ const COMMANDS = {
   async enter(id, name, word, ms, maxHold = '-1') {
     const locks = await client;
     const mode = word === 'shared' ? word : 'exclusive';
-    try {
-      await locks.request(name, { mode, timeout: timeoutOf(ms), maxHold: timeoutOf(maxHold) }, async (lock) => {
-        uses.set(id, lock);
-        console.log(id, `granted ${lock.token}`);
-        for await (const [command] of on(entered, id)) {
-          if (command === 'release') break;
-          if (command === 'valid') console.log(id, `valid ${lock.validFor}`);
-          else console.log(id, `nested ${await locks.request(name, (inner) => inner.token)}`);
-        }
-      });
-    } catch (error) {
-      if (!(error instanceof LockLostError)) throw error;
-    }
-    return 'released';
+    return await runBlock(id, (work) =>
+      locks.request(name, { mode, timeout: timeoutOf(ms), maxHold: timeoutOf(maxHold), outageGrace }, work),
+    );
+  },
+
+  async job(id, name, period) {
+    const locks = await client;
+    return await runBlock(id, (work) => locks.runOnce(name, { period: Number(period), retry: true, outageGrace }, work));
   },
 
   async late(_id, name, count) {
     const locks = await client;
     const ended = [];
-    for (let uses = 0; uses < Number(count); uses++) ended.push(await locks.request(name, (lock) => lock));
-    return `used ${ended.at(-2)?.token} ${ended.at(-1)?.token} ${await locks.request(name, (lock) => lock.token)}`;
+    for (let uses = 0; uses < Number(count); uses++) ended.push(await locks.request(name, { outageGrace }, (lock) => lock));
+    return `used ${ended.at(-2)?.token} ${ended.at(-1)?.token} ${await locks.request(name, { outageGrace }, (lock) => lock.token)}`;
   },
 
   async throw(_id, name) {
-    const request = (await client).request(name, () => Promise.reject(new RangeError('thrown')));
+    const request = (await client).request(name, { outageGrace }, () => Promise.reject(new RangeError('thrown')));
     return await request.catch((/** @type {Error} */ error) => error.message);
   },
 
@@ -191,7 +231,7 @@ const COMMANDS = {
     const locks = await client;
     return await new Promise((answer, fail) => {
       /** @type {Promise<void>} */
-      const request = locks.requestAll(names, { timeout: timeoutOf(ms) }, (set) => {
+      const request = locks.requestAll(names, { timeout: timeoutOf(ms), outageGrace }, (set) => {
         set.forEach((lock) => uses.set(id, lock));
         answer(`granted ${names.map((name) => set.get(name)?.token).join(' ')}`);
         return new Promise((end) => sets.set(id, () => (end(), request)));
@@ -201,7 +241,7 @@ const COMMANDS = {
   },
 
   async hold(id, name, maxHold) {
-    const lock = await (await client).acquire(name, { maxHold: Number(maxHold) });
+    const lock = await (await client).acquire(name, { maxHold: Number(maxHold), outageGrace });
     uses.set(id, lock);
     return `granted ${lock.token}`;
   },
@@ -235,7 +275,7 @@ function failure(error) {
 
 for await (const line of createInterface(process.stdin)) {
   const [command, id, ...words] = line.split(' ');
-  if (command !== 'transfer' && entered.emit(id, command)) continue;
+  if (!['transfer', 'signal', 'confirm'].includes(command) && entered.emit(id, command)) continue;
   void COMMANDS[command](id, ...words)
     .catch(failure)
     .then((answer) => ending.signal.aborted || !answer || console.log(id, answer));

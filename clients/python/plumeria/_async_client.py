@@ -46,12 +46,14 @@ class AsyncClient(BaseClient):
         timeout: float | None = None,
         cache: bool | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> AsyncLock:
         """Like `Client.lock`, for `async with`."""
+        terms = (timeout, cache, max_hold, outage_grace)
         try:
-            return AsyncLock(self._session, name, shared, (timeout, cache, max_hold))
+            return AsyncLock(self._session, name, shared, terms)
         except TypeError:
-            check_terms(timeout, cache, max_hold)
+            check_terms(terms)
             raise
 
     def lock_all(
@@ -62,13 +64,15 @@ class AsyncClient(BaseClient):
         timeout: float | None = None,
         cache: bool | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> AsyncLockSet:
         """Like `Client.lock_all`, for `async with`."""
         pairs = name_pairs(names, shared)
+        terms = (timeout, cache, max_hold, outage_grace)
         try:
-            return AsyncLockSet(self._session, pairs, (timeout, cache, max_hold))
+            return AsyncLockSet(self._session, pairs, terms)
         except TypeError:
-            check_terms(timeout, cache, max_hold)
+            check_terms(terms)
             raise
 
     def claim(
@@ -77,10 +81,12 @@ class AsyncClient(BaseClient):
         *,
         timeout: float | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> AsyncLock:
         """Like `Client.claim`, for `async with`."""
-        check_claim(ticket, timeout, max_hold)
-        return AsyncClaim(self._session, ticket, (timeout, None, max_hold))
+        terms = (timeout, None, max_hold, outage_grace)
+        check_claim(ticket, terms)
+        return AsyncClaim(self._session, ticket, terms)
 
     def semaphore(
         self,
@@ -90,9 +96,10 @@ class AsyncClient(BaseClient):
         weight: int = 1,
         timeout: float | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> AsyncSemaphore:
         """Like `Client.semaphore`, for `async with`."""
-        terms = (timeout, False, max_hold)
+        terms = (timeout, False, max_hold, outage_grace)
         return AsyncSemaphore(self._session, name, limit, weight, terms)
 
     async def run_once(
@@ -106,11 +113,15 @@ class AsyncClient(BaseClient):
         end: datetime.datetime | None = None,
         retry: bool = False,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> OnceResult[R]:
         """Like `Client.run_once`, for a coroutine function."""
         check_job(job)
         periods = periods_of(period, offset, start, end)
-        lock, run = self.lock(name, cache=False, max_hold=max_hold), AsyncRun()
+        lock = self.lock(
+            name, cache=False, max_hold=max_hold, outage_grace=outage_grace
+        )
+        run = AsyncRun()
         self._session.prepare(takes_lock=True)
         try:
             turn = lock._begin_once(run, periods, retry, task_of_block())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import sys
@@ -15,11 +16,12 @@ from plumeria import _native
 from plumeria._exit import all_sessions
 from plumeria._functions import has_run
 from plumeria._locks import describe, means_in_use, timeout_of
+from plumeria._outages import confirmed_async
 from plumeria._waiting import finishes_within, wait_async
-from plumeria.errors import LockTimeout
+from plumeria.errors import LockLost, LockTimeout
 
 if TYPE_CHECKING:
-    from plumeria._native import Released
+    from plumeria._native import Ending, Released
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -37,12 +39,17 @@ class AsyncHeld(_native.Held):
 
     __slots__ = ()
 
+    async def confirm(self) -> None:
+        """Like `Held.confirm`."""
+        await confirmed_async(self._confirm())
+
     async def publish(self, value: str) -> None:
         """Like `Held.publish`."""
         await wait_async(self._publish(value))
 
     async def transfer(self, within: float) -> str:
         """Like `Held.transfer`. If the task is cancelled, the lock may stay parked."""
+        await confirmed_async(self._confirm_step())
         return await wait_async(_native.begin_transfer(self, within, all_sessions()))
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
@@ -82,6 +89,18 @@ async def finish(released: Released, error: BaseException | None) -> None:
     elif (sent := released.sent()) is not None:
         await wait_async(sent)
     released.check()
+
+
+async def _confirm_and_finish(ending: Ending) -> None:
+    try:
+        await confirmed_async(ending.confirm())
+    except BaseException as error:
+        released = ending.release()
+        # The error of the confirmation has the cause.
+        with contextlib.suppress(LockLost):
+            await finish(released, error)
+        raise
+    await finish(ending.release(), None)
 
 
 class Awaiting(_native.Request, Generic[H]):
@@ -134,7 +153,7 @@ class Awaiting(_native.Request, Generic[H]):
         self._release_soon(current_task())
 
     def locked(self) -> bool:
-        """Whether a task of this process holds the lock through this object."""
+        """Like `Lock.locked`, for the tasks of this process."""
         return self._is_locked()
 
     async def __aenter__(self) -> object:
@@ -146,8 +165,12 @@ class Awaiting(_native.Request, Generic[H]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if (released := self._leave(current_task(), error)) is not None:
-            await finish(released, error)
+        if (rest := self._leave(current_task(), error)) is None:
+            return
+        if isinstance(rest, _native.Ending):
+            await _confirm_and_finish(rest)
+        else:
+            await finish(rest, error)
 
     def __call__(
         self, function: Callable[P, Awaitable[R]]
@@ -205,3 +228,7 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     async def __aenter__(self) -> dict[str, AsyncHeld]:
         locks = await self._acquire(self._timeout, task_of_block(), sys._getframe(1))
         return {held.name: held for held in locks}
+
+    async def confirm(self) -> None:
+        """Like `LockSet.confirm`, for this task."""
+        await confirmed_async(self._confirm(current_task()))

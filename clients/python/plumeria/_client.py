@@ -40,6 +40,7 @@ class Client(BaseClient):
         timeout: float | None = None,
         cache: bool | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> Lock:
         """Returns an object for a `with` block, a decorator or `acquire`.
 
@@ -52,11 +53,16 @@ class Client(BaseClient):
             cache: Like the client's option, for this lock. Default: as the client.
             max_hold: Seconds after which the lock becomes invalid and goes back, even
                 if the program hangs. Default: no limit.
+            outage_grace: Seconds for which the lock is only suspended after its lease
+                has run out, at most 24 hours. `Held.confirm` and the end of a block
+                then wait for the cluster. Another client may have the lock meanwhile,
+                so confirm it before each step, or use a fence. Default: none.
         """
+        terms = (timeout, cache, max_hold, outage_grace)
         try:
-            return Lock(self._session, name, shared, (timeout, cache, max_hold))
+            return Lock(self._session, name, shared, terms)
         except TypeError:
-            check_terms(timeout, cache, max_hold)
+            check_terms(terms)
             raise
 
     def rlock(
@@ -67,12 +73,14 @@ class Client(BaseClient):
         timeout: float | None = None,
         cache: bool | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> RLock:
         """Like `lock`, but the thread that holds the lock can acquire it again."""
+        terms = (timeout, cache, max_hold, outage_grace)
         try:
-            return RLock(self._session, name, shared, (timeout, cache, max_hold))
+            return RLock(self._session, name, shared, terms)
         except TypeError:
-            check_terms(timeout, cache, max_hold)
+            check_terms(terms)
             raise
 
     def lock_all(
@@ -83,6 +91,7 @@ class Client(BaseClient):
         timeout: float | None = None,
         cache: bool | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> LockSet:
         """Like `lock`, for several locks that are acquired in one step.
 
@@ -90,10 +99,11 @@ class Client(BaseClient):
         deadlock. `names` are exclusive, and `shared` are further, shared locks.
         """
         pairs = name_pairs(names, shared)
+        terms = (timeout, cache, max_hold, outage_grace)
         try:
-            return LockSet(self._session, pairs, (timeout, cache, max_hold))
+            return LockSet(self._session, pairs, terms)
         except TypeError:
-            check_terms(timeout, cache, max_hold)
+            check_terms(terms)
             raise
 
     def claim(
@@ -102,6 +112,7 @@ class Client(BaseClient):
         *,
         timeout: float | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> Lock:
         """Like `lock`, for the lock that `Held.transfer` has parked.
 
@@ -113,8 +124,9 @@ class Client(BaseClient):
             InvalidArgument: The ticket is damaged. For a ticket of another cluster,
                 the block or `acquire` raises this.
         """
-        check_claim(ticket, timeout, max_hold)
-        return Claim(self._session, ticket, (timeout, None, max_hold))
+        terms = (timeout, None, max_hold, outage_grace)
+        check_claim(ticket, terms)
+        return Claim(self._session, ticket, terms)
 
     def semaphore(
         self,
@@ -124,6 +136,7 @@ class Client(BaseClient):
         weight: int = 1,
         timeout: float | None = None,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> Semaphore:
         """Like `lock`, for a permit of a semaphore. Waiters are served in order.
 
@@ -132,7 +145,7 @@ class Client(BaseClient):
             limit: Most units that all holders may have together.
             weight: Units that each permit of this object takes.
         """
-        terms = (timeout, False, max_hold)
+        terms = (timeout, False, max_hold, outage_grace)
         return Semaphore(self._session, name, limit, weight, terms)
 
     def run_once(
@@ -146,6 +159,7 @@ class Client(BaseClient):
         end: datetime.datetime | None = None,
         retry: bool = False,
         max_hold: float | None = None,
+        outage_grace: float | None = None,
     ) -> OnceResult[R]:
         """Calls `job`, unless the current period has had its run or a run is active.
 
@@ -159,6 +173,7 @@ class Client(BaseClient):
             retry: With False, a period has at most one start. With True, a later call
                 starts the job again until it has succeeded, so it can run twice.
             max_hold: See `lock`.
+            outage_grace: See `lock`. The call also waits this long for a primary.
 
         Raises:
             LockLost: The job's lock was lost.
@@ -167,7 +182,10 @@ class Client(BaseClient):
         check_job(job)
         check_runs_at_once(job)
         periods = periods_of(period, offset, start, end)
-        lock, run = self.lock(name, cache=False, max_hold=max_hold), Run()
+        lock = self.lock(
+            name, cache=False, max_hold=max_hold, outage_grace=outage_grace
+        )
+        run = Run()
         self._session.prepare(takes_lock=True)
         try:
             status, by = wait(

@@ -12,8 +12,14 @@ from typing import Any, Generic, ParamSpec, TypeVar
 from plumeria import _native
 from plumeria._exit import all_sessions
 from plumeria._functions import check_runs_at_once, has_run
+from plumeria._outages import confirmed
 from plumeria._waiting import wait, wait_at_most
-from plumeria.errors import InvalidArgument, LockTimeout, Unavailable
+from plumeria.errors import (
+    InvalidArgument,
+    LockTimeout,
+    Unavailable,
+    UnavailableTimeout,
+)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -24,6 +30,17 @@ class Held(_native.Held):
     """The use of a lock by one block or acquire, until it is released or lost."""
 
     __slots__ = ()
+
+    def confirm(self) -> None:
+        """Waits while the lock is suspended; see `outage_grace` in `Client.lock`.
+
+        If the lock is valid, the call returns at once and sends no request.
+
+        Raises:
+            LockLost: The lock is lost.
+            Unavailable: The call would wait inside a fenced transaction.
+        """
+        confirmed(self._confirm())
 
     def publish(self, value: str) -> None:
         """Shows a text of at most 1 KiB to watchers, until the lock is released.
@@ -48,10 +65,11 @@ class Held(_native.Held):
             TransferUnknown: The lock may be parked. The exception has the ticket.
             PlumeriaError: After any other error, the lock is neither parked nor valid.
         """
+        confirmed(self._confirm_step())
         return wait(_native.begin_transfer(self, within, all_sessions()))
 
     def wait_lost(self, timeout: float | None = None) -> bool:
-        """Waits until the lock is invalid. Returns False after `timeout` seconds."""
+        """Waits until the lock is lost. Returns False after `timeout` seconds."""
         return wait_at_most(self._lost(), timeout) is not None
 
 
@@ -140,7 +158,10 @@ class Blocking(_native.Request, Generic[H]):
         self._release(threading.get_ident())
 
     def locked(self) -> bool:
-        """Whether a thread of this process holds the lock through this object."""
+        """Whether a thread of this process holds the lock through this object.
+
+        A suspended lock counts as held, so this does not replace `Held.valid`.
+        """
         return self._is_locked()
 
     __exit__ = _native.Request._exit
@@ -203,10 +224,25 @@ class RLock(_native.ReentrantRequest, Lock):
 
     The thread may use any `RLock` of the same client and name for that. Only this
     thread can release the lock. A nested acquire raises `LockLost` if the lock was
-    lost, and `Deadlock` if it is exclusive inside a shared one.
+    lost, and `Deadlock` if it is exclusive inside a shared one. It has the
+    `outage_grace` of the outermost use, and waits while that is suspended.
     """
 
     __slots__ = ()
+
+    def _wait(
+        self, locks: list[Held], timeout: float | None, frame: FrameType | None
+    ) -> list[Held]:
+        thread = threading.get_ident()
+        while (waiting := self._confirm_outer(thread)) is not None:
+            if wait_at_most(waiting, timeout) is None:
+                message = f"'{self.name}' is suspended, and no primary has answered"
+                error = UnavailableTimeout(message)
+                error.name = self.name
+                raise error
+            if (held := self._take(locks[0], thread, frame)) is not None:
+                return [held]
+        return super()._wait(locks, timeout, frame)
 
 
 class Claim(_native.ClaimRequest, Lock):
@@ -232,3 +268,7 @@ class LockSet(_native.SetRequest, Blocking[Held]):
         except BaseException:
             self._undo(locks)
             raise
+
+    def confirm(self) -> None:
+        """Like `Held.confirm`, for all locks of this thread's use, or the only one."""
+        confirmed(self._confirm(threading.get_ident()))

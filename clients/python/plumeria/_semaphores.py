@@ -9,6 +9,7 @@ from typing import Any
 from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
+from plumeria._outages import confirmed, confirmed_async
 from plumeria._waiting import finishes_within, wait_at_most
 
 
@@ -29,6 +30,10 @@ class Permit(_Permit):
 
     __slots__ = ()
 
+    def confirm(self) -> None:
+        """Like `Held.confirm`."""
+        confirmed(self._confirm())
+
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Like `Held.wait_lost`."""
         return wait_at_most(self._lost(), timeout) is not None
@@ -38,6 +43,10 @@ class AsyncPermit(_Permit):
     """Like `Permit`, for asyncio."""
 
     __slots__ = ()
+
+    async def confirm(self) -> None:
+        """Like `Held.confirm`."""
+        await confirmed_async(self._confirm())
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Like `Held.wait_lost`."""

@@ -117,7 +117,8 @@ class BaseClient:
                 taken, from 0.5 to 3600. Default: 15.
             lock_delay: Further seconds for which the exclusive locks of such a client
                 stay closed. Default: 0.
-            connect_timeout: Longest search for a primary in seconds. Default: 10.
+            connect_timeout: Longest search for a primary in seconds. Default: the
+                timeout or outage grace of the call, or else 10.
             tls_cert: Certificate of the client. Default: `LOCK_TLS_CERT`.
             tls_key: Private key of the client. Default: `LOCK_TLS_KEY`.
             tls_ca: CA of the members' certificates. Default: `LOCK_TLS_CA`.
@@ -202,17 +203,18 @@ def _script_name() -> str:
     return script.encode(errors="replace").decode()
 
 
-def check_terms(timeout: object, cache: object, max_hold: object) -> None:
+def check_terms(terms: _native.Terms) -> None:
     """Names the argument after a `TypeError` of the native module, which does not."""
-    _check_times(timeout=timeout, max_hold=max_hold)
+    timeout, cache, max_hold, outage_grace = terms
+    _check_times(timeout=timeout, max_hold=max_hold, outage_grace=outage_grace)
     _check_cache(cache)
 
 
-def check_claim(ticket: object, timeout: object, max_hold: object) -> None:
+def check_claim(ticket: object, terms: _native.Terms) -> None:
     """Names a wrong argument of `claim` without showing the ticket."""
     if not isinstance(ticket, str):
         raise TypeError(f"the ticket must be a str, not {type(ticket).__name__}")
-    _check_times(timeout=timeout, max_hold=max_hold)
+    check_terms(terms)
 
 
 def _check_times(**times: object) -> None:

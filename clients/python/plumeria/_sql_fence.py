@@ -6,13 +6,14 @@ asynchronous drivers share it.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Generator, Iterable, Mapping
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from plumeria import _sql_statements as sql
 from plumeria._native import Held, Revocation
-from plumeria.errors import InvalidArgument, LockLost, PlumeriaError
+from plumeria.errors import InvalidArgument, LockLost, PlumeriaError, Unavailable
 
 Dialect = Literal["postgresql", "mysql", "sqlite"]
 
@@ -39,6 +40,10 @@ class UnsafeTransaction(PlumeriaError):
     """A fence would not protect this transaction. The message names the remedy."""
 
     __module__ = "plumeria.sql"
+
+
+class Suspended(Unavailable):
+    """A lock became suspended before the program's block. `fenced` begins again."""
 
 
 class Result(NamedTuple):
@@ -114,7 +119,7 @@ class Passage(NamedTuple):
 
 
 def claims_of(locks: Iterable[Held | Revocation]) -> list[Claim]:
-    """Refuses invalid locks. The order of the rows avoids deadlocks in the database."""
+    """Refuses lost locks. The order of the rows avoids deadlocks in the database."""
     return sorted(map(_claim, locks), key=lambda claim: (claim.name, claim.slot))
 
 
@@ -127,10 +132,30 @@ def _claim(held: Held | Revocation) -> Claim:
     # The token comes first: a token that is read after the release may be shared.
     token, slot = held.token, getattr(held, "slot", _NO_SLOT)
     if not isinstance(held, Revocation):
-        held.check()
+        with contextlib.suppress(Suspended):
+            _check(held)
     if token == 0:
         raise _lost(held, "has token 0, because the program read its token too late")
     return Claim(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
+
+
+def with_grace(claims: list[Claim]) -> list[Held]:
+    """The locks that need a confirmation before the transaction begins."""
+    locks = [claim.held for claim in claims]
+    return [held for held in locks if isinstance(held, Held) and held._has_grace]
+
+
+def _check(held: Held) -> None:
+    """Raises unless the lock is valid. That is no read by the program (C14)."""
+    if not (isinstance(held, Held) and held._has_grace):
+        held.check()
+        return
+    try:
+        held._check_step()
+    except Unavailable as error:
+        suspended = Suspended(*error.args)
+        suspended.name = held.name
+        raise suspended from None
 
 
 def _lost(held: Held | Revocation, reason: str) -> LockLost:
@@ -148,7 +173,7 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
     # A later holder may have read in a transaction whose rollback removed its token.
     for claim in claims:
         if not isinstance(claim.held, Revocation):
-            claim.held.check()
+            _check(claim.held)
         elif claim.held.valid_for <= 0:
             raise _lost(claim.held, "ended before its revoke hook passed the fence")
     return passage
@@ -207,7 +232,8 @@ def _judge(claim: Claim, seen: int, written: int) -> None:
     greatest = written if claim.is_reader else seen
     if greatest <= token:
         return
-    # A lock that is valid after the refusal was valid at the refusal.
+    # A lock that is valid after the refusal was valid at the refusal. The program
+    # gets this answer, so the use of a suspended lock then ends as lost.
     is_valid = held.valid_for > 0 if isinstance(held, Revocation) else held.valid
     start = f'the fence of "{name}" has token {greatest}'
     error: StaleToken | TokenRegressed

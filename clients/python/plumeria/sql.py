@@ -19,6 +19,7 @@ from typing import Any
 
 from plumeria import _sql_fence as steps
 from plumeria._native import Held, Revocation
+from plumeria._outages import FencedBlock, confirmed, confirmed_async
 from plumeria._sql_async import async_driver, async_sqlalchemy
 from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packages_of
 from plumeria._sql_fence import Dialect, StaleToken, TokenRegressed, UnsafeTransaction
@@ -48,7 +49,8 @@ class fenced:
     isolation level of the connection. It commits at the end of the block, also if the
     block only reads. After an exception it rolls back, and the values that the block
     has read have no protection. Under a shared lock, the block must not change the
-    data of that lock.
+    data of that lock. If a lock is suspended, the transaction waits for its
+    confirmation before it begins.
 
     Args:
         connection: A connection of psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient,
@@ -82,17 +84,33 @@ class fenced:
         return steps.claims_of(self._locks)
 
     def __enter__(self) -> None:
-        self._block = _block(self._connection, self._use())
-        self._block.__enter__()
+        claims = self._use()
+        while True:
+            for held in steps.with_grace(claims):
+                confirmed(held._confirm_step())
+            self._block = _block(self._connection, claims)
+            with contextlib.suppress(steps.Suspended):
+                self._block.__enter__()
+                break
+        self._mark = FencedBlock()
 
     def __exit__(self, *error: Any) -> None:
+        self._mark.is_open = False
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> None:
-        self._async_block = _async_block(self._connection, self._use())
-        await self._async_block.__aenter__()
+        claims = self._use()
+        while True:
+            for held in steps.with_grace(claims):
+                await confirmed_async(held._confirm_step())
+            self._async_block = _async_block(self._connection, claims)
+            with contextlib.suppress(steps.Suspended):
+                await self._async_block.__aenter__()
+                break
+        self._mark = FencedBlock()
 
     async def __aexit__(self, *error: Any) -> None:
+        self._mark.is_open = False
         await self._async_block.__aexit__(*error)
 
     def __del__(self) -> None:
@@ -162,6 +180,7 @@ def fence(
     Raises:
         LockLost: A lock is invalid. It is a `StaleToken` if the database refused it.
         TokenRegressed: The database refused a lock that is still valid.
+        Unavailable: A lock is suspended. Roll back before you call its `confirm`.
         UnsafeTransaction: The connection is in autocommit or pipeline mode, the
             transaction reads from an old snapshot, the table has a wrong definition,
             or the `Session` has changed objects or several binds.

@@ -12,6 +12,7 @@ use lock_client::{Mode, Period};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
+use crate::confirm;
 use crate::errors::{Closed, Deadlock, about, exception, warn};
 use crate::held::Held;
 use crate::holds::{Caller, Hold, Kind};
@@ -50,13 +51,16 @@ pub(crate) fn take(
         Kind::Locks => {}
         Kind::Reentrant => {
             if let Some(held) = reenter(this, caller)? {
+                if held.get().get()?.is_suspended() {
+                    return Ok(None);
+                }
                 add(this, held.clone_ref(py), Some(empty), caller, block)?;
                 return Ok(Some(held));
             }
         }
     }
     let client = request.client.get();
-    if client.is_hook_running.load(Ordering::Relaxed) {
+    if client.is_hook_running.load(Ordering::Relaxed) || !request.grace.is_zero() {
         return Ok(None);
     }
     let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
@@ -86,7 +90,7 @@ pub(crate) fn begin(
         }
         Ok(py.None())
     };
-    let (client, wait) = (&request.client.get().client, Wait::of(timeout));
+    let (client, wait) = (request.client.get().client.with_grace(request.grace), Wait::of(timeout));
     if let Some(ticket) = request.ticket.clone() {
         let claimed = client.claim(*ticket, request.request.max_hold, purpose, wait);
         return Ok(Operation::converting(claimed.map_ok(|lock| vec![lock]), record));
@@ -97,7 +101,7 @@ pub(crate) fn begin(
             Operation::converting(acquired.map_ok(|permit| vec![permit]), record)
         }
         Kind::Locks | Kind::Reentrant => {
-            Operation::converting(client.acquire_for(request.request.clone(), purpose, wait), record)
+            Operation::converting(client.acquire(request.request.clone(), purpose, wait), record)
         }
     })
 }
@@ -114,7 +118,8 @@ pub(crate) fn begin_once(
     let period = periods.current().map_err(exception)?;
     let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
     let is_regular = matches!(periods, Periods::Every { .. });
-    let turn = request.client.get().client.run_once_for(job, purpose_of_block(this, caller), is_regular);
+    let purpose = purpose_of_block(this, caller);
+    let turn = request.client.get().client.with_grace(request.grace).run_once(job, purpose, is_regular);
     Ok(Operation::converting(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);
@@ -159,7 +164,7 @@ fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
     let is_bare = |hold: &&Hold| hold.block.is_none() && matches!(hold.kind, Kind::Locks);
     for name in request.names() {
         let oldest = request.holds().of(name).iter().find(is_bare).map(|hold| hold.clone_ref(py));
-        let Some(hold) = oldest.filter(|hold| !hold.request.is(this) && hold.lock().is_valid()) else { continue };
+        let Some(hold) = oldest.filter(|hold| !hold.request.is(this) && !hold.lock().is_lost()) else { continue };
         // Each name has a hold. The new list has one reference, which stands for that of the copy above.
         let alone = pyo3::types::PyList::empty(py);
         if references(hold.request.bind(py))? == references(&alone)? + Request::of(py, &hold).names().count() {
@@ -199,14 +204,24 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     let is_owned =
         |hold: &Hold| matches!(hold.kind, Kind::Reentrant) || hold.is_used_by(py, caller, &Stack::current(py));
     let Some(hold) = own.filter(is_owned) else { return Ok(None) };
-    if !hold.lock().is_valid() {
+    if hold.lock().is_lost() {
         return Err(exception(hold.lock().loss()));
     }
     if *mode == Mode::Exclusive && hold.lock().mode() == Mode::Shared {
         let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
         return Err(about(name, Deadlock::new_err(message)));
     }
+    if hold.lock().has_grace() {
+        request.has_joined_grace.store(true, Ordering::Relaxed);
+    }
     Ok(Some(hold.held))
+}
+
+/// Returns the wait until the caller's outer use is valid, or `None` if it has no outer use.
+pub(crate) fn confirm_outer(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Operation>> {
+    let Some(held) = reenter(this, caller)? else { return Ok(None) };
+    let waiting = confirm::begin(this.py(), this.get().name(), held.get().get()?.confirm_step())?;
+    Ok(Some(waiting.unwrap_or_else(|| Operation::new(async { Ok(()) }))))
 }
 
 /// A deadlock is certain only if the request conflicts with blocks that cannot end before this call returns.
@@ -220,7 +235,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>) -> PyResult<()> {
         let may_stay = |hold: &&Hold| {
             hold.block.as_ref().is_some_and(|site| stack.contains(site))
                 && Request::of(py, hold).request.max_hold.is_none()
-                && hold.lock().is_valid()
+                && !hold.lock().is_lost()
         };
         let mut enclosing: Vec<_> =
             request.holds().of(name).iter().filter(may_stay).map(|hold| hold.clone_ref(py)).collect();

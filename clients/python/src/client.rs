@@ -101,10 +101,10 @@ impl Client {
         self.client.state().as_str()
     }
 
-    /// Whether other code than that of `caller` holds a valid lock or permit.
+    /// Whether other code than that of `caller` holds a lock or permit that is not lost.
     fn is_used_by_others(&self, py: Python<'_>, caller: Caller) -> bool {
         let stack = Stack::current(py);
-        self.all_holds(py).iter().any(|hold| hold.lock().is_valid() && !hold.is_used_by(py, caller, &stack))
+        self.all_holds(py).iter().any(|hold| !hold.lock().is_lost() && !hold.is_used_by(py, caller, &stack))
     }
 
     /// Frees the locks that the code of `caller` uses. Their later release raises `LockLost`.

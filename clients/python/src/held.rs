@@ -3,10 +3,12 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lock_binding::v2 as binding;
+use futures::FutureExt;
+use lock_binding::v2::{self as binding, Error};
 use lock_client::Mode;
 use pyo3::prelude::*;
 
+use crate::confirm;
 use crate::errors::{NotHeld, exception, warn};
 use crate::operation::Operation;
 
@@ -69,7 +71,8 @@ impl Held {
         Ok(self.get()?.mode() == Mode::Shared)
     }
 
-    /// Whether the lock is still held. An invalid lock stays invalid.
+    /// Whether the lock is still held. An invalid lock stays invalid, unless it has an `outage_grace`. If you
+    /// have seen such a lock invalid, call `confirm`. Otherwise its use ends with `LockLost`.
     #[getter]
     fn valid(&self) -> PyResult<bool> {
         Ok(self.get()?.is_valid())
@@ -87,7 +90,31 @@ impl Held {
         if held.is_valid() { Ok(()) } else { Err(exception(held.loss())) }
     }
 
-    fn _publish(&self, value: String) -> PyResult<Operation> {
+    #[getter]
+    fn _has_grace(&self) -> PyResult<bool> {
+        Ok(self.get()?.has_grace())
+    }
+
+    /// The program's confirmation. Returns its wait, or `None` if the use is valid.
+    fn _confirm(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
+        confirm::begin(py, self.get()?.name(), self.get()?.confirm())
+    }
+
+    /// Like `_confirm`, for the library. It does nothing without a grace.
+    fn _confirm_step(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
+        let held = self.get()?;
+        if held.has_grace() { confirm::begin(py, held.name(), held.confirm_step()) } else { Ok(None) }
+    }
+
+    /// Like `check`, for the library inside a transaction. It raises `Unavailable` if the use is suspended.
+    fn _check_step(&self) -> PyResult<()> {
+        let held = self.get()?;
+        held.confirm_step().now_or_never().unwrap_or_else(|| Err(Error::in_transaction(held.name()))).map_err(exception)
+    }
+
+    fn _publish(&self, py: Python<'_>, value: String) -> PyResult<Operation> {
+        // The publication waits by itself. This refuses that wait inside a fenced transaction.
+        self._confirm_step(py)?;
         let published = self.get()?.publish(value);
         Ok(Operation::new(async move { published.await.map(|()| true) }))
     }
@@ -102,7 +129,9 @@ impl Held {
         Ok(self.get()?.period().map(|period| (period.from_ms(), period.until_ms())))
     }
 
-    fn _succeeded(&self) -> PyResult<Operation> {
+    fn _succeeded(&self, py: Python<'_>) -> PyResult<Operation> {
+        // See `_publish`.
+        self._confirm_step(py)?;
         Ok(Operation::new(self.get()?.succeeded()))
     }
 
@@ -124,7 +153,11 @@ impl Held {
 
     fn __repr__(&self) -> PyResult<String> {
         let held = self.get()?;
-        let state = if held.is_valid() { "valid" } else { "invalid" };
+        let state = match (held.is_suspended(), held.is_lost()) {
+            (_, true) => "invalid",
+            (true, false) => "suspended",
+            (false, false) => "valid",
+        };
         let what = held.slot().map_or_else(|| format!("{} lock", held.mode()), |slot| format!("permit {slot} of"));
         Ok(format!("<{state} {what} {:?} with token {}>", held.name().as_str(), held.peek_token()))
     }

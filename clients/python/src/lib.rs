@@ -1,6 +1,7 @@
 //! The module `plumeria._native`, on which the Python package is built.
 //!
-//! This module calls no Python code, except for signal handlers and gevent's replacement of `threading.get_ident`:
+//! This module calls no Python code, except for signal handlers, gevent's replacement of `threading.get_ident`, and
+//! the wait for a suspended use:
 //!
 //! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
 //!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.
@@ -11,6 +12,7 @@
 
 mod acquire;
 mod client;
+mod confirm;
 mod doorbell;
 mod errors;
 mod events;
@@ -32,6 +34,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         client::Client,
+        confirm::Ending,
         doorbell::Doorbell,
         held::Held,
         lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest},

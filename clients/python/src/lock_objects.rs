@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 
 use crate::acquire::{self, Periods};
 use crate::client::Client;
+use crate::confirm::{self, Ending};
 use crate::errors::{exception, invalid};
 use crate::held::Held;
 use crate::holds::{Caller, Kind};
@@ -87,6 +88,13 @@ impl PermitRequest {
     }
 }
 
+/// What is left to do at the end of an `async with` block.
+#[derive(IntoPyObject)]
+enum Leaving {
+    Released(Released),
+    Unconfirmed(Ending),
+}
+
 /// In these methods, `frame` is the frame that enters a block, or `None` for `acquire`. `empty` has
 /// new objects, which the acquire fills.
 #[pymethods]
@@ -119,6 +127,16 @@ impl Request {
     ) -> PyResult<Operation> {
         let timeout = timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         acquire::begin(this, empty, timeout, caller, frame.map(Site::of_caller).transpose()?)
+    }
+
+    /// For a reentrant lock whose `_take` has returned `None`.
+    fn _confirm_outer(this: &Bound<'_, Self>, caller: Caller) -> PyResult<Option<Operation>> {
+        acquire::confirm_outer(this, caller)
+    }
+
+    /// Like `Held._confirm`, for all locks of a set.
+    fn _confirm(this: &Bound<'_, Self>, caller: Caller) -> PyResult<Option<Operation>> {
+        confirm::of_set(this, caller)
     }
 
     /// Asks for the turn of the job with this name. The result is the status and the client of another run.
@@ -162,12 +180,18 @@ impl Request {
     }
 
     /// Ends the holds of the block whose `__aexit__` calls. `error` is the exception that ends the block.
-    fn _leave(this: &Bound<'_, Self>, caller: Caller, error: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Released>> {
+    /// A block that needs a confirmation keeps its holds, and the result is its `Ending`.
+    fn _leave(this: &Bound<'_, Self>, caller: Caller, error: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Leaving>> {
         let frame = || calling_frame(this.py())?.getattr("f_back").ok();
-        release::of_block(this, frame, || Some(caller)).after(error).unless_done()
+        if error.is_none()
+            && let Some(ending) = Ending::of_block(this, frame, || Some(caller))
+        {
+            return Ok(Some(Leaving::Unconfirmed(ending)));
+        }
+        Ok(release::of_block(this, frame, || Some(caller)).after(error).unless_done()?.map(Leaving::Released))
     }
 
-    /// `__exit__` for threads. It is native, so no signal handler can raise before the release.
+    /// `__exit__` for threads. It is native, so no signal handler can keep it from the release.
     #[pyo3(signature = (_kind, error, _traceback, /))]
     fn _exit(
         this: &Bound<'_, Self>,
@@ -178,17 +202,22 @@ impl Request {
         let py = this.py();
         // gevent and eventlet replace this function, so each call looks it up.
         let caller = || this.get().client.get().threading.call_method0(py, "get_ident").ok()?.extract(py).ok();
+        if error.is_none()
+            && let Some(ending) = Ending::of_block(this, || calling_frame(py), caller)
+        {
+            return ending.wait(py);
+        }
         release::of_block(this, || calling_frame(py), caller).after(error).wait(py)
     }
 
     /// The object that a release by `caller` would end, unless several could be meant.
     fn _held(this: &Bound<'_, Self>, caller: Caller) -> Option<Py<Held>> {
-        release::shown(this, caller)
+        release::shown(this, this.get().name(), caller)
     }
 
-    /// Whether any thread or task holds a valid lock through this object.
+    /// Whether any thread or task holds a lock through this object that is not lost.
     fn _is_locked(this: &Bound<'_, Self>) -> bool {
         let mut holds = this.get().holds();
-        this.get().names().any(|name| holds.of(name).iter().any(|hold| hold.request.is(this) && hold.lock().is_valid()))
+        this.get().names().any(|name| holds.of(name).iter().any(|hold| hold.request.is(this) && !hold.lock().is_lost()))
     }
 }

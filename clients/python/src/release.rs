@@ -100,19 +100,18 @@ impl Released {
         }
         match stays_in_block {
             None => self.free(hold),
-            Some(_) if hold.lock().is_valid() => {}
-            Some(_) => self.fail(exception(hold.lock().loss())),
+            Some(_) => hold.lock().check_end().unwrap_or_else(|error| self.fail(exception(error))),
         }
         Some(was_block)
     }
+}
 
-    fn not_held(&mut self, request: &Request, name: &LockName) {
-        let message = match request.kind {
-            Kind::Permit(_) => format!("no permit of '{name}' is held here; pass the permit to release()"),
-            Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
-        };
-        self.fail(about(name, NotHeld::new_err(message)));
-    }
+pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
+    let message = match request.kind {
+        Kind::Permit(_) => format!("no permit of '{name}' is held here; pass the permit to release()"),
+        Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
+    };
+    about(name, NotHeld::new_err(message))
 }
 
 /// Ends the holds that were made with these objects, one for each name.
@@ -168,7 +167,7 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
         match ended {
             Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
             Some(false) => {}
-            None => released.not_held(request, name),
+            None => released.fail(not_held(request, name)),
         }
     }
     released
@@ -186,36 +185,51 @@ pub(crate) fn of_block<'py>(
         return released;
     }
     let frame = frame();
-    let is_of_frame = |hold: &Hold| {
-        hold.request.is(this) && hold.block.as_ref().zip(frame.as_ref()).is_some_and(|(site, frame)| site.is_at(frame))
-    };
     for name in request.names() {
-        let ended = released.end(request, name, |holds| holds.iter().rposition(is_of_frame)).or_else(|| {
-            let key = without_frame(this, name, caller()?)?;
-            released.end(request, name, |holds| holds.iter().position(|hold| hold.key().is(&key)))
+        let ended = released.end(request, name, |holds| of_frame(holds, this, frame.as_ref())).or_else(|| {
+            let hold = without_frame(this, name, caller()?)?;
+            released.end(request, name, |holds| holds.iter().position(|other| other.key().is(hold.key())))
         });
         if ended.is_none() {
-            released.not_held(request, name);
+            released.fail(not_held(request, name));
         }
     }
     released
 }
 
+/// A copy of the hold that [`of_block`] would end.
+pub(crate) fn hold_of_block(
+    this: &Bound<'_, Request>,
+    name: &LockName,
+    frame: Option<&Bound<'_, PyAny>>,
+    caller: impl Fn() -> Option<Caller>,
+) -> Option<Hold> {
+    let copy = |holds: &[Hold]| Some(holds[of_frame(holds, this, frame)?].clone_ref(this.py()));
+    let hold = copy(this.get().holds().of(name));
+    hold.or_else(|| without_frame(this, name, caller()?))
+}
+
+/// The newest block that this frame has entered through this object.
+fn of_frame(holds: &[Hold], this: &Bound<'_, Request>, frame: Option<&Bound<'_, PyAny>>) -> Option<usize> {
+    let frame = frame?;
+    holds.iter().rposition(|hold| hold.request.is(this) && hold.block.as_ref().is_some_and(|site| site.is_at(frame)))
+}
+
 /// The hold of a block that ends in another frame than it began, as with `ExitStack`, or whose code
 /// has released the lock and acquired it again. It is never the hold of another `with` statement.
-fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
+fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
     let py = this.py();
     let mut holds: Vec<_> = this.get().holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
     holds.retain(|hold| !hold.ends_in_its_frame(py));
     let moved = || holds.iter().position(|hold| hold.request.is(this) && hold.block.is_some());
     let at = own(&holds, this, caller).or_else(moved).or_else(|| handed_over(&holds, this))?;
-    Some(holds[at].key().clone_ref(py))
+    Some(holds.swap_remove(at))
 }
 
 /// The value of the attribute `held`: the caller's own hold, or the only one of this object.
-pub(crate) fn shown(this: &Bound<'_, Request>, caller: Caller) -> Option<Py<Held>> {
+pub(crate) fn shown(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
     let mut holds = this.get().holds();
-    let holds = holds.of(this.get().name());
+    let holds = holds.of(name);
     let only = || {
         let mut of_object = (0..holds.len()).filter(|at| holds[*at].request.is(this));
         of_object.next().filter(|_| of_object.next().is_none() && !matches!(this.get().kind, Kind::Reentrant))

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use lock_binding::v2::{self as binding, Mutex, duration};
+use lock_binding::v2::{self as binding, Mutex, duration, outage_grace};
 use lock_client::{LockName, Mode, Ticket};
 use pyo3::prelude::*;
 
@@ -21,6 +22,10 @@ pub(crate) struct Request {
     /// Default of the timeout in s.
     #[pyo3(get, name = "_timeout")]
     timeout_s: Option<f64>,
+    /// The outage grace of each use.
+    pub(crate) grace: Duration,
+    /// Whether this reentrant lock has joined an outer use that has an outage grace.
+    pub(crate) has_joined_grace: AtomicBool,
     /// Whether `release` has ended the hold of a block. The only hold may then be another block's.
     pub(crate) has_released_block: AtomicBool,
     /// Set if the object claims its lock.
@@ -30,9 +35,9 @@ pub(crate) struct Request {
     pub(crate) transferred: Mutex<BTreeSet<Caller>>,
 }
 
-/// The arguments `timeout`, `cache` and `max_hold`, which all lock objects have. Keywords would be slow.
+/// The arguments `timeout`, `cache`, `max_hold` and `outage_grace` of all lock objects. Keywords would be slow.
 #[derive(FromPyObject)]
-pub(crate) struct Terms(Option<f64>, Option<bool>, Option<f64>);
+pub(crate) struct Terms(Option<f64>, Option<bool>, Option<f64>, Option<f64>);
 
 impl Request {
     /// The lock object that has made a hold.
@@ -53,13 +58,30 @@ impl Request {
         client: Py<Client>,
         locks: Vec<(LockName, Mode)>,
         kind: Kind,
-        Terms(timeout_s, cache, max_hold_s): Terms,
+        Terms(timeout_s, cache, max_hold_s, grace_s): Terms,
     ) -> PyResult<Self> {
         timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
         let request = binding::Request { locks, cache, max_hold };
-        let (has_released_block, ticket, transferred) = Default::default();
-        Ok(Request { client, request, kind, timeout_s, has_released_block, ticket, transferred })
+        let grace = grace_s.map(|seconds| duration("outage_grace", seconds).and_then(outage_grace));
+        let grace = grace.transpose().map_err(exception)?.unwrap_or_default();
+        let (has_joined_grace, has_released_block, ticket, transferred) = Default::default();
+        Ok(Request {
+            client,
+            request,
+            kind,
+            timeout_s,
+            grace,
+            has_joined_grace,
+            has_released_block,
+            ticket,
+            transferred,
+        })
+    }
+
+    /// Whether a hold of this object can be suspended.
+    pub(crate) fn has_grace(&self) -> bool {
+        !self.grace.is_zero() || self.has_joined_grace.load(Ordering::Relaxed)
     }
 
     pub(crate) fn holds(&self) -> MutexGuard<'_, Holds> {

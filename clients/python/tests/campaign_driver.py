@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from typing import Any
 
 import plumeria
 
@@ -26,17 +27,14 @@ KINDS = {
 
 # The use under each id, and the function that ends it.
 uses: dict[str, tuple[plumeria.Held | plumeria.Permit, Callable[[], None]]] = {}
-# Passes commands to the blocks of `enter`, by their id.
+# Passes commands to the blocks of `enter` and `job`, by their id.
 entered: dict[str, queue.SimpleQueue[str]] = {}
+settings = dict(pair.split("=", 1) for pair in sys.argv[4:])
 losses: list[plumeria.LockLost] = []
 output = threading.Lock()
 
 
-def make_client(
-    endpoints: str, name: str, lease_ms: str, *pairs: str
-) -> plumeria.Client:
-    settings = dict(pair.split("=", 1) for pair in pairs)
-
+def make_client(endpoints: str, name: str, lease_ms: str) -> plumeria.Client:
     def hook(revocation: plumeria.Revocation) -> None:
         with open(settings["hook"], "a") as file:
             print(revocation.name, file=file)
@@ -46,6 +44,7 @@ def make_client(
         name=name,
         lease=int(lease_ms) / 1000,
         lock_delay=seconds(settings.get("lock_delay_ms", "-1")),
+        connect_timeout=seconds(settings.get("connect_timeout_ms", "-1")),
         cache=settings["cache"] == "true" if "cache" in settings else None,
         on_revoke=hook if "hook" in settings else None,
         on_session_lost=losses.append,
@@ -54,6 +53,17 @@ def make_client(
 
 def seconds(time_ms: str) -> float | None:
     return None if time_ms == "-1" else int(time_ms) / 1000
+
+
+def options() -> dict[str, Any]:
+    """The options of each use."""
+    grace_ms = int(settings.get("grace_ms", "0"))
+    return {"outage_grace": grace_ms / 1000} if grace_ms else {}
+
+
+def grace(_key: str, grace_ms: str) -> str:
+    settings["grace_ms"] = grace_ms
+    return "set"
 
 
 def say(key: str, answer: str) -> None:
@@ -70,22 +80,26 @@ def take(key: str, lock: plumeria.Lock) -> str:
 
 def acquire(key: str, name: str, mode: str, timeout_ms: str) -> str:
     shared = mode == "shared"
-    return take(key, client.lock(name, shared=shared, timeout=seconds(timeout_ms)))
+    return take(
+        key, client.lock(name, shared=shared, timeout=seconds(timeout_ms), **options())
+    )
 
 
 def hold(key: str, name: str, max_hold_ms: str) -> str:
-    return take(key, client.lock(name, max_hold=seconds(max_hold_ms)))
+    return take(key, client.lock(name, max_hold=seconds(max_hold_ms), **options()))
 
 
 def acquire_all(key: str, timeout_ms: str, *names: str) -> str:
     stack = contextlib.ExitStack()
-    locks = stack.enter_context(client.lock_all(names, timeout=seconds(timeout_ms)))
+    locks = stack.enter_context(
+        client.lock_all(names, timeout=seconds(timeout_ms), **options())
+    )
     uses[key] = (locks[names[0]], stack.close)
     return "granted " + " ".join(str(locks[name].token) for name in names)
 
 
 def permit(key: str, name: str, limit: str, weight: str, timeout_ms: str) -> str:
-    semaphore = client.semaphore(name, int(limit), weight=int(weight))
+    semaphore = client.semaphore(name, int(limit), weight=int(weight), **options())
     if not semaphore.acquire(timeout=seconds(timeout_ms)):
         return "timeout"
     uses[key] = (semaphore.held, semaphore.release)
@@ -94,6 +108,20 @@ def permit(key: str, name: str, limit: str, weight: str, timeout_ms: str) -> str
 
 def valid(key: str) -> str:
     return f"valid {int(uses[key][0].valid_for * 1000)}"
+
+
+def has_signalled(key: str) -> str:
+    return f"signal {uses[key][0].wait_lost(0)}".lower()
+
+
+def confirm(key: str) -> str:
+    uses[key][0].confirm()
+    return "confirmed"
+
+
+def finish(key: str) -> str:
+    uses.pop(key)[1]()
+    return "finished"
 
 
 def release(key: str) -> str:
@@ -109,13 +137,13 @@ def transfer(key: str, within_ms: str) -> str:
 
 
 def claim(key: str, ticket_hex: str) -> str:
-    return take(key, client.claim(bytes.fromhex(ticket_hex).decode()))
+    return take(key, client.claim(bytes.fromhex(ticket_hex).decode(), **options()))
 
 
 def once(_key: str, name: str, period_ms: str) -> str:
     runs: list[plumeria.Run] = []
     try:
-        client.run_once(name, runs.append, period=int(period_ms) / 1000)
+        client.run_once(name, runs.append, period=int(period_ms) / 1000, **options())
     except plumeria.LockLost:
         if not runs:
             raise
@@ -125,7 +153,7 @@ def once(_key: str, name: str, period_ms: str) -> str:
 
 
 def use(_key: str, name: str, count: str, form: str) -> str:
-    lock, words = client.lock(name), ["used"]
+    lock, words = client.lock(name, **options()), ["used"]
     for _ in range(int(count)):
         with lock as held:
             if form == "token":
@@ -140,7 +168,7 @@ def last(key: str, name: str, count: str) -> str:
 
 
 def block(key: str, name: str, stop_ms: str) -> None:
-    with contextlib.suppress(plumeria.LockLost), client.lock(name) as held:
+    with contextlib.suppress(plumeria.LockLost), client.lock(name, **options()) as held:
         say(key, "entered")
         held.wait_lost()
         time.sleep(int(stop_ms) / 1000)
@@ -149,22 +177,57 @@ def block(key: str, name: str, stop_ms: str) -> None:
 
 def enter(key: str, name: str, mode: str, timeout_ms: str, hold_ms: str = "-1") -> str:
     timeout, hold = seconds(timeout_ms), seconds(hold_ms)
-    lock = client.lock(name, shared=mode == "shared", timeout=timeout, max_hold=hold)
-    with contextlib.suppress(plumeria.LockLost), lock as held:
-        uses[key] = (held, lock.release)
+    lock = client.lock(
+        name, shared=mode == "shared", timeout=timeout, max_hold=hold, **options()
+    )
+
+    def run(work: Callable[[plumeria.Held], None]) -> None:
+        with lock as held:
+            work(held)
+
+    return run_block(key, run)
+
+
+def job(key: str, name: str, period_ms: str) -> str:
+    period = int(period_ms) / 1000
+    return run_block(
+        key,
+        lambda work: client.run_once(
+            name, work, period=period, retry=True, **options()
+        ),
+    )
+
+
+def run_block(
+    key: str, run: Callable[[Callable[[plumeria.Held], None]], object]
+) -> str:
+    """Lets `run` call a block, which executes commands until `release` or `finish`."""
+    command = None
+
+    def work(held: plumeria.Held) -> None:
+        nonlocal command
+        uses[key] = (held, lambda: None)
         entered[key] = queue.SimpleQueue()
         say(key, f"granted {held.token}")
-        for command in iter(entered[key].get, "release"):
+        while (command := entered[key].get()) not in ("release", "finish"):
             if command == "valid":
-                say(key, f"valid {int(held.valid_for * 1000)}")
+                say(key, valid(key))
             else:
-                with client.lock(name) as inner:
+                with client.lock(held.name, **options()) as inner:
                     say(key, f"nested {inner.token}")
-    return "released"
+
+    try:
+        run(work)
+    except plumeria.LockLost:
+        if command in (None, "finish"):
+            raise
+    if command is None:
+        return "skipped"
+    return "finished" if command == "finish" else "released"
 
 
 def late(_key: str, name: str, count: str) -> str:
-    lock, ended = client.lock(name), []
+    lock, ended = client.lock(name, **options()), []
     for _ in range(int(count)):
         with lock as held:
             ended.append(held)
@@ -174,7 +237,7 @@ def late(_key: str, name: str, count: str) -> str:
 
 
 def throw(_key: str, name: str) -> str:
-    with contextlib.suppress(MemoryError), client.lock(name):
+    with contextlib.suppress(MemoryError), client.lock(name, **options()):
         raise MemoryError
     return "thrown"
 
@@ -201,10 +264,15 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
     "hold": hold,
     "permit": permit,
     "valid": valid,
+    "signal": has_signalled,
+    "confirm": confirm,
+    "grace": grace,
     "release": release,
+    "finish": finish,
     "transfer": transfer,
     "claim": claim,
     "once": once,
+    "job": job,
     "use": use,
     "last": last,
     "block": block,
@@ -229,7 +297,7 @@ def describe(error: Exception) -> str:
 
 
 def serve(command: str, key: str, *words: str) -> None:
-    if key in entered and command != "transfer":
+    if key in entered and command not in ("transfer", "signal", "confirm"):
         entered[key].put(command)
         return
     try:
@@ -242,7 +310,7 @@ def serve(command: str, key: str, *words: str) -> None:
 
 logging.basicConfig(level=logging.INFO)
 try:
-    client = make_client(*sys.argv[1:])
+    client = make_client(*sys.argv[1:4])
 except plumeria.InvalidArgument as error:
     say("0", f"invalid {error}")
     sys.exit(2)

@@ -19,6 +19,14 @@ def cluster():
 
 
 @pytest.fixture
+def own_cluster(monkeypatch):
+    """Replaces the cluster for a test that stops its member."""
+    with Cluster() as cluster:
+        monkeypatch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
+        yield cluster
+
+
+@pytest.fixture
 def name():
     return f"test/{uuid.uuid4()}"
 

@@ -55,6 +55,11 @@ def is_free(client, name):
     return not state.holders and not state.waiters
 
 
+def suspended(held):
+    """Unlike `held.valid`, this does not count as a read by the program."""
+    return "suspended" in repr(held)
+
+
 def members(cluster):
     status = lockctl("--endpoints", ",".join(cluster.endpoints), "status", "--json")
     return json.loads(status)["members"]

@@ -260,6 +260,25 @@ def test_the_greenlet_that_logs_holds_nothing_up(script, patch):
     assert program.finish() == ["True"]
 
 
+def test_other_greenlets_run_and_can_end_the_wait_for_an_outage(own_cluster, script):
+    program = script("""
+        import gevent, gevent.monkey
+        gevent.monkey.patch_all()
+        lock = plumeria.Client(lease=2).lock(NAME, outage_grace=3600)
+        def work():
+            with lock as held:
+                print("ready")
+                while "suspended" not in repr(held):
+                    time.sleep(0.01)
+                gevent.spawn_later(0.1, worker.kill)
+        worker = gevent.spawn(work)
+        print(type(worker.get()).__name__, lock.locked())
+    """)
+    assert program.line() == "ready"
+    own_cluster.stop_member(1)
+    assert program.line() == "GreenletExit False"
+
+
 def test_rq(shop, broker):
     redis, rq = map(importlib.import_module, ["redis", "rq"])
     shop.write("", "ship_unless_busy")

@@ -1,0 +1,44 @@
+"""Waits for the confirmation of a suspended use, but never in a fenced transaction.
+
+A wait there would keep the fence's row locked, and so block the next holder.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+from plumeria._waiting import wait, wait_async
+
+if TYPE_CHECKING:
+    from plumeria._native import Operation
+
+_blocks: ContextVar[tuple[FencedBlock, ...]] = ContextVar("fenced_blocks", default=())
+
+
+class FencedBlock:
+    """Marks the calling code, and the tasks that it starts, until `is_open` is False.
+
+    A block can end in another context than it began, so it cannot reset the variable.
+    """
+
+    def __init__(self) -> None:
+        self.is_open = True
+        _blocks.set((*[block for block in _blocks.get() if block.is_open], self))
+
+
+def is_in_transaction() -> bool:
+    """The native module calls this before it returns the wait for a confirmation."""
+    return any(block.is_open for block in _blocks.get())
+
+
+def confirmed(waiting: Operation[object] | None) -> None:
+    """Blocks until a confirmation has ended. None means that it has succeeded."""
+    if waiting is not None:
+        wait(waiting)
+
+
+async def confirmed_async(waiting: Operation[object] | None) -> None:
+    """Like `confirmed`, for a task."""
+    if waiting is not None:
+        await wait_async(waiting)
