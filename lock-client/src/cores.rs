@@ -8,14 +8,15 @@ pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
 pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
 pub use crate::core::clock::Clocks;
+pub use crate::core::grace::Grace;
 pub use crate::core::opening::{OpenStep, Opening};
 pub use crate::core::outbox::BatchId;
 pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
+pub use crate::error::DATA_LOST;
 pub use crate::shell::clerk::ClerkThread;
-pub use crate::shell::connection::cluster::DATA_LOST;
 pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
 pub use crate::shell::locks::receipt::Receipt;
@@ -29,7 +30,7 @@ use futures::future::{Either, select};
 
 use crate::shell::background::Background;
 use crate::shell::validity;
-use crate::{FencingToken, LockClient};
+use crate::{FencingToken, LockClient, OnceError, Run};
 
 /// Lets the client's clerk run on this thread. The client still has a connection of its own.
 #[must_use]
@@ -73,4 +74,9 @@ pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl F
         Either::Left(((), after_fork)) => after_fork.await,
         Either::Right((result, _)) => result,
     }
+}
+
+/// Reports that a run has failed. Unlike [`Run::end`], it does not wait through an outage.
+pub async fn fail_promptly(run: &Run) -> Result<(), OnceError> {
+    run.fail_promptly().await
 }

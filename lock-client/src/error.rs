@@ -10,6 +10,11 @@ use wire::EndpointError;
 use crate::fork;
 pub use wire::route::Tried;
 
+/// Begins the answer in the error for a cluster with smaller tokens. That error comes without a wait.
+pub const DATA_LOST: &str = "the cluster has lost data";
+/// Begins the answer of a server that has closed the connection without a message of TLS.
+const BROKEN_HANDSHAKE: &str = "the connection ended within the TLS handshake";
+
 /// Names each distinct answer once, after the servers that gave it.
 fn list(tried: &[Tried]) -> String {
     let mut answers: Vec<(&str, Vec<String>)> = Vec::new();
@@ -67,6 +72,19 @@ pub enum ConnectError {
     /// The client's thread ended before it answered. This is a bug.
     #[error("the client's background thread ended before it answered")]
     ThreadEnded,
+}
+
+impl ConnectError {
+    /// Whether the cause can be an outage, so that a later search may succeed. It is false if a server has
+    /// refused the request or a certificate, if only one side speaks TLS, and if the cluster has lost data.
+    pub fn is_outage(&self) -> bool {
+        // A handshake also ends when its member stops, or behind a load balancer without members.
+        let is_of_tls = |answer: &str| {
+            (answer.contains("TLS") || answer.contains("certificate")) && !answer.starts_with(BROKEN_HANDSHAKE)
+        };
+        let stays = |Tried { answer, .. }: &Tried| is_of_tls(answer) || answer.starts_with(DATA_LOST);
+        matches!(self, ConnectError::NoPrimary { tried, .. } if !tried.iter().any(stays))
+    }
 }
 
 /// Why a lock was not acquired.

@@ -142,8 +142,9 @@
 //! Lee, SOSP 1997). The session holds all locks of the client. Its **lease** is renewed by a thread
 //! of the client, which no task of the program can delay. A second thread runs the hooks.
 //!
-//! - If the lease ends, the session is *suspended* and all guards are invalid for good. If a later
-//!   renewal succeeds, the session resumes with its cached locks.
+//! - If the lease ends, the session is *suspended* and all guards are invalid. If a later
+//!   renewal succeeds, the session resumes with its cached locks. Only a guard with an
+//!   [outage grace](LockGuard::set_outage_grace) is then valid again.
 //! - If the server has ended the session, it is *lost*: [`LockClient::on_lost`] is called, and all
 //!   acquires fail. The program decides what the loss means, and connects again.
 //! - The client believes only the servers of its own [cluster](Builder::cluster).
@@ -189,6 +190,7 @@ pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::compat::*;
 pub use crate::core::cache::uses::CacheMode;
+pub use crate::core::grace::OUTAGE_GRACE_MAX;
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};

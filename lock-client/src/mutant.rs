@@ -52,6 +52,12 @@ bug_switch::known_bugs! {
         SharesRenewal = "shares-renewal",
         /// L32: the client ignores the time over which the primary asks it to spread its reconnects.
         Stampedes = "stampedes",
+        /// C14: a suspended guard is valid again although an operator has taken its lock.
+        GraceIgnoresForce = "grace-ignores-force",
+        /// C14: a suspended client treats the refusal of its evicted session as a renewal.
+        GraceIgnoresEviction = "grace-ignores-eviction",
+        /// C14: a suspended client resumes on an answer that is so old that its session may have expired.
+        GraceIgnoresExpiry = "grace-ignores-expiry",
     }
 }
 
@@ -109,6 +115,9 @@ mod tests {
             Mutant::Stampedes,
             session::sharing::l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient,
         ),
+        (Mutant::GraceIgnoresForce, session::grace::c14_a_forced_release_during_the_suspension_loses_the_guard),
+        (Mutant::GraceIgnoresEviction, session::grace::c14_the_end_of_the_session_loses_a_suspended_guard),
+        (Mutant::GraceIgnoresExpiry, session::grace::c14_an_answer_whose_own_lease_is_over_confirms_nothing),
     ];
 
     #[test]

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, Ticket, WatchedLock};
 use plumeria::engine::{Sessions, Watching};
 
+use crate::acquiring::Acquiring;
 use crate::revocations;
 use crate::v2::{
     Error, Events, Held, Job, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Turn, Wait, Watch,
@@ -101,6 +102,12 @@ impl Client {
         self.sessions().end_grant(name, token)
     }
 
+    /// The calls that begin a use, with this outage grace. Check it with [`crate::v2::outage_grace`] first.
+    #[doc(hidden)]
+    pub fn with_grace(&self, grace: Duration) -> Acquiring {
+        Acquiring { sessions: self.sessions(), grace }
+    }
+
     /// See [`Sessions::acquire`].
     pub fn acquire(&self, request: Request, wait: Wait) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
         self.acquire_for(request, Purpose::Guard, wait)
@@ -113,8 +120,7 @@ impl Client {
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
-        let (sessions, started) = (self.sessions(), Instant::now());
-        async move { sessions.acquire(&request, purpose, wait, started).await }
+        self.with_grace(Duration::ZERO).acquire(request, purpose, wait)
     }
 
     /// See [`Sessions::claim`].
@@ -125,8 +131,7 @@ impl Client {
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> + use<> {
-        let (sessions, started) = (self.sessions(), Instant::now());
-        async move { sessions.claim(&ticket, max_hold, purpose, wait, started).await }
+        self.with_grace(Duration::ZERO).claim(ticket, max_hold, purpose, wait)
     }
 
     /// See [`Sessions::acquire_permit`].
@@ -137,8 +142,7 @@ impl Client {
         max_hold: Option<Duration>,
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> + use<> {
-        let (sessions, started) = (self.sessions(), Instant::now());
-        async move { sessions.acquire_permit(&name, size, max_hold, wait, started).await }
+        self.with_grace(Duration::ZERO).acquire_permit(name, size, max_hold, wait)
     }
 
     /// See [`Sessions::run_once`].
@@ -153,8 +157,7 @@ impl Client {
         purpose: Purpose,
         is_regular: bool,
     ) -> impl Future<Output = Result<Turn, Error>> + use<> {
-        let sessions = self.sessions();
-        async move { sessions.run_once(&job, purpose, is_regular).await.map(Turn::from) }
+        self.with_grace(Duration::ZERO).run_once(job, purpose, is_regular)
     }
 
     /// See [`Sessions::inspect`].

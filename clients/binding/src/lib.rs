@@ -17,6 +17,7 @@
 //!   that hook has returned.
 #![forbid(unsafe_code)]
 
+mod acquiring;
 mod client;
 mod compat;
 mod events;
@@ -29,11 +30,15 @@ pub use v2::{ErrorKind, Mutex, PendingRevocation, ProcessLocal, Revocations, Upd
 
 /// The interface that follows the contract of all clients.
 pub mod v2 {
+    #[doc(hidden)]
+    pub use plumeria::engine::outage_grace;
     pub use plumeria::engine::{
         Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Request, Settings,
         State, Wait, duration,
     };
 
+    #[doc(hidden)]
+    pub use crate::acquiring::Acquiring;
     pub use crate::client::Client;
     pub use crate::events::Events;
     pub use crate::once::{Turn, between, every};

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use plumeria::blocking::{Client, Guard, GuardSet};
-use plumeria::{Error, ErrorKind, Job, Lock, LockSet, Outcome, Period, Semaphore, Update};
+use plumeria::{Claim, Error, ErrorKind, Job, Lock, LockSet, Outcome, Period, Semaphore, Update};
 use rustix::process::{Signal, getpid, kill_process};
 
 /// Number of notices of a lost session.
@@ -20,8 +20,10 @@ static LOSSES: AtomicUsize = AtomicUsize::new(0);
 
 struct Driver {
     client: Client,
+    /// The outage grace of later uses.
+    grace: Mutex<Duration>,
     /// The uses by the id of their command.
-    uses: Mutex<BTreeMap<String, Use>>,
+    uses: Mutex<BTreeMap<String, Arc<Use>>>,
     /// Passes commands to the blocks of `enter`, by their id.
     entered: Mutex<BTreeMap<String, mpsc::Sender<String>>>,
 }
@@ -34,8 +36,9 @@ enum Use {
 pub(crate) fn main() -> ExitCode {
     tracing_subscriber::fmt().with_env_filter("plumeria=info").with_ansi(false).with_writer(io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let grace = arguments.iter().find_map(|word| word.strip_prefix("grace_ms=")).map_or(Duration::ZERO, ms).into();
     let driver = match client(&arguments) {
-        Ok(client) => Arc::new(Driver { client, uses: Mutex::default(), entered: Mutex::default() }),
+        Ok(client) => Arc::new(Driver { client, grace, uses: Mutex::default(), entered: Mutex::default() }),
         Err(error) => {
             println!("0 invalid {error}");
             return ExitCode::from(2);
@@ -64,6 +67,8 @@ fn client(arguments: &[String]) -> Result<Client, Error> {
         builder = match setting.split_once('=') {
             Some(("cache", cache)) => builder.cache(parsed(cache)),
             Some(("lock_delay_ms", delay)) => builder.lock_delay(ms(delay)),
+            Some(("connect_timeout_ms", timeout)) => builder.connect_timeout(ms(timeout)),
+            Some(("grace_ms", _)) => builder,
             Some(("hook", file)) => {
                 let file = file.to_owned();
                 builder.on_revoke_blocking(move |revocation| {
@@ -82,7 +87,7 @@ impl Driver {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [command, id, arguments @ ..] = words.as_slice() else { return };
         if let Some(block) = self.entered.lock().expect("no command panics").get(*id) {
-            return block.send((*command).to_owned()).expect("the block runs");
+            return drop(block.send((*command).to_owned()));
         }
         let answer = self.execute(command, id, arguments).unwrap_or_else(|error| Some(refusal(&error)));
         if let Some(answer) = answer {
@@ -91,35 +96,51 @@ impl Driver {
     }
 
     fn execute(&self, command: &str, id: &str, arguments: &[&str]) -> Result<Option<String>, Error> {
-        let client = &self.client;
+        let (client, grace) = (&self.client, *self.grace.lock().expect("no command panics"));
         Ok(Some(match (command, arguments) {
             ("acquire", &[name, mode, timeout_ms]) => {
-                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) };
+                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
                 self.keep(id, Use::One(client.lock(limited(lock, timeout_ms, Lock::timeout))?))
             }
             ("all", &[timeout_ms, ref names @ ..]) => {
-                let set = LockSet::new(names.iter().copied());
+                let set = LockSet::new(names.iter().copied()).outage_grace(grace);
                 self.keep(id, Use::Set(client.lock(limited(set, timeout_ms, LockSet::timeout))?))
             }
             ("hold", &[name, max_hold_ms]) => {
-                self.keep(id, Use::One(client.lock(Lock::new(name).max_hold(ms(max_hold_ms)))?))
+                self.keep(id, Use::One(client.lock(Lock::new(name).max_hold(ms(max_hold_ms)).outage_grace(grace))?))
             }
             ("permit", &[name, limit, weight, timeout_ms]) => {
-                let semaphore = Semaphore::new(name, parsed(limit)).weight(parsed(weight));
+                let semaphore = Semaphore::new(name, parsed(limit)).weight(parsed(weight)).outage_grace(grace);
                 self.keep(id, Use::One(client.lock(limited(semaphore, timeout_ms, Semaphore::timeout))?))
             }
-            ("valid", []) => {
-                let left = self.uses().get(id).and_then(|it| it.guards().iter().map(Guard::valid_for).min());
-                format!("valid {}", left.unwrap_or_default().as_millis())
+            ("valid" | "signal" | "confirm", []) => {
+                let used = self.uses().get(id).cloned();
+                question(command, used.as_deref().map_or(&[], Use::guards))
+            }
+            ("grace", &[grace_ms]) if grace_ms.starts_with('-') => "error a duration is never negative".to_owned(),
+            ("grace", &[grace_ms]) => {
+                *self.grace.lock().expect("no command panics") = ms(grace_ms);
+                "set".to_owned()
             }
             ("release", []) => {
                 let ended = self.uses().remove(id);
                 drop(ended);
                 "released".to_owned()
             }
+            ("finish", []) => {
+                let ended = self.uses().remove(id).and_then(Arc::into_inner);
+                match ended {
+                    Some(Use::One(guard)) => guard.release()?,
+                    Some(Use::Set(guards)) => guards.release()?,
+                    None => {}
+                }
+                "finished".to_owned()
+            }
             ("transfer", &[within_ms]) => {
-                let single = self.uses().extract_if(.., |key, used| key == id && matches!(used, Use::One(_))).next();
-                let Some((_, Use::One(guard))) = single else { return Ok(Some("unsupported".to_owned())) };
+                let single = self.uses().extract_if(.., |key, used| key == id && matches!(**used, Use::One(_))).next();
+                let Some(Use::One(guard)) = single.and_then(|(_, used)| Arc::into_inner(used)) else {
+                    return Ok(Some("unsupported".to_owned()));
+                };
                 match guard.transfer(ms(within_ms)) {
                     Ok(ticket) => format!("ticket {ticket}"),
                     Err(error) => format!("{} (consumed)", refusal(&error)),
@@ -128,9 +149,14 @@ impl Driver {
             ("claim", &[hex]) => {
                 let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
                 let ticket: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-                self.keep(id, Use::One(client.claim(String::from_utf8_lossy(&ticket))?))
+                self.keep(id, Use::One(client.lock(Claim::new(String::from_utf8_lossy(&ticket)).outage_grace(grace))?))
             }
-            ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)))?,
+            ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)).outage_grace(grace))?,
+            ("job", &[name, period_ms]) => {
+                let (job, mut reports) = (Job::every(name, ms(period_ms)).retry(true).outage_grace(grace), None);
+                let ended = client.run_once(&job, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
+                end_of_block(reports, ended.map(drop))?
+            }
             ("use", &[name, count, reads]) => self.blocks(name, count, reads == "token")?,
             ("last", &[name, count]) => {
                 self.blocks(name, count, false)?;
@@ -138,7 +164,7 @@ impl Driver {
                 return Ok(None);
             }
             ("block", &[name, stop_ms]) => {
-                let ended = client.with_lock(name, |guard| {
+                let ended = client.with_lock(Lock::new(name).outage_grace(grace), |guard| {
                     println!("{id} entered");
                     guard.lost();
                     std::thread::sleep(ms(stop_ms));
@@ -147,11 +173,11 @@ impl Driver {
                 return ended.or_else(|error| error.loss().map(drop).ok_or(error)).map(|()| None);
             }
             ("enter", &[name, mode, timeout_ms, ref max_hold_ms @ ..]) => {
-                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) };
+                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
                 let lock = limited(lock, max_hold_ms.first().unwrap_or(&"-1"), Lock::max_hold);
-                let ended = client.with_lock(limited(lock, timeout_ms, Lock::timeout), |guard| self.stay(id, guard));
-                ended.unwrap_or_else(|error| error.loss().map(drop).ok_or(error))?;
-                "released".to_owned()
+                let (lock, mut reports) = (limited(lock, timeout_ms, Lock::timeout), None);
+                let ended = client.with_lock(lock, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
+                end_of_block(reports, ended.and_then(|stayed| stayed))?
             }
             ("late", _) => "unsupported".to_owned(),
             ("throw", &[name]) => {
@@ -170,30 +196,30 @@ impl Driver {
         }))
     }
 
-    /// Executes the commands for a block until its release.
-    fn stay(&self, id: &str, guard: &Guard) -> Result<(), Error> {
+    /// Executes the commands for a block until its release. Returns whether the answer reports its result.
+    fn stay(&self, id: &str, guard: &Guard) -> Result<bool, Error> {
         let (sender, commands) = mpsc::channel();
         self.entered.lock().expect("no command panics").insert(id.to_owned(), sender);
         println!("{id} granted {}", guard.token());
         for command in commands {
             match command.as_str() {
-                "valid" => println!("{id} valid {}", guard.valid_for().as_millis()),
+                "valid" | "signal" | "confirm" => println!("{id} {}", question(&command, std::slice::from_ref(guard))),
                 "nest" => println!("{id} nested {}", self.client.with_lock(guard.name(), Guard::token)?),
                 "transfer" => println!("{id} unsupported"),
-                _ => break,
+                last => return Ok(last == "finish"),
             }
         }
-        Ok(())
+        Ok(false)
     }
 
-    fn uses(&self) -> MutexGuard<'_, BTreeMap<String, Use>> {
+    fn uses(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Use>>> {
         self.uses.lock().expect("no command panics")
     }
 
     fn keep(&self, id: &str, used: Use) -> String {
         let numbers = used.guards().iter().flat_map(|guard| [Some(guard.token()), guard.slot().map(u64::from)]);
         let answer = numbers.flatten().fold("granted".to_owned(), |answer, number| format!("{answer} {number}"));
-        self.uses().insert(id.to_owned(), used);
+        self.uses().insert(id.to_owned(), Arc::new(used));
         answer
     }
 
@@ -226,6 +252,29 @@ impl Use {
             Use::Set(guards) => guards,
         }
     }
+}
+
+/// Answers `valid`, `signal` or `confirm`. A use without guards has ended.
+fn question(command: &str, guards: &[Guard]) -> String {
+    let is_lost = || guards.is_empty() || guards.iter().any(|guard| guard.lost_within(Duration::ZERO).is_some());
+    match command {
+        "valid" => format!("valid {}", guards.iter().map(Guard::valid_for).min().unwrap_or_default().as_millis()),
+        "signal" => format!("signal {}", is_lost()),
+        _ if guards.is_empty() => "lost lost the use has ended".to_owned(),
+        _ => {
+            guards.iter().try_for_each(Guard::confirm).map_or_else(|error| refusal(&error), |()| "confirmed".to_owned())
+        }
+    }
+}
+
+/// The last answer of a block. `reports` is the result of [`Driver::stay`], or `None` if the block has not run.
+fn end_of_block(reports: Option<bool>, ended: Result<(), Error>) -> Result<String, Error> {
+    let answer = match reports {
+        None => ended.map(|()| "skipped"),
+        Some(true) => ended.map(|()| "finished"),
+        Some(false) => ended.or_else(|error| error.loss().map(drop).ok_or(error)).map(|()| "released"),
+    };
+    answer.map(str::to_owned)
 }
 
 fn refusal(error: &Error) -> String {

@@ -90,6 +90,9 @@ impl Client {
         // In this order, a block that panics ends after its guards.
         let (_running, guards) = (sessions.enter_block()?, guards);
         let result = nesting::run(guards.guards(), || block(&guards));
+        if !plan.terms.grace.is_zero() {
+            block_on(guards.confirm_end())?;
+        }
         guards.release_blocking().map(|()| result)
     }
 
@@ -148,12 +151,17 @@ impl From<crate::Client> for Client {
 }
 
 impl Guard {
-    /// Waits until the guard is invalid, and returns the cause.
+    /// Waits while the guard is suspended. Returns an error if it is lost.
+    pub fn confirm(&self) -> Result<(), Error> {
+        block_on(self.confirm_all())
+    }
+
+    /// Waits until the guard is lost, and returns the cause.
     pub fn lost(&self) -> Error {
         block_on(self.until_lost())
     }
 
-    /// Like `lost`, but returns `None` if the guard is still valid after `timeout`. Use it as the pause
+    /// Like `lost`, but returns `None` if the guard is not lost after `timeout`. Use it as the pause
     /// between two rounds of work.
     pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
         block_within(timeout, self.until_lost())
@@ -176,12 +184,17 @@ impl Guard {
 }
 
 impl GuardSet {
-    /// Waits until one of the guards is invalid, and returns the cause.
+    /// Waits while the guards are suspended. Returns an error if one of them is lost.
+    pub fn confirm(&self) -> Result<(), Error> {
+        block_on(self.confirm_all())
+    }
+
+    /// Waits until one of the guards is lost, and returns the cause.
     pub fn lost(&self) -> Error {
         block_on(self.until_lost())
     }
 
-    /// Like `lost`, but returns `None` if all guards are still valid after `timeout`.
+    /// Like `lost`, but returns `None` if no guard is lost after `timeout`.
     pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
         block_within(timeout, self.until_lost())
     }

@@ -2,11 +2,11 @@
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, WatchedLock};
 
-use crate::engine::{self, ProcessLocal, Purpose, Session, Sessions, Wait};
+use crate::engine::{self, Patience, ProcessLocal, Purpose, Session, Sessions, Wait};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::request::{Plan, Terms, What};
@@ -120,7 +120,8 @@ impl Client {
 
     /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
     /// for the block. A loss does not stop the block: it must watch its guard. If the session survives
-    /// the loss, the lock stays taken until the block ends.
+    /// the loss, the lock stays taken until the block ends. If the guard is suspended when the block returns,
+    /// the call waits for its confirmation, whatever the block's result is.
     ///
     /// ```no_run
     /// # async fn ship(token: u64) -> std::io::Result<()> { Ok(()) }
@@ -145,6 +146,9 @@ impl Client {
         // In this order, a cancelled block ends after its guards.
         let (_running, guards) = (sessions.enter_block()?, guards);
         let result = nesting::poll(guards.guards(), block(&guards)).await;
+        if !plan.terms.grace.is_zero() {
+            Box::pin(guards.confirm_end()).await?;
+        }
         guards.release().await.map(|()| result)
     }
 
@@ -201,7 +205,9 @@ impl Client {
     /// Acquires a single lock if it is cached and free.
     #[inline]
     pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
-        let (What::Lock(name, mode), None) = (plan.what, plan.terms.max_hold) else { return None };
+        let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.terms.max_hold, plan.terms.grace) else {
+            return None;
+        };
         let inner = self.0.get().filter(|inner| !inner.hook.is_some_and(HookId::is_running))?;
         let acquire = |session: &Session| session.caching(plan.terms.cache).acquire_if_cached(name, mode);
         let guard = inner.first.get().and_then(|first| acquire(first)).or_else(|| {
@@ -228,8 +234,8 @@ impl Client {
         mut purpose: Purpose,
         wait: Wait,
     ) -> Result<Vec<Guard<F>>, Error> {
-        let (sessions, started) = (self.sessions_outside_hook()?, Instant::now());
-        let Terms { cache, max_hold, .. } = plan.terms;
+        let Terms { cache, max_hold, grace, .. } = plan.terms;
+        let (sessions, patience) = (self.sessions_outside_hook()?, Patience::new(wait, engine::outage_grace(grace)?));
         let locks = match plan.what {
             What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
             What::Set(names) => engine::Request::set(names)?,
@@ -238,18 +244,18 @@ impl Client {
                 if purpose == Purpose::Block {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
                 }
-                return Ok(vec![Guard::held(sessions.claim(ticket, max_hold, purpose, wait, started).await?)]);
+                return Ok(vec![Guard::held(sessions.claim(ticket, max_hold, purpose, patience).await?)]);
             }
             What::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
-                return Ok(vec![Guard::held(sessions.acquire_permit(&name, size, max_hold, wait, started).await?)]);
+                return Ok(vec![Guard::held(sessions.acquire_permit(&name, size, max_hold, patience).await?)]);
             }
         };
         if purpose == Purpose::Block {
             purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
         }
-        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, purpose, wait, started).await?;
+        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, purpose, patience).await?;
         Ok(held.into_iter().map(Guard::held).collect())
     }
 }

@@ -5,12 +5,13 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::select_all;
+use futures::future::{select_all, try_join_all};
+use futures::{FutureExt, TryFutureExt};
 use lock_client::cores::{LockId, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
 use crate::engine::{Held, Sessions, transfer};
+use crate::nesting::is_in_transaction;
 use crate::{Error, Loss};
 
 /// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
@@ -41,7 +42,7 @@ pub struct Guard<F: Form = Async> {
 }
 
 enum Use {
-    /// A cached lock without a maximum hold. It needs no allocation and no mutex.
+    /// A cached lock without a maximum hold or an outage grace. It needs no allocation and no mutex.
     Cached(LockGuard),
     Held(Box<Held>),
 }
@@ -116,7 +117,8 @@ impl<F: Form> Guard<F> {
         if let Use::Held(held) = self.using() { held.period() } else { None }
     }
 
-    /// Whether the lock is still held. An invalid guard stays invalid.
+    /// Whether the lock is still held. An invalid guard stays invalid, unless it has an outage grace. If you
+    /// have seen such a guard invalid, call `confirm`. Otherwise its use ends as lost.
     ///
     /// The process can be paused between this call and its next write. [`Guard::token`] protects that write.
     pub fn is_valid(&self) -> bool {
@@ -158,8 +160,39 @@ impl<F: Form> Guard<F> {
         self.loss()
     }
 
+    /// Like [`Guard::check`], but for the library: a suspension is no error.
+    fn check_not_lost(&self) -> Result<(), Error> {
+        match self.using() {
+            Use::Held(held) if !held.is_lost() => Ok(()),
+            Use::Held(held) => Err(held.loss()),
+            Use::Cached(_) => self.check(),
+        }
+    }
+
+    /// The result of a release.
+    #[inline]
+    fn check_end(&self) -> Result<(), Error> {
+        if let Use::Held(held) = self.using() { held.check_end() } else { self.check() }
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        matches!(self.using(), Use::Held(held) if held.is_suspended())
+    }
+
+    /// Confirms the guard with one of the methods of [`Held`].
+    pub(crate) async fn confirm_with<W>(&self, confirm: impl FnOnce(&Held) -> W) -> Result<(), Error>
+    where
+        W: Future<Output = Result<(), Error>>,
+    {
+        match self.using() {
+            _ if self.is_suspended() && is_in_transaction() => Err(Error::in_transaction(self.lock_name())),
+            Use::Held(held) if held.has_grace() => confirm(held).await,
+            _ => self.check(),
+        }
+    }
+
     pub(crate) async fn publish_value(&self, value: &str) -> Result<(), Error> {
-        self.check()?;
+        self.confirm_with(Held::confirm_step).await?;
         let published = match self.using() {
             Use::Cached(guard) => guard.publish(value).await.map_err(Error::from),
             Use::Held(held) => held.publish(value.to_owned()).await,
@@ -168,7 +201,7 @@ impl<F: Form> Guard<F> {
     }
 
     pub(crate) async fn park(mut self, within: Duration) -> Result<String, Error> {
-        self.check()?;
+        self.confirm_with(Held::confirm_step).await?;
         match self.using.take().expect("a released guard is not used") {
             Use::Cached(guard) => transfer(guard, within).await,
             Use::Held(held) => held.transfer(within)?.await,
@@ -182,12 +215,13 @@ impl<F: Form> Guard<F> {
             held.failed().await;
             return Ok(());
         }
+        self.confirm_with(Held::confirm_end).await?;
         held.succeeded().await.map_err(|error| self.explained(error))
     }
 
     /// Prefers the loss, whose error has the cause.
     fn explained(&self, error: Error) -> Error {
-        self.check().err().unwrap_or_else(|| error.about(self.lock_name()))
+        self.check_not_lost().err().unwrap_or_else(|| error.about(self.lock_name()))
     }
 
     #[inline]
@@ -205,7 +239,16 @@ impl<F: Form> Guard<F> {
 }
 
 impl Guard {
-    /// Resolves when the guard is invalid, with the cause. Stop the work, and then drop the guard.
+    /// Waits while the guard is suspended; see [`Lock::outage_grace`](crate::Lock::outage_grace). If it is valid,
+    /// the call returns at once and sends no request.
+    ///
+    /// # Errors
+    /// The guard is lost, or the call would wait inside a fenced transaction.
+    pub async fn confirm(&self) -> Result<(), Error> {
+        self.confirm_all().await
+    }
+
+    /// Resolves when the guard is lost, with the cause. Stop the work, and then drop the guard.
     pub async fn lost(&self) -> Error {
         self.until_lost().await
     }
@@ -290,7 +333,15 @@ impl<F: Form> GuardSet<F> {
 }
 
 impl GuardSet {
-    /// Resolves when one of the guards is invalid, with the cause.
+    /// See [`Guard::confirm`].
+    ///
+    /// # Errors
+    /// One of the guards is lost, or the call would wait inside a fenced transaction.
+    pub async fn confirm(&self) -> Result<(), Error> {
+        self.confirm_all().await
+    }
+
+    /// Resolves when one of the guards is lost, with the cause.
     pub async fn lost(&self) -> Error {
         self.until_lost().await
     }
@@ -340,7 +391,7 @@ pub trait Guards<F: Form>: Sized + Send + Sync {
 
     fn release(mut self) -> impl Future<Output = Result<(), Error>> + Send {
         async move {
-            let checked = self.guards().iter().try_for_each(Guard::check);
+            let checked = self.guards().iter().try_for_each(Guard::check_end);
             for releasing in self.finish_all().filter(|releasing| !releasing.is_done()) {
                 Box::pin(releasing.written()).await;
             }
@@ -350,7 +401,17 @@ pub trait Guards<F: Form>: Sized + Send + Sync {
 
     /// For the blocking form, whose drop waits.
     fn release_blocking(self) -> Result<(), Error> {
-        self.guards().iter().try_for_each(Guard::check)
+        self.guards().iter().try_for_each(Guard::check_end)
+    }
+
+    /// The program's confirmation.
+    fn confirm_all(&self) -> impl Future<Output = Result<(), Error>> + Send {
+        try_join_all(self.guards().iter().map(|guard| guard.confirm_with(Held::confirm))).map_ok(drop)
+    }
+
+    /// The confirmation at the end of a block.
+    fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + Send {
+        try_join_all(self.guards().iter().map(|guard| guard.confirm_with(Held::confirm_end))).map_ok(drop)
     }
 }
 

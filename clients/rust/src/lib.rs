@@ -16,6 +16,7 @@
 //! | a guard | [`Client::lock`], [`Client::try_lock`] |
 //! | a block that reports the loss of its lock | [`Client::with_lock`] |
 //! | a shared lock, a timeout, a maximum hold | the same methods with a [`Lock`] |
+//! | work that survives an outage | [`Lock::outage_grace`], [`Guard::confirm`] |
 //! | several locks in one step | the same methods with a [`LockSet`] |
 //! | a permit | the same methods with a [`Semaphore`] |
 //! | a lock that passes to another process | [`Guard::transfer`], [`Client::claim`] |

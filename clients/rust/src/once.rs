@@ -16,6 +16,7 @@ pub struct Job {
     offset: Option<Duration>,
     retry: bool,
     max_hold: Option<Duration>,
+    grace: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +29,14 @@ impl Job {
     /// A job that runs once in each period of this length. Periods count from 1970 in UTC, by the clock of
     /// this host.
     pub fn every(name: impl Into<String>, period: Duration) -> Self {
-        Job { name: name.into(), periods: Periods::Every(period), offset: None, retry: false, max_hold: None }
+        Job {
+            name: name.into(),
+            periods: Periods::Every(period),
+            offset: None,
+            retry: false,
+            max_hold: None,
+            grace: Duration::ZERO,
+        }
     }
 
     /// A job that runs once in the period from `start` until `end`, such as a month or a local day.
@@ -50,6 +58,11 @@ impl Job {
     /// See [`Lock::max_hold`](crate::Lock::max_hold).
     pub fn max_hold(self, max_hold: Duration) -> Self {
         Job { max_hold: Some(max_hold), ..self }
+    }
+
+    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary.
+    pub fn outage_grace(self, grace: Duration) -> Self {
+        Job { grace, ..self }
     }
 
     fn current_period(&self) -> Result<Period, Error> {
@@ -119,10 +132,11 @@ impl Client {
     pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
         let period = job.current_period().map_err(|error| error.about(&name))?;
-        let is_regular = matches!(job.periods, Periods::Every(_));
+        let (is_regular, grace) = (matches!(job.periods, Periods::Every(_)), engine::outage_grace(job.grace)?);
         let job = engine::Job { name, period, retry: job.retry, max_hold: job.max_hold };
         let sessions = self.sessions_outside_hook()?;
-        Ok(match Box::pin(sessions.run_once(&job, nesting::purpose(sessions, [&job.name]), is_regular)).await? {
+        let purpose = nesting::purpose(sessions, [&job.name]);
+        Ok(match Box::pin(sessions.run_once(&job, purpose, is_regular, grace)).await? {
             Turn::Run(held) if held.begin_block() => Ok(Guard::held(held)),
             Turn::Run(_) => return Err(Error::closed().about(&job.name)),
             Turn::Done(mark) => Err(Outcome::Done(mark)),

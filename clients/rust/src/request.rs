@@ -42,9 +42,10 @@ pub(crate) struct Terms {
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) cache: Option<bool>,
+    pub(crate) grace: Duration,
 }
 
-macro_rules! timeout_and_max_hold {
+macro_rules! options_of_a_use {
     () => {
         /// Longest wait, including the search for a primary. Zero is a try. Default: no limit.
         #[must_use]
@@ -58,6 +59,15 @@ macro_rules! timeout_and_max_hold {
         #[must_use]
         pub fn max_hold(mut self, max_hold: Duration) -> Self {
             self.terms.max_hold = Some(max_hold);
+            self
+        }
+
+        /// Longest outage that the use survives, from the end of the lease and up to 24 hours. The guard is invalid
+        /// in that time, and [`Guard::confirm`] waits. A client that is cut off cannot tell that another holder has
+        /// begun, so confirm or fence each step of the work. Default: none.
+        #[must_use]
+        pub fn outage_grace(mut self, grace: Duration) -> Self {
+            self.terms.grace = grace;
             self
         }
     };
@@ -87,7 +97,7 @@ impl<N: AsRef<str>> Lock<N> {
         Lock { mode: Mode::Shared, ..Lock::new(name) }
     }
 
-    timeout_and_max_hold!();
+    options_of_a_use!();
 
     /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
     #[must_use]
@@ -127,7 +137,7 @@ impl LockSet {
         self
     }
 
-    timeout_and_max_hold!();
+    options_of_a_use!();
 
     /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
     #[must_use]
@@ -159,7 +169,7 @@ impl<N: AsRef<str>> Semaphore<N> {
         self
     }
 
-    timeout_and_max_hold!();
+    options_of_a_use!();
 }
 
 /// The lock that a transfer has parked; see [`Client::claim`](crate::Client::claim).
@@ -175,7 +185,7 @@ impl Claim {
         Claim { ticket: ticket.as_ref().parse(), terms: Terms::default() }
     }
 
-    timeout_and_max_hold!();
+    options_of_a_use!();
 }
 
 impl Request for Claim {
@@ -191,7 +201,10 @@ impl Request for str {
 
     #[inline]
     fn plan(&self) -> Plan<'_> {
-        Plan { what: What::Lock(self, Mode::Exclusive), terms: Terms { timeout: None, max_hold: None, cache: None } }
+        Plan {
+            what: What::Lock(self, Mode::Exclusive),
+            terms: Terms { timeout: None, max_hold: None, cache: None, grace: Duration::ZERO },
+        }
     }
 }
 

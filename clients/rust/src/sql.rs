@@ -3,8 +3,11 @@
 //! The database refuses a holder whose lock has passed to another client. The libraries of all languages
 //! share its table `plumeria_fences`.
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Row};
 
+use crate::engine::Held;
 use crate::{Error, ErrorKind, Form, Guard, GuardSet, Mode, Revocation};
 use sealed::{Claim, Claims};
 
@@ -12,7 +15,7 @@ use sealed::{Claim, Claims};
 ///
 /// The transaction commits if `work` succeeds, also if it only read. It rolls back after an error, a panic
 /// or the drop of the future. Do not use values that a failed transaction has read. Only the statements on
-/// the connection that `work` gets are fenced.
+/// the connection that `work` gets are fenced. If the guard is suspended, the call confirms it first.
 ///
 /// # Errors
 /// The error of `work` or of the database, or an [`Error`] of one of these kinds:
@@ -40,7 +43,7 @@ pub async fn fenced_with<T, E: From<Error> + From<sqlx::Error>>(
     work: impl AsyncFnOnce(&mut PgConnection) -> Result<T, E>,
 ) -> Result<T, E> {
     let claims = held.claims();
-    held.check()?;
+    held.confirm_step().await?;
     if claims.iter().any(|claim| claim.token == 0) {
         return Err(Error::new(ErrorKind::Lost, "the token 0 belongs to no grant").into());
     }
@@ -52,22 +55,29 @@ pub async fn fenced_with<T, E: From<Error> + From<sqlx::Error>>(
     }
     open.push(identity);
 
-    // Its drop rolls back.
-    let mut transaction = pool.begin_with(begin).await?;
-    let mut mark = String::new();
-    for claim in &claims {
-        let row = transaction.fetch_one(raise(claim)).await?;
-        if row.try_get::<&str, _>("name")? != claim.name {
-            return Err(Error::invalid(WRONG_TABLE).into());
+    let (mut transaction, mark) = loop {
+        // Its drop rolls back.
+        let mut transaction = pool.begin_with(begin).await?;
+        let mut mark = String::new();
+        for claim in &claims {
+            let row = transaction.fetch_one(raise(claim)).await?;
+            if row.try_get::<&str, _>("name")? != claim.name {
+                return Err(Error::invalid(WRONG_TABLE).into());
+            }
+            let greatest = row.try_get(if claim.is_reader { "written" } else { "seen" })?;
+            if greatest > claim.token {
+                return Err(refusal(held, claim, greatest).into());
+            }
+            mark = row.try_get("mark")?;
         }
-        let greatest = row.try_get(if claim.is_reader { "written" } else { "seen" })?;
-        if greatest > claim.token {
-            return Err(refusal(held, claim, greatest).into());
+        // A later holder can have passed the fence in a transaction that rolled back.
+        if let Some(confirmed) = held.confirm_step().now_or_never() {
+            confirmed?;
+            break (transaction, mark);
         }
-        mark = row.try_get("mark")?;
-    }
-    // A later holder can have passed the fence in a transaction that rolled back.
-    held.check()?;
+        transaction.rollback().await?;
+        held.confirm_step().await?;
+    };
 
     let result = OPEN_POOLS.scope(open, work(&mut transaction)).await?;
     let row = match transaction.fetch_one(CHECK).await {
@@ -131,6 +141,11 @@ mod sealed {
         fn claims(&self) -> Vec<Claim>;
 
         fn check(&self) -> Result<(), crate::Error>;
+
+        /// Waits while the holder is suspended.
+        fn confirm_step(&self) -> futures::future::BoxFuture<'_, Result<(), crate::Error>> {
+            Box::pin(std::future::ready(self.check()))
+        }
     }
 }
 
@@ -151,6 +166,10 @@ impl<F: Form> Claims for Guard<F> {
     fn check(&self) -> Result<(), Error> {
         Guard::check(self)
     }
+
+    fn confirm_step(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.confirm_with(Held::confirm_step).boxed()
+    }
 }
 
 impl<F: Form> Claims for GuardSet<F> {
@@ -160,6 +179,15 @@ impl<F: Form> Claims for GuardSet<F> {
 
     fn check(&self) -> Result<(), Error> {
         GuardSet::check(self)
+    }
+
+    fn confirm_step(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            for guard in self.iter() {
+                guard.confirm_step().await?;
+            }
+            Ok(())
+        })
     }
 }
 
@@ -202,6 +230,11 @@ fn refusal(held: &impl Claims, Claim { name, token, .. }: &Claim, greatest: i64)
 tokio::task_local! {
     /// Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked.
     static OPEN_POOLS: Vec<usize>;
+}
+
+/// Whether the calling task runs the work of a fenced transaction.
+pub(crate) fn is_open() -> bool {
+    OPEN_POOLS.try_with(|_| ()).is_ok()
 }
 
 /// Slot in the row of a lock. A semaphore of the same name has the slots from 0.

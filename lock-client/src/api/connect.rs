@@ -32,6 +32,10 @@ use crate::shell::state::{Observer, StateChange};
 
 /// Longest name of a client or host in the protocol.
 const IDENTITY_MAX_BYTES: usize = 255;
+/// How often a session that has opened late looks for its first renewal.
+const RENEWAL_CHECK: Duration = Duration::from_millis(2);
+/// How often [`LockClient::until_lease_is_fresh`] looks at the lease.
+const FRESH_CHECK: Duration = Duration::from_millis(20);
 
 /// The recovery group and its hook, or why the group's name is not valid.
 type Recovery = Result<RecoveryHook, NameError>;
@@ -89,8 +93,9 @@ impl Builder {
 
     /// Requested lease, between [`LEASE_MIN`] and [`LEASE_MAX`]. Default: 15 s.
     ///
-    /// The client keeps its locks if it is cut off from the servers for less than the lease. If the
-    /// client crashes, its locks stay taken until the lease ends.
+    /// A guard is sure to survive an outage of 65 % of the lease, and a longer one with an
+    /// [outage grace](crate::LockGuard::set_outage_grace). If the client crashes,
+    /// its locks stay taken until the lease ends.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(LEASE_MIN, LEASE_MAX);
@@ -252,7 +257,7 @@ impl Builder {
                 let search = Search { opening, options, started, limit: self.connect_timeout };
                 let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
-                    Ok(connected) => return connected,
+                    Ok(connected) => return Ok(with_fresh_lease(connected?).await),
                     // The thread of the shared connection has ended with its last session.
                     Err(_) if !is_first && started.elapsed() < self.connect_timeout => {}
                     Err(_) => return Err(ConnectError::ThreadEnded),
@@ -326,6 +331,33 @@ impl Builder {
     fn opening(&self) -> Opening {
         let identity = ClientIdentity { client: cut(&self.name), host: cut(&host_name()), pid: std::process::id() };
         Opening::without_nonce(u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX), identity)
+    }
+}
+
+/// The lease counts from the first attempt to open the session (L3). If much of it is gone, this waits for the first
+/// renewal, which the clerk sends at once. The wait ends with the lease.
+async fn with_fresh_lease(client: LockClient) -> LockClient {
+    let shared = client.shared();
+    let (left, first_ns) = shared.lease.left_and_deadline();
+    if left < shared.lease_length() / 10 * 7 {
+        while matches!(shared.lease.left_and_deadline(), (left, until_ns) if until_ns == first_ns && !left.is_zero()) {
+            shared.sleep(RENEWAL_CHECK).await;
+        }
+    }
+    client
+}
+
+impl LockClient {
+    /// Waits until three fifths of the lease are left, or the session has ended. Directly after an outage, a grant can
+    /// arrive before the renewal. A slow cluster never leaves that much, so a lease that lasts for its length counts, too.
+    #[doc(hidden)]
+    pub async fn until_lease_is_fresh(&self) {
+        let (shared, mut in_force_for) = (self.shared(), Duration::ZERO);
+        let lease = shared.lease_length();
+        while shared.lease.left() < lease / 5 * 3 && in_force_for < lease && !shared.is_over() && !self.is_inherited() {
+            shared.sleep(FRESH_CHECK).await;
+            in_force_for = if shared.lease.left().is_zero() { Duration::ZERO } else { in_force_for + FRESH_CHECK };
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Jobs that run once per period (L35), and the outcomes of their runs (L39).
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{
     BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, Mark, Marked, Mode, PERMIT_REVISION, Period,
-    RunOutcome, Schedule, SetMark, TEAM_REVISION,
+    RunOutcome, Schedule, SetMark, TEAM_REVISION, lease_margin,
 };
 
 use crate::api::client::LockClient;
@@ -40,18 +40,25 @@ pub struct RunRequest {
     /// Schedule of the job, if it has one.
     pub schedule: Option<Schedule>,
     reports_end: bool,
+    grace: Duration,
 }
 
 impl RunRequest {
     /// A run as [`LockClient::run_once`] asks for it.
     pub fn new(period: Period, retry: Retry) -> Self {
-        RunRequest { period, retry, schedule: None, reports_end: false }
+        RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO }
     }
 
     /// Lets the cluster report the job as overdue, and keep its mark until an operator deletes it.
     #[must_use]
     pub fn with_schedule(self, schedule: Schedule) -> Self {
         RunRequest { schedule: Some(schedule), ..self }
+    }
+
+    /// Gives the run's guard an [outage grace](LockGuard::set_outage_grace), from before the period is marked.
+    #[must_use]
+    pub fn with_outage_grace(self, grace: Duration) -> Self {
+        RunRequest { grace, ..self }
     }
 
     /// Promises a call of [`Run::end`] or [`Run::succeeded`]. A run that ends without one then counts as
@@ -138,10 +145,14 @@ impl LockClient {
     /// See [`OnceError`]. The caller must not run the job.
     pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
         let name = name.as_ref();
-        let Some(guard) = self.try_acquire(name, Mode::Exclusive).await? else {
-            return Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())));
-        };
-        Ok(guard.begin_run(&request).await?.map_or_else(Once::Done, Once::Run))
+        while let Some(mut guard) = self.try_acquire(name, Mode::Exclusive).await? {
+            guard.set_outage_grace(request.grace);
+            // The lease can run out between the grant and this step.
+            if request.grace.is_zero() || !guard.is_lost() {
+                return Ok(guard.begin_run(&request).await?.map_or_else(Once::Done, Once::Run));
+            }
+        }
+        Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())))
     }
 
     /// The latest run of a job. It needs only the right to acquire the name. Without the right to list
@@ -173,7 +184,8 @@ impl Run {
     }
 
     /// Reports that the job is done. With [`Retry::AfterFailure`] this marks the period. With
-    /// [`Retry::Never`] the period is marked already, so a report that fails is no error.
+    /// [`Retry::Never`] the period is marked already, so a report that fails is no error. The call waits through
+    /// an outage like [`Run::end`].
     ///
     /// # Errors
     /// See [`OnceError`]. Another caller may then run the job again.
@@ -182,22 +194,36 @@ impl Run {
         if self.retry == Retry::AfterFailure {
             return report.await;
         }
-        if let Ok(shared) = self.guard.exclusive_session() {
+        if self.guard.has_grace() {
+            drop(report.await);
+        } else if let Ok(shared) = self.guard.exclusive_session() {
             // The wait ends before the lease. Otherwise the caller would report a loss for finished work.
-            let limited = async { shared.within(self.guard.time_left() / 2, report).await.ok_or(()) };
-            drop(shared.confine((), limited).await);
+            let left = self.guard.time_left();
+            let limit = left - lease_margin(shared.lease_length()).min(left / 2);
+            drop(shared.confine((), async { shared.within(limit, report).await.ok_or(()) }).await);
         }
         Ok(())
     }
 
     /// Reports the outcome. The first one stays. With [`Retry::AfterFailure`], a success marks the
-    /// period. Members of earlier versions store only that mark.
+    /// period. Members of earlier versions store only that mark. During an outage, the call repeats its
+    /// request until the guard is lost.
     ///
     /// # Errors
     /// See [`OnceError`].
     pub async fn end(&self, outcome: RunOutcome) -> Result<(), OnceError> {
+        let ended_ms = ms_since_1970(SystemTime::now());
+        self.guard.until_answered(|| self.report(outcome, ended_ms)).await
+    }
+
+    /// Like [`Run::end`] for a failure, but makes only one attempt.
+    pub(crate) async fn fail_promptly(&self) -> Result<(), OnceError> {
+        self.report(RunOutcome::Failed { status: None }, ms_since_1970(SystemTime::now())).await
+    }
+
+    async fn report(&self, outcome: RunOutcome, ended_ms: u64) -> Result<(), OnceError> {
         let shared = self.guard.exclusive_session()?;
-        let (session, number, ended_ms) = (shared.session_id(), self.number, ms_since_1970(SystemTime::now()));
+        let (session, number) = (shared.session_id(), self.number);
         let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
         let ask = async |service: Service| service.end_run(context(), end.clone()).await;
         let is_stored = match shared.ask(TEAM_REVISION, ask).await {
@@ -215,23 +241,47 @@ impl Run {
 
 impl LockGuard {
     /// The second step of [`LockClient::run_once_with`], for a caller that has acquired the exclusive
-    /// lock itself. Returns the run, or the mark that ends after the start of the period.
+    /// lock itself. Returns the run, or the mark that ends after the start of the period. During an outage, the
+    /// call repeats its request until the guard is lost.
     ///
     /// # Errors
     /// See [`OnceError`].
-    pub async fn begin_run(self, request: &RunRequest) -> Result<Result<Run, Mark>, OnceError> {
-        let RunRequest { period, retry, schedule, reports_end } = request.clone();
+    pub async fn begin_run(mut self, request: &RunRequest) -> Result<Result<Run, Mark>, OnceError> {
+        let RunRequest { period, retry, schedule, reports_end, grace } = request.clone();
+        self.set_outage_grace(grace);
         let (shared, started) = (self.exclusive_session()?, SystemTime::now());
         let mark = self.attempt(&shared, period, started);
         let (number, marks_on_success) = (mark.number, retry == Retry::AfterFailure);
         let begin = BeginRun { mark, schedule, marks_on_success, reports_end };
-        let other = match begin_run(&shared, &begin).await {
-            Err(CallError::UnknownCall) => {
-                set_mark(&shared, SetMark { only_check: marks_on_success, ..begin.mark }).await?
+        let ask = || async {
+            match begin_run(&shared, &begin).await {
+                Err(CallError::UnknownCall) => {
+                    set_mark(&shared, SetMark { only_check: marks_on_success, ..begin.mark.clone() }).await
+                }
+                begun => other_mark(begun.map_err(QueryError::from)?.marked),
             }
-            begun => other_mark(begun.map_err(QueryError::from)?.marked)?,
         };
-        Ok(other.map_or_else(|| Ok(Run { guard: self, period, started, retry, number }), Err))
+        if let Some(other) = self.until_answered(ask).await? {
+            return Ok(Err(other));
+        }
+        // After an outage, this answer can come before that of the renewal.
+        if self.has_grace() {
+            self.confirm().await.map_err(|_| OnceError::NotHeld)?;
+        }
+        Ok(Ok(Run { guard: self, period, started, retry, number }))
+    }
+
+    /// Repeats a request that gets no answer, until the guard is lost.
+    async fn until_answered<T, F>(&self, ask: impl Fn() -> F) -> Result<T, OnceError>
+    where
+        F: Future<Output = Result<T, OnceError>>,
+    {
+        loop {
+            match ask().await {
+                Err(OnceError::Query(QueryError::NoPrimary { .. })) if !self.is_lost() => {}
+                answer => return answer,
+            }
+        }
     }
 
     /// Marks a period as done for the name of this exclusive lock, without an outcome.

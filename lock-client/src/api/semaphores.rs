@@ -15,7 +15,7 @@ use crate::shell::connection::line::Service;
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
-use crate::shell::validity::{self, Loss};
+use crate::shell::validity::{Loss, Standing};
 
 /// Why a permit was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -238,9 +238,27 @@ impl Permit {
         self.semaphore.client.is_inherited()
     }
 
-    /// Resolves when the permit is invalid, like [`crate::LockGuard::lost`].
+    /// Resolves when the permit is lost, like [`crate::LockGuard::lost`].
     pub async fn lost(&self) {
-        validity::lost(&self.semaphore.client.shared().lease, || self.is_valid()).await;
+        self.held.until(Standing::Lost).await;
+    }
+
+    /// Like [`crate::LockGuard::set_outage_grace`].
+    pub fn set_outage_grace(&mut self, grace: Duration) {
+        self.held.set_outage_grace(grace);
+    }
+
+    /// Like [`crate::LockGuard::is_lost`].
+    pub fn is_lost(&self) -> bool {
+        self.held.standing() == Standing::Lost
+    }
+
+    /// Like [`crate::LockGuard::confirm`].
+    ///
+    /// # Errors
+    /// The permit is lost.
+    pub async fn confirm(&self) -> Result<(), Loss> {
+        if self.held.until(Standing::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
     }
 
     /// Like [`crate::LockGuard::finish`].

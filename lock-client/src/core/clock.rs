@@ -16,4 +16,9 @@ impl Clocks {
     pub fn lead_ns(&self) -> i64 {
         self.real_ns.wrapping_sub(self.boot_ns).cast_signed()
     }
+
+    /// How far real time has stepped forward since it had this lead, ns. 0 after a step back.
+    pub(crate) fn step_ns(&self, lead_ns: i64) -> u64 {
+        u64::try_from(self.lead_ns().saturating_sub(lead_ns)).unwrap_or(0)
+    }
 }

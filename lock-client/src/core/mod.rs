@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod exchange;
 pub(crate) mod follower;
+pub(crate) mod grace;
 pub(crate) mod heat;
 pub(crate) mod opening;
 pub(crate) mod outbox;

@@ -6,12 +6,14 @@
 //! are harmless. It also ends the lease early by a margin, because its clock may be slow.
 //!
 //! ```text
-//!           deadline passed, or real time ran ahead
+//!                       deadline passed
 //!    Live ─────────────────────────────────────────▶ Suspended
 //!     ▲                                                 │
 //!     └──────────── a later keep-alive answered ────────┘
 //! ```
 //! If the server answers `SessionGone` in either state, the session is lost.
+//!
+//! A forward step of real time counts as elapsed time, because the machine may have stood still (L9).
 //!
 //! If a renewal arrives after the deadline, the session is first suspended and then resumed, even
 //! if no timer noticed the deadline. So guards that were invalid for a moment stay invalid.
@@ -51,7 +53,8 @@ pub struct Session {
     lead_ns: i64,
     live: bool,
     next_stamp: u64,
-    last_sent_ns: Option<u64>,
+    /// The clocks at the last keep-alive. `None` if the next one is due at once.
+    last_sent: Option<Clocks>,
     /// Number of silent servers that the client has left since the last answer to a keep-alive.
     silent: u32,
     /// Longest recent time that a primary took to commit and answer a keep-alive or the open, ns. It
@@ -80,7 +83,7 @@ impl Session {
             lead_ns: first_sent.lead_ns(),
             live: true,
             next_stamp: 1,
-            last_sent_ns: None,
+            last_sent: None,
             silent: 0,
             answer_time_ns: 0,
             sent: BTreeMap::new(),
@@ -112,16 +115,21 @@ impl Session {
         self.deadline_ns
     }
 
-    /// The lease is in force only while [`Clocks::lead_ns`] is at most this value, ns.
-    pub fn lead_max_ns(&self) -> i64 {
-        self.lead_ns.saturating_add_unsigned(self.margin_ns)
+    /// [`Clocks::lead_ns`] at the start of the lease, ns.
+    pub fn lead_ns(&self) -> i64 {
+        self.lead_ns
+    }
+
+    /// Boot time at which the lease runs out, after the steps of real time so far, ns.
+    pub(crate) fn end_ns(&self, now: Clocks) -> u64 {
+        self.deadline_ns.saturating_sub(now.step_ns(self.lead_ns))
     }
 
     /// A keep-alive to send now.
     pub fn keep_alive(&mut self, now: Clocks, floor: RequestNumber) -> KeepAlive {
         let stamp = self.next_stamp;
         self.next_stamp += 1;
-        self.last_sent_ns = Some(now.boot_ns);
+        self.last_sent = Some(now);
         self.sent.insert(stamp, now);
         if self.sent.len() > STAMPS_MAX {
             self.sent.pop_first();
@@ -142,7 +150,8 @@ impl Session {
         let stamp = newest.filter(|_| mutant::is(Mutant::AnyStamp)).unwrap_or(stamp);
         let Some(sent) = self.sent.get(&stamp).copied() else { return change };
         self.on_answered(now.boot_ns.saturating_sub(sent.boot_ns));
-        let sent = if mutant::is(Mutant::LeaseFromAnswer) { now } else { sent };
+        let is_late = mutant::is(Mutant::LeaseFromAnswer) || (!self.live && mutant::is(Mutant::GraceIgnoresExpiry));
+        let sent = if is_late { now } else { sent };
         self.sent = self.sent.split_off(&(stamp + 1));
         self.silent = 0;
         debug_assert!(sent.boot_ns <= now.boot_ns, "a lease must not begin in the future (L2)");
@@ -175,8 +184,9 @@ impl Session {
         self.timeout(least * (1 << self.silent.min(2)))
     }
 
-    /// Suspends the session if its lease has run out.
+    /// Suspends the session if its lease has run out. After a step of real time, a keep-alive is due at once.
     pub fn on_time(&mut self, now: Clocks) -> LeaseChange {
+        self.last_sent.take_if(|sent| now.step_ns(sent.lead_ns()) > self.margin_ns / 2);
         let suspended = self.live && !self.holds(now);
         if suspended {
             self.live = false;
@@ -189,7 +199,7 @@ impl Session {
     /// time, so that a new primary does not get the keep-alives of all sessions together.
     pub fn on_connected(&mut self) {
         if !self.sent.is_empty() || !self.live {
-            self.last_sent_ns = None;
+            self.last_sent = None;
         }
         self.sent.clear();
     }
@@ -209,7 +219,7 @@ impl Session {
     /// unanswered, the interval is a tenth of the lease.
     pub(crate) fn next_keep_alive_ns(&self, interval_ns: u64) -> u64 {
         let interval_ns = if self.sent.is_empty() { interval_ns } else { self.lease_ns / 10 };
-        self.last_sent_ns.map_or(0, |sent_ns| sent_ns.saturating_add(interval_ns))
+        self.last_sent.map_or(0, |sent| sent.boot_ns.saturating_add(interval_ns))
     }
 
     /// Boot time after which the client leaves the server because a keep-alive is unanswered, ns.
@@ -224,7 +234,7 @@ impl Session {
     }
 
     fn holds(&self, now: Clocks) -> bool {
-        now.boot_ns < self.deadline_ns && now.lead_ns() <= self.lead_max_ns()
+        now.boot_ns < self.end_ns(now)
     }
 }
 
@@ -294,6 +304,18 @@ pub(crate) mod tests {
         let mut session = session();
         let sent = session.keep_alive(at(101), RequestNumber(1));
         assert_eq!(session.on_renewed(sent.stamp, at(120)), LeaseChange { suspended: true, resumed: false });
+    }
+
+    #[test]
+    fn l9_a_step_of_real_time_counts_as_elapsed_time_and_makes_a_keep_alive_due() {
+        let mut session = session();
+        let sent = session.keep_alive(at(101), RequestNumber(1));
+        session.on_renewed(sent.stamp, at(101));
+        let stepped = |seconds| Clocks { real_ns: at(seconds + 2).real_ns, ..at(seconds) };
+        assert_eq!(session.on_time(stepped(102)), LeaseChange::default());
+        assert_eq!((session.end_ns(stepped(102)), session.next_keep_alive_ns(SECOND)), (108 * SECOND, 0));
+        assert_eq!(session.end_ns(Clocks { real_ns: 0, ..at(102) }), 110 * SECOND, "a step back adds nothing");
+        assert!(session.on_time(stepped(108)).suspended);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Whether the lease is in force, for the guards and the locks.
 //!
 //! A **lease term** ends when the lease runs out, and when the session is closed or lost. A guard
-//! belongs to the lease term in which it was made, and dies with that term.
+//! belongs to the lease term in which it was made, and dies with that term. A guard with an outage
+//! grace lives on while [`Outages`] has no outage that is too long for it (C14).
 //!
 //! The order of the atomic accesses matters. At the end of a term the writer clears the deadline and
 //! then increases the term. The deadline is extended later.
@@ -10,18 +11,22 @@
 //!   of an old deadline.
 //! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an
 //!   extended deadline never makes a guard of an old term valid.
+//! - [`Outages`] learns of the end of a term before the term increases, and of the end of the outage
+//!   before the deadline is extended. So a guard whose grace is over never reports the new deadline.
 //!
-//! If real time runs ahead of boot time, guards become invalid at once. The clerk ends the lease
+//! If a step of real time uses up the lease, guards become invalid at once. The clerk ends the lease
 //! term when it looks at the clocks next, within a tenth of the lease. If real time is set back
 //! before that, the guards become valid again. This is harmless, because the lease did not run out
 //! in boot time.
 
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use crate::core::grace::{Grace, Outages};
 use crate::fork::Origin;
 use crate::shell::clock::{Clock, Clocks};
 use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use crate::shell::sync::{Notify, until};
+use crate::shell::sync::{Notify, unpoisoned, until};
 
 /// Interval at which a task that waits for a change of the lease reads the clocks.
 pub(crate) const LOOK: Duration = Duration::from_millis(500);
@@ -47,8 +52,10 @@ pub(crate) struct Lease {
     /// The client is closing its locks. If the lease runs out and is renewed meanwhile, the locks
     /// must not join the new term. Otherwise they would serve users while the revoke hooks run.
     closing: AtomicBool,
-    /// The lease is in force only while [`Clocks::lead_ns`] is at most this value, ns.
-    lead_max_ns: AtomicI64,
+    /// [`Clocks::lead_ns`] at the start of the lease, ns.
+    lead_ns: AtomicI64,
+    /// No other mutex is taken while this one is held.
+    outages: Mutex<Outages>,
     /// The program has dropped its last handle of the client. The session ends with the last guard.
     orphaned: AtomicBool,
     /// Notified when a lease term ends, when the lease is in force again, and when a grant ends by
@@ -64,8 +71,12 @@ impl Lease {
     /// Extends the lease to `deadline_ns`. Returns true if the old deadline had passed and the
     /// lease term has not ended. In that case a user may have found the lease over, and may be
     /// waiting for a lock that is free. Does nothing after [`Lease::end`].
-    pub(crate) fn extend(&self, deadline_ns: u64, lead_max_ns: i64) -> bool {
-        self.lead_max_ns.store(lead_max_ns, Ordering::Release);
+    pub(crate) fn extend(&self, deadline_ns: u64, lead_ns: i64) -> bool {
+        self.lead_ns.store(lead_ns, Ordering::Release);
+        if self.deadline_ns.load(Ordering::SeqCst) == 0 {
+            let mut outages = self.outages();
+            outages.on_resumed(self.clock.boot_ns());
+        }
         let Ok(before_ns) = self.set_deadline(deadline_ns) else { return false };
         if before_ns == 0 {
             self.changed.notify_waiters();
@@ -88,6 +99,7 @@ impl Lease {
     /// not start a guard in this term, because the locks are being closed.
     pub(crate) fn end(&self) -> u64 {
         self.deadline_ns.store(ENDED_NS, Ordering::SeqCst);
+        self.outages().on_ended();
         self.end_term()
     }
 
@@ -97,6 +109,8 @@ impl Lease {
         // An error means that the lease has ended for good.
         if let Ok(deadline_ns) = self.set_deadline(0) {
             self.lapsed_deadline_ns.fetch_max(deadline_ns, Ordering::SeqCst);
+            let term = self.term();
+            self.outages().on_suspended(term, deadline_ns);
         }
         let term = self.term.fetch_add(1, Ordering::SeqCst) + 1;
         if !self.closing.load(Ordering::SeqCst) {
@@ -110,6 +124,7 @@ impl Lease {
     /// flush during a close. Call [`Lease::on_locks_closed`] when every lock is closed.
     pub(crate) fn end_guards(&self) -> u64 {
         self.closing.store(true, Ordering::SeqCst);
+        self.outages().on_ended();
         let term = self.term.fetch_add(1, Ordering::SeqCst) + 1;
         self.changed.notify_waiters();
         term
@@ -124,6 +139,33 @@ impl Lease {
     #[inline]
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire)
+    }
+
+    fn outages(&self) -> MutexGuard<'_, Outages> {
+        unpoisoned(self.outages.lock())
+    }
+
+    /// Whether a use that began in the lease term `began` is lost in the lease term `term`.
+    #[inline]
+    pub(crate) fn has_lost(&self, began: u64, grace: Grace, term: u64) -> bool {
+        began < term && (grace.is_none() || self.origin.is_forked() || self.has_ended_grace(began, grace))
+    }
+
+    fn has_ended_grace(&self, began: u64, grace: Grace) -> bool {
+        let outages = self.outages();
+        outages.has_ended() || outages.has_outlasted(began, grace, self.clock.boot_ns())
+    }
+
+    /// Whether an outage since the lease term `began` has lasted as long as the grace.
+    pub(crate) fn has_outlasted(&self, began: u64, grace: Grace) -> bool {
+        // The clock is read while the mutex is held, so that the result never changes back.
+        let outages = self.outages();
+        outages.has_outlasted(began, grace, self.clock.boot_ns())
+    }
+
+    /// Boot time at which the current outage outlasts this grace, ns.
+    pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
+        self.outages().end_of_grace_ns(grace)
     }
 
     pub(crate) fn lapsed_deadline_ns(&self) -> u64 {
@@ -152,7 +194,7 @@ impl Lease {
     /// [`Lease::left`], and the boot time at which it ends, ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns();
-        (left(deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
+        (left(deadline_ns, self.lead_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
     }
 
     /// Waits until the condition holds. It is checked after each notification of `changed`.
@@ -184,11 +226,8 @@ impl Lease {
 }
 
 /// How long the lease is in force from now on. A `deadline_ns` of 0 means that it is not.
-fn left(deadline_ns: u64, lead_max_ns: i64, now: Clocks) -> Duration {
-    if now.lead_ns() > lead_max_ns {
-        return Duration::ZERO;
-    }
-    Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns))
+fn left(deadline_ns: u64, lead_ns: i64, now: Clocks) -> Duration {
+    Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns).saturating_sub(now.step_ns(lead_ns)))
 }
 
 #[cfg(test)]
@@ -197,7 +236,7 @@ mod tests {
 
     impl Lease {
         pub(crate) fn valid_for(&self, term: u64) -> Duration {
-            crate::shell::validity::time_left(self, Some(term), |_| true)
+            crate::shell::validity::time_left(self, Some((term, Grace::NONE)), |_| true)
         }
     }
 
@@ -271,8 +310,9 @@ mod tests {
     }
 
     #[test]
-    fn real_time_that_runs_too_far_ahead_makes_a_guard_invalid() {
-        let now = Clocks::now();
-        assert_eq!(left(u64::MAX, now.lead_ns() - 1_000_000, now), Duration::ZERO);
+    fn l9_a_step_of_real_time_shortens_the_time_that_is_left() {
+        let now = Clocks { boot_ns: 1_000, real_ns: 5_000 };
+        let left_ns = [4_100, 4_000, 3_900, 2_000].map(|lead_ns| left(2_000, lead_ns, now).as_nanos());
+        assert_eq!(left_ns, [1_000, 1_000, 900, 0]);
     }
 }

@@ -67,6 +67,8 @@ impl SharedSession for SessionParts {
         self.shared.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.locks.settle_all();
         self.permits.wake_all();
+        // The grace of a suspended guard may be over.
+        self.shared.lease.changed.notify_waiters();
     }
 
     fn promise_end_ns(&self) -> Option<u64> {
@@ -128,7 +130,7 @@ impl SharedSession for SessionParts {
     fn extend(&self) {
         let has_lapsed = {
             let session = self.shared.session.lock();
-            session.is_live() && self.shared.lease.extend(session.deadline_ns(), session.lead_max_ns())
+            session.is_live() && self.shared.lease.extend(session.deadline_ns(), session.lead_ns())
         };
         if has_lapsed {
             self.settle_all();

@@ -66,7 +66,7 @@ impl ClerkContext {
 impl Shared {
     pub(crate) fn new(session: Session, context: &ClerkContext, clock: Clock) -> Arc<Self> {
         let lease = Arc::new(Lease::new(clock));
-        lease.extend(session.deadline_ns(), session.lead_max_ns());
+        lease.extend(session.deadline_ns(), session.lead_ns());
         Arc::new(Shared {
             opened: session.as_opened(),
             lease,
@@ -96,7 +96,7 @@ impl Shared {
         self.inbox.add(self.session_id(), &self.is_in_inbox);
     }
 
-    /// A lock or permit has stale users until this boot time, ns. The clerk lets it settle then.
+    /// A lock or permit has stale or suspended users until this boot time, ns. The clerk lets it settle then.
     pub(crate) fn on_stale(&self, until_ns: u64) {
         if self.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
             self.wake_clerk();

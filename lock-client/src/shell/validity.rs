@@ -3,14 +3,17 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::core::grace::Grace;
+use crate::core::session::nanoseconds;
 use crate::core::session_events::Stage;
-use crate::shell::lease::Lease;
+use crate::shell::lease::{LOOK, Lease};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
+use crate::shell::sync::until;
 
 /// How long a use is valid from now on. Zero if it is invalid.
 ///
-/// `term` is the lease term of the use. A revoke hook has none, because it may run in any term.
+/// `term` is the lease term of the use, with its grace. A revoke hook has none, because it may run in any term.
 /// `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result
 /// ends, so that it can record a promise.
 ///
@@ -21,9 +24,9 @@ use crate::shell::sync::atomic::{AtomicBool, Ordering};
 /// 2. The term is checked again after the promise. A close ends the term before it looks for promises.
 ///    So it finds each promise that this function reports.
 #[inline]
-pub(crate) fn time_left(lease: &Lease, term: Option<u64>, is_granted: impl FnOnce(u64) -> bool) -> Duration {
+pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: impl FnOnce(u64) -> bool) -> Duration {
     let (left, until_ns) = lease.left_and_deadline();
-    let is_current = || term.is_none_or(|term| term == lease.term());
+    let is_current = || term.is_none_or(|(term, grace)| !lease.has_lost(term, grace, lease.term()));
     if !left.is_zero() && is_current() && is_granted(until_ns) && is_current() { left } else { Duration::ZERO }
 }
 
@@ -39,14 +42,14 @@ impl Validity {
         Validity { has_ended: const { AtomicBool::new(false) } }
     }
 
-    /// The result of `time_left`, or zero if an earlier result was zero.
+    /// The result of `time_left`, or zero if an earlier result was zero and the use has no grace.
     #[inline]
-    pub(crate) fn check(&self, time_left: impl FnOnce() -> Duration) -> Duration {
+    pub(crate) fn check(&self, grace: Grace, time_left: impl FnOnce() -> Duration) -> Duration {
         if self.has_ended.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
         let left = time_left();
-        if left.is_zero() {
+        if left.is_zero() && grace.is_none() {
             self.has_ended.store(true, Ordering::Relaxed);
         }
         left
@@ -61,6 +64,49 @@ pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
     };
     // In a forked process the use is invalid, too.
     lease.origin.confine((), invalid).await.ok();
+}
+
+/// Whether a guard or permit can be used (C14).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Valid,
+    Suspended,
+    Lost,
+}
+
+impl Standing {
+    /// `has_ended` returns whether the lease or the grant has ended for this use for good.
+    pub(crate) fn of(grace: Grace, is_valid: bool, has_ended: impl FnOnce() -> bool) -> Self {
+        match is_valid {
+            true => Standing::Valid,
+            false if grace.is_none() || has_ended() => Standing::Lost,
+            false => Standing::Suspended,
+        }
+    }
+
+    /// Resolves when the standing is `wanted` or lost. Returns whether it is valid. `on_stale` lets the clerk
+    /// notify [`Lease::changed`] at a boot time in ns.
+    pub(crate) async fn until(
+        wanted: Standing,
+        (lease, grace): (&Lease, Grace),
+        standing: impl Fn() -> Standing,
+        on_stale: impl Fn(u64),
+    ) -> bool {
+        let mut last = Standing::Lost;
+        let is_reached = || {
+            last = standing();
+            if last == Standing::Suspended {
+                // Without an outage, the clerk has not seen the end of the lease, and may never see it.
+                on_stale(lease.end_of_grace_ns(grace).unwrap_or_else(|| lease.clock.boot_ns() + nanoseconds(LOOK)));
+            }
+            last == wanted || last == Standing::Lost
+        };
+        let reached = async {
+            until(&lease.changed, is_reached).await;
+            Ok(())
+        };
+        lease.origin.confine((), reached).await.is_ok() && last == Standing::Valid
+    }
 }
 
 /// Why a guard or permit is invalid.

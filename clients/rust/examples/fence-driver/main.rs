@@ -1,6 +1,8 @@
-//! Runs the lines of the scenarios in tests/fencing with sqlx. The argument `checks` runs the other tests.
+//! Runs the lines of the scenarios in tests/fencing with sqlx. The argument `checks` runs the other tests,
+//! and `import` the job of the outage tests.
 
 mod checks;
+mod import;
 
 use std::env;
 
@@ -16,7 +18,11 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 async fn main() -> Result<(), Failure> {
     let (client, url) = (Client::new()?, env::var("DATABASE_URL")?);
     let connect = || PgPoolOptions::new().test_before_acquire(false).connect_lazy(&url);
+    let arguments: Vec<String> = env::args().collect();
     let (mut pool, mut guard) = (connect()?, None);
+    if let [_, "import", name, lease_ms, grace_ms] = *Vec::from_iter(arguments.iter().map(String::as_str)) {
+        return import::run(&pool, name, lease_ms, grace_ms).await;
+    }
     if env::args().any(|argument| argument == "checks") {
         // A spawned future must be Send, like the handler of a web server.
         return tokio::spawn(checks::run(client, pool)).await?;

@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 
 use lock_client::cores::{after_losses, end_grant};
 use lock_client::{
-    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
-    WatchedLock,
+    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, TRANSFER_MAX,
+    Ticket, WatchedLock,
 };
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, ErrorKind, EventKind, Held, Purpose, Request, Sessions, Wait};
+use super::{Error, ErrorKind, EventKind, Held, Loss, Patience, Purpose, Request, Sessions, Wait};
 
 /// Longest wait for the answer to a claim whose timeout is 0.
 const CLAIM_TRY_MAX: Duration = Duration::from_secs(5);
 
 impl Sessions {
-    /// Acquires a single lock if it is cached and free. Never waits.
+    /// Acquires a single lock if it is cached and free, without an outage grace. Never waits.
     pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
-        let held = Held::new(Guard::Lock(guard), Arc::clone(&self.blocks));
+        let held = Held::new(Guard::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
         (purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block))).then_some(held)
     }
 
@@ -36,14 +36,8 @@ impl Sessions {
     ///
     /// # Errors
     /// The kind is `Timeout` if the wait has ended, and after a try only if a lock is in use.
-    pub async fn acquire(
-        &self,
-        request: &Request,
-        purpose: Purpose,
-        wait: Wait,
-        started: Instant,
-    ) -> Result<Vec<Held>, Error> {
-        let warning = &Once::new();
+    pub async fn acquire(&self, request: &Request, purpose: Purpose, patience: Patience) -> Result<Vec<Held>, Error> {
+        let (Patience { wait, started, grace, .. }, warning) = (patience, &Once::new());
         let attempt = |session: Arc<Session>| async move {
             if purpose == Purpose::MaybeNestedBlock {
                 self.after_lost_blocks_or_lease(&session, request, wait, started, warning).await?;
@@ -59,7 +53,8 @@ impl Sessions {
                     self.passing(&session, &request.locks, acquire).await?
                 };
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
-                let held = guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold));
+                let held =
+                    guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold, grace));
                 let held = held.collect::<Result<Vec<_>, _>>()?;
                 let is_kept = || held.iter().all(|held| held.keep_for_block(|block| !block.is_lost()));
                 let may_begin = match purpose {
@@ -67,12 +62,12 @@ impl Sessions {
                     Purpose::Block => is_kept() && self.excluding(&request.locks).is_none(),
                     Purpose::NestedBlock | Purpose::MaybeNestedBlock => is_kept(),
                 };
-                if may_begin {
+                if may_begin && !held.iter().any(has_missed_grace) {
                     return Ok(held);
                 }
             }
         };
-        self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
+        self.call_within(patience, attempt).await.map_err(|error| request.named(error))
     }
 
     /// Claims a parked lock. If the session is lost meanwhile, the claim is repeated in a new session.
@@ -84,9 +79,11 @@ impl Sessions {
         ticket: &Ticket,
         max_hold: Option<Duration>,
         purpose: Purpose,
-        wait: Wait,
-        started: Instant,
+        patience: Patience,
     ) -> Result<Held, Error> {
+        let Patience { wait, started, grace, search } = patience;
+        // The time of a parked lock stands still during an outage.
+        let search = if wait == Wait::Unlimited { search.max(TRANSFER_MAX) } else { search };
         let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache: None, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
@@ -101,15 +98,18 @@ impl Sessions {
             let claimed = match wait {
                 Wait::Unlimited => client.claim(ticket).await,
                 Wait::AtMost(limit) => client.claim_timeout(ticket, limit.saturating_sub(started.elapsed())).await,
-                Wait::Try => client.claim_timeout(ticket, CLAIM_TRY_MAX).await,
+                Wait::Try => {
+                    client.claim_timeout(ticket, CLAIM_TRY_MAX.max(grace.saturating_sub(started.elapsed()))).await
+                }
             };
             let guard = claimed.map_err(|error| match error {
                 ClaimError::Acquire(error) => wait.error(error),
                 error => error.into(),
             })?;
-            self.hold(Guard::Lock(guard), &session, max_hold)
+            self.hold(Guard::Lock(guard), &session, max_hold, grace)
         };
-        let held = self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))?;
+        let held =
+            self.call_within(Patience { search, ..patience }, attempt).await.map_err(|error| request.named(error))?;
         // Unlike an acquire, a claim cannot start again if it has lost the lock already.
         let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| !block.is_lost());
         if may_begin { Ok(held) } else { Err(held.loss()) }
@@ -141,16 +141,21 @@ impl Sessions {
         name: &LockName,
         size: PermitSize,
         max_hold: Option<Duration>,
-        wait: Wait,
-        started: Instant,
+        patience: Patience,
     ) -> Result<Held, Error> {
+        let Patience { wait, started, grace, .. } = patience;
         let attempt = |session: Arc<Session>| async move {
-            let permit = permit(&session.client, name, size, wait, started).await;
-            let permit = permit.map_err(|error| wait.permit_error(error))?;
-            let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
-            self.hold(Guard::Permit(Box::new(permit)), &session, max_hold)
+            loop {
+                let permit = permit(&session.client, name, size, wait, started).await;
+                let permit = permit.map_err(|error| wait.permit_error(error))?;
+                let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
+                let held = self.hold(Guard::Permit(Box::new(permit)), &session, max_hold, grace)?;
+                if !has_missed_grace(&held) {
+                    return Ok(held);
+                }
+            }
         };
-        self.call_within(wait, started, attempt).await.map_err(|error| error.about(name))
+        self.call_within(patience, attempt).await.map_err(|error| error.about(name))
     }
 
     /// Returns the holders and waiters of a lock, with their values.
@@ -165,13 +170,24 @@ impl Sessions {
         Ok(first.unwrap_or_else(|| WatchedLock::free(name.clone())))
     }
 
-    pub(super) fn hold(&self, guard: Guard, session: &Session, max_hold: Option<Duration>) -> Result<Held, Error> {
-        let mut held = Held::new(guard, Arc::clone(&self.blocks));
+    pub(super) fn hold(
+        &self,
+        guard: Guard,
+        session: &Session,
+        max_hold: Option<Duration>,
+        grace: Duration,
+    ) -> Result<Held, Error> {
+        let mut held = Held::new(guard, grace, Arc::clone(&self.blocks));
         if let Some(max_hold) = max_hold {
             held.limit(max_hold, session.client.lease(), self.timer()?);
         }
         Ok(held)
     }
+}
+
+/// Whether the lease ran out after the grant, and before the use got its grace. The caller then acquires again.
+fn has_missed_grace(held: &Held) -> bool {
+    held.has_grace() && held.is_lost() && held.loss().loss() == Some(Loss::LeaseEnded)
 }
 
 /// Returns `None` if a try found a lock in use.

@@ -12,6 +12,8 @@ use lock_client::{
 const LIMITS: [&str; 5] =
     ["is limited to ", "the quota ", "has reached its limit", "busy: at most ", "busy: clients watch "];
 
+const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
+
 /// What the caller can do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -47,7 +49,8 @@ pub enum Loss {
     Closed,
     /// The cluster has ended the session.
     SessionLost,
-    /// The lease ended before a primary renewed it.
+    /// The lease ended before a primary renewed it. With an outage grace, the guard is suspended, the grace is
+    /// over, or the program has seen the guard invalid and has not confirmed it.
     LeaseEnded,
     /// An operator took it by force.
     Forced,
@@ -97,6 +100,8 @@ pub struct Error {
     is_outage: bool,
     loss: Option<Loss>,
     is_spent: bool,
+    /// Whether a search for a primary has failed for a cause that can pass by itself.
+    pub(super) may_pass: bool,
     /// Its `Debug` hides the secret.
     ticket: Option<Box<Ticket>>,
 }
@@ -158,6 +163,7 @@ impl Error {
             is_outage: false,
             loss: None,
             is_spent: false,
+            may_pass: false,
             ticket: None,
         }
     }
@@ -178,10 +184,24 @@ impl Error {
         Error { is_outage, ..Error::new(ErrorKind::Timeout, AcquireError::Timeout { waited, reason }) }
     }
 
+    /// The error of a use without an outage grace, or of a loss that has another cause than the lease.
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
-        let what = if is_permit { "permit of" } else { "lock" };
-        let message = format!("the {what} '{name}' is lost: {}", loss.words().1);
+        let remedy = if loss == Loss::LeaseEnded { OUTAGE_REMEDY } else { "" };
+        Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
+    }
+
+    /// `state` continues the message after the name.
+    pub(super) fn invalid_use(name: &LockName, is_permit: bool, loss: Loss, state: impl fmt::Display) -> Self {
+        let message = format!("the {} '{name}' {state}", if is_permit { "permit of" } else { "lock" });
         Error { name: Some(name.clone()), loss: Some(loss), ..Error::new(ErrorKind::Lost, message) }
+    }
+
+    /// A call inside a fenced transaction would have to wait for the end of an outage.
+    #[doc(hidden)]
+    pub fn in_transaction(name: &LockName) -> Self {
+        let message = "it is suspended, and a wait inside a fenced transaction would block the next holder; \
+            confirm it before or after the transaction";
+        Error::new(ErrorKind::Unavailable, message).about(name)
     }
 
     pub(crate) fn closed() -> Self {
@@ -226,7 +246,8 @@ impl From<ConnectError> for Error {
             ConnectError::Refused(_) => ErrorKind::Denied,
             ConnectError::Thread(_) | ConnectError::ThreadEnded => ErrorKind::Other,
         };
-        Error::new(kind, error).or_limit()
+        let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit());
+        Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, ..error }
     }
 }
 

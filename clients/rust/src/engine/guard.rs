@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lock_client::{LockGuard, Permit, Releasing, Run, RunOutcome};
+use lock_client::cores::fail_promptly;
+use lock_client::{LockGuard, Permit, Releasing, Run};
 
 use super::Error;
 
@@ -27,6 +28,31 @@ impl Guard {
             Guard::Lock(guard) => guard.loss(),
             Guard::Permit(permit) => permit.loss(),
             Guard::Run(run) => run.guard().loss(),
+        }
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        match self {
+            Guard::Lock(guard) => guard.is_lost(),
+            Guard::Permit(permit) => permit.is_lost(),
+            Guard::Run(run) => run.guard().is_lost(),
+        }
+    }
+
+    pub(crate) async fn confirm(&self) -> Result<(), lock_client::Loss> {
+        match self {
+            Guard::Lock(guard) => guard.confirm().await,
+            Guard::Permit(permit) => permit.confirm().await,
+            Guard::Run(run) => run.guard().confirm().await,
+        }
+    }
+
+    /// A run has its grace from its request.
+    pub(crate) fn set_outage_grace(&mut self, grace: Duration) {
+        match self {
+            Guard::Lock(guard) => guard.set_outage_grace(grace),
+            Guard::Permit(permit) => permit.set_outage_grace(grace),
+            Guard::Run(_) => {}
         }
     }
 
@@ -58,8 +84,10 @@ impl Guard {
     }
 
     pub(crate) async fn failed(&self) -> Result<(), Error> {
-        let Guard::Run(run) = self else { return Ok(()) };
-        Ok(run.end(RunOutcome::Failed { status: None }).await?)
+        match self {
+            Guard::Run(run) if run.guard().is_valid() => Ok(fail_promptly(run).await?),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn succeeded(&self) -> Result<(), Error> {

@@ -36,7 +36,7 @@ pub use lost_blocks::Purpose;
 pub use mutex::Mutex;
 pub use once::{Job, Turn};
 pub use process_local::ProcessLocal;
-pub use request::{Request, Wait};
+pub use request::{Patience, Request, Wait, outage_grace};
 pub(crate) use session::Session;
 pub use sessions::{Hook, Sessions};
 pub use settings::{Options, Settings, duration};

@@ -7,7 +7,7 @@ use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, 
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, EventKind, Held, Purpose, Sessions, Wait};
+use super::{Error, EventKind, Held, Patience, Purpose, Sessions, Wait};
 
 /// Warning for a job that another schedule blocks.
 const OTHER_SCHEDULE: &str = "the job is skipped, because a run with another period or offset has marked this time; \
@@ -41,7 +41,13 @@ impl Sessions {
     ///
     /// # Errors
     /// The caller must not run the job.
-    pub async fn run_once(&self, job: &Job, purpose: Purpose, is_regular: bool) -> Result<Turn, Error> {
+    pub async fn run_once(
+        &self,
+        job: &Job,
+        purpose: Purpose,
+        is_regular: bool,
+        grace: Duration,
+    ) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
         let attempt = |session: Arc<Session>| async move {
@@ -49,7 +55,7 @@ impl Sessions {
             if !may_pass && self.after_lost_blocks(&lock, Wait::Try, Instant::now(), &warning).await.is_err() {
                 return self.check_not_closed().map(|()| (session, Ok(Once::Active(None))));
             }
-            let request = RunRequest::new(job.period, retry).reporting_end();
+            let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
             let once = Box::pin(session.caching(Some(false)).run_once_with(job.name.as_str(), request));
             let once = match self.passing(&session, if may_pass { &lock } else { &[] }, once).await {
                 Err(OnceError::Acquire(error)) => return Err(Wait::Try.error(error)),
@@ -59,10 +65,11 @@ impl Sessions {
         };
         // Only the try is repeated in a new session. A later step may have marked the period, and its
         // repetition would report a run that never began.
-        let (session, once) = self.call(attempt).await.map_err(|error| error.about(&job.name))?;
+        let (session, once) =
+            self.call_within(Patience::new(Wait::Try, grace), attempt).await.map_err(|error| error.about(&job.name))?;
         Ok(match once.map_err(|error| Error::from(error).about(&job.name))? {
             Once::Run(run) => {
-                let held = self.hold(Guard::Run(Box::new(run)), &session, job.max_hold)?;
+                let held = self.hold(Guard::Run(Box::new(run)), &session, job.max_hold, grace)?;
                 // The period may be marked, so a run that must not begin is an error and not a skip.
                 let is_lost = purpose != Purpose::Guard && !held.keep_for_block(|block| !block.is_lost());
                 if is_lost || (!may_pass && self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_some()) {

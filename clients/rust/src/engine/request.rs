@@ -1,8 +1,8 @@
 //! What a program asks for, and how long it waits.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, PermitError};
+use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, PermitError};
 
 use super::settings::DURATION_MAX;
 use super::{Error, ErrorKind};
@@ -60,6 +60,33 @@ pub enum Wait {
     AtMost(Duration),
     /// Only until it is known that the lock is in use.
     Try,
+}
+
+/// How long a call waits for other holders, and for the end of an outage (C6).
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    pub(super) wait: Wait,
+    pub(super) started: Instant,
+    /// The outage grace of the use.
+    pub(super) grace: Duration,
+    /// Longest search for a primary by a call without a timeout.
+    pub(super) search: Duration,
+}
+
+impl Patience {
+    /// The patience of a call that begins now. Check the grace with [`outage_grace`] first.
+    pub fn new(wait: Wait, grace: Duration) -> Self {
+        Patience { wait, started: Instant::now(), grace, search: grace }
+    }
+}
+
+/// Checks the range of an outage grace.
+///
+/// # Errors
+/// It is above 24 hours.
+pub fn outage_grace(grace: Duration) -> Result<Duration, Error> {
+    let refusal = || Error::invalid(format!("the outage grace must be at most 24 hours, not {grace:?}"));
+    Some(grace).filter(|grace| *grace <= OUTAGE_GRACE_MAX).ok_or_else(refusal)
 }
 
 impl Wait {

@@ -13,7 +13,7 @@ use super::lost_blocks::FormerLocks;
 use super::session::Session;
 use super::status::Reporter;
 use super::timer::Timer;
-use super::{Error, ErrorKind, EventKind, Listener, Mutex, Settings, State, Wait};
+use super::{Error, ErrorKind, EventKind, Listener, Mutex, Patience, Settings, State, Wait};
 
 /// Longest wait of a close for running blocks. A shorter lease limits it, too.
 const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -169,45 +169,75 @@ impl Sessions {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.call_within(Wait::Unlimited, Instant::now(), call).await
+        self.call_within(Patience::new(Wait::Unlimited, Duration::ZERO), call).await
     }
 
-    /// Like [`Sessions::call`], but a wait that began at `started` also limits the search for a primary.
+    /// Like [`Sessions::call`], but the caller's patience decides how long an outage may last (C6).
     pub(super) async fn call_within<T, F>(
         &self,
-        wait: Wait,
-        started: Instant,
+        patience: Patience,
         call: impl Fn(Arc<Session>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
+        let Patience { wait, started, grace, search } = patience;
         loop {
-            let session = match wait {
-                Wait::AtMost(limit) => self.open_within(limit, started).await?,
-                Wait::Unlimited | Wait::Try => self.open().await?,
+            let session = match (self.current(), wait) {
+                (Some(session), _) => self.check_not_closed().map(|()| session)?,
+                (None, Wait::AtMost(limit)) => self.open_within(limit, started).await?,
+                (None, Wait::Try) => self.open_for(search.saturating_sub(started.elapsed())).await?,
+                (None, Wait::Unlimited) => self.open_for(search).await?,
             };
             match call(Arc::clone(&session)).await {
                 Err(error) if is_end_of_session(&error) => {
                     self.check_not_closed()?;
                     self.forget(&session);
                 }
+                Err(error)
+                    if wait == Wait::Try && error.kind() == ErrorKind::Unavailable && started.elapsed() < grace => {}
                 result => return result,
             }
         }
     }
 
-    async fn open_within(&self, limit: Duration, started: Instant) -> Result<Arc<Session>, Error> {
-        if let Some(session) = self.current() {
-            return Ok(session);
+    /// Whether a patient call searches again after this error.
+    fn may_search_on(&self, error: &Error) -> bool {
+        error.may_pass && !self.settings.has_connect_timeout
+    }
+
+    /// Opens a session. Searches for `limit`, or for the connect timeout if that is longer.
+    async fn open_for(&self, limit: Duration) -> Result<Arc<Session>, Error> {
+        let (began, mut opened) = (Instant::now(), self.open().await);
+        while let Err(error) = &opened
+            && self.may_search_on(error)
+            && began.elapsed() < limit
+        {
+            match self.timer()?.within(limit.saturating_sub(began.elapsed()), self.open()).await {
+                Some(next) => opened = next,
+                None => {
+                    return Err(error.clone().with_message(format_args!("the outage has lasted {limit:.0?}: {error}")));
+                }
+            }
         }
+        opened
+    }
+
+    /// Opens a session before the timeout of a call that began at `started`.
+    async fn open_within(&self, limit: Duration, started: Instant) -> Result<Arc<Session>, Error> {
         self.check_not_closed()?;
-        let opened = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await;
-        opened.ok_or_else(|| {
-            let error = Error::timeout(limit, "no primary has opened a session yet", true);
-            self.report_outage(&error);
-            error
-        })?
+        let mut timeout = Error::timeout(limit, "no primary has opened a session yet", true);
+        let first = timeout.to_string();
+        while let Some(opened) = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await {
+            match opened {
+                Err(error) if self.may_search_on(&error) => {
+                    timeout = timeout.with_message(format_args!("{first}; {error}"))
+                }
+                opened => return opened,
+            }
+        }
+        self.report_outage(&timeout);
+        Err(timeout)
     }
 
     /// Lets the next call open a new session, unless another caller has done that already.

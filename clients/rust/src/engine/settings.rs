@@ -51,6 +51,8 @@ pub struct Settings {
     /// Each session reads the files again, because a [`Tls`] has a mutex (B1).
     tls: Option<TlsFiles>,
     has_revoke_hook: bool,
+    /// Whether the program has set the connect timeout, which then limits each search for a primary.
+    pub(super) has_connect_timeout: bool,
     /// Caching of requests that do not choose one.
     pub(super) cache: CacheMode,
 }
@@ -79,7 +81,8 @@ impl Settings {
             (Some(true), _) | (None, true) => CacheMode::Explicit,
             (None, false) => CacheMode::Hot,
         };
-        let settings = Settings { builder, tls, has_revoke_hook: options.has_revoke_hook, cache };
+        let (has_revoke_hook, has_connect_timeout) = (options.has_revoke_hook, options.connect_timeout_s.is_some());
+        let settings = Settings { builder, tls, has_revoke_hook, has_connect_timeout, cache };
         settings.builder().map(|_| settings)
     }
 

@@ -45,7 +45,7 @@ impl<W> CachedLock<W> {
         // The core must see the use that wins a trial.
         let is_lendable =
             grant.used && self.is_idle() && !self.closed && !self.has_value() && !self.reuse.is_on_trial();
-        is_lendable.then_some(GuardKey { token: grant.token, mode: grant.mode, term: self.term })
+        is_lendable.then_some(GuardKey::new(grant.token, grant.mode, self.term))
     }
 
     /// The shell has stopped lending the grant. `user` is the mode of a user that still has it.

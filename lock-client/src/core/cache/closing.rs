@@ -51,7 +51,8 @@ impl<W> CachedLock<W> {
     fn end_waiters(&mut self, step: &mut Step<'_, W>) {
         let upgrader = self.upgrader.take();
         if let Some(Upgrader { guard, .. }) = upgrader {
-            self.end_cached(guard.term, guard.token);
+            let term = self.end_grace(guard);
+            self.end_cached(term, guard.token);
         }
         self.closed = true;
         let waiters = self.waiters.drain(..).map(|waiter| waiter.waiter);

@@ -3,6 +3,7 @@
 use lock_protocol::{FencingToken, Mode};
 
 use super::SetId;
+use crate::core::grace::Grace;
 use crate::core::outbox::Outbox;
 
 /// A local waiter, numbered within its lock in the order of arrival.
@@ -16,8 +17,18 @@ pub struct GuardKey {
     pub token: FencingToken,
     /// The mode for the user. The session may hold the lock in a stronger one.
     pub mode: Mode,
-    /// The lease term in which the guard was made. It dies with that term.
+    /// The lease term in which the guard was made. Without a grace, it dies with that term.
     pub term: u64,
+    /// The longest outage that the guard survives.
+    pub grace: Grace,
+}
+
+impl GuardKey {
+    /// A guard without a grace.
+    #[inline]
+    pub const fn new(token: FencingToken, mode: Mode, term: u64) -> Self {
+        GuardKey { token, mode, term, grace: Grace::NONE }
+    }
 }
 
 /// The answer to a user that wants to upgrade its shared guard.

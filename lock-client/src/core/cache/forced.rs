@@ -20,7 +20,8 @@ impl<W> CachedLock<W> {
         if token <= self.forced {
             return self.on_forced_again(token, valid_until_ns, step);
         }
-        if mutant::is(Mutant::IgnoresForce) {
+        let is_suspended = !step.live && self.has_graces();
+        if mutant::is(Mutant::IgnoresForce) || (is_suspended && mutant::is(Mutant::GraceIgnoresForce)) {
             return self.confirm(token, step);
         }
         self.forced = token;
@@ -62,6 +63,7 @@ impl<W> CachedLock<W> {
 
     pub(super) fn confirm_forced(&mut self, token: FencingToken, step: &mut Step<'_, W>) {
         (self.users, self.exclusive, self.stale) = (0, false, None);
+        self.graces.clear();
         self.uncounted = token;
         self.release(token, self.wanted_mode(), step);
     }

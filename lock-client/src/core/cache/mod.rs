@@ -62,6 +62,7 @@ mod promise;
 mod questions;
 pub(crate) mod reuse;
 mod sets;
+mod suspension;
 mod transfer;
 pub(crate) mod uses;
 mod waiter;
@@ -70,6 +71,7 @@ use std::collections::VecDeque;
 
 use lock_protocol::{Command, FencingToken, LockName, Mode, RequestNumber};
 
+use crate::core::grace::Grace;
 use crate::core::queued::QueuedAcquires;
 use crate::mutant::{self, Mutant};
 pub use effect::GuardKey;
@@ -134,6 +136,8 @@ pub struct CachedLock<W> {
     state: State,
     /// Number of local users in this lease term.
     users: u32,
+    /// The first lease term and the grace of each user that has one.
+    graces: Vec<(u64, Grace)>,
     exclusive: bool,
     /// The lease term of the users counted above.
     term: u64,
@@ -156,7 +160,7 @@ pub struct CachedLock<W> {
     /// earlier ones are invalid.
     forced: FencingToken,
     /// Greatest fencing token of a grant with a value, or 0. Such a grant is released after its last
-    /// use (L27).
+    /// use (L27). A grant that has lost only some of its users is treated alike.
     published: FencingToken,
     /// Guards of grants up to this token do not count as users, even if they were not dropped.
     uncounted: FencingToken,
@@ -175,6 +179,7 @@ impl<W> CachedLock<W> {
             name,
             state: State::Unknown,
             users: 0,
+            graces: Vec::new(),
             exclusive: false,
             term,
             promised_ns: 0,
@@ -210,10 +215,8 @@ impl<W> CachedLock<W> {
     /// Whether the current users allow another one in this mode. If there are none, a grant with
     /// the value of an earlier user allows no new user.
     fn is_free_for(&self, mode: Mode) -> bool {
-        match self.users {
-            0 => self.stale.is_none() && !self.has_value(),
-            _ => mode == Mode::Shared && !self.exclusive,
-        }
+        let fits = if self.users == 0 { !self.has_value() } else { mode == Mode::Shared && !self.exclusive };
+        fits && self.stale.is_none()
     }
 
     /// Ends a use like [`CachedLock::end_cached`], but does not keep the lock cached. If no other user
@@ -250,7 +253,8 @@ impl<W> CachedLock<W> {
     /// A local user stops waiting. Returns false if it was answered before.
     pub fn leave(&mut self, id: WaiterId, step: &mut Step<'_, W>) -> bool {
         if let Some(upgrader) = self.upgrader.take_if(|upgrader| upgrader.id == id) {
-            self.end_cached(upgrader.guard.term, upgrader.guard.token);
+            let term = self.end_grace(upgrader.guard);
+            self.end_cached(term, upgrader.guard.token);
             self.settle(step);
             return true;
         }
@@ -283,7 +287,9 @@ impl<W> CachedLock<W> {
             State::Upgrading { .. } | State::Forced { .. } => true,
             _ => self.users == 0,
         };
-        fits_state && (!self.exclusive || self.users == 1) && (self.stale.is_none() || self.users == 0)
+        let has_graces = self.closed || self.graces.len() <= self.users as usize;
+        let fits_stale = self.stale.is_none() || self.graces.len() >= self.users as usize;
+        fits_state && (!self.exclusive || self.users == 1) && has_graces && fits_stale
     }
 
     fn advance(&mut self, step: &mut Step<'_, W>) {
@@ -402,7 +408,7 @@ impl<W> CachedLock<W> {
             self.users += 1;
             self.exclusive = mode == Mode::Exclusive;
             self.last_used_ns = step.now_ns;
-            let guard = GuardKey { token: grant.token, mode, term: self.term };
+            let guard = GuardKey::new(grant.token, mode, self.term);
             step.effects.push(Effect::Serve { waiter, guard });
         }
     }
@@ -444,27 +450,6 @@ impl<W> CachedLock<W> {
         if let Some((number, mode)) = self.queued() {
             all.insert(number, Command::Acquire { name: self.name.clone(), mode });
         }
-    }
-
-    /// The lease ran out: the guards of earlier terms are dead and do not count. Their users did
-    /// not know when they lost the lock, so a grant that was in use is given back when the
-    /// lease is in force again (L10) and no user relies on a promise (L28).
-    pub fn suspend(&mut self, term: u64) {
-        let given_up = self.given_up();
-        if self.users > 0 {
-            match &mut self.state {
-                State::Held { yielding, .. } => *yielding = Some(given_up),
-                State::Flushing { revoked, .. }
-                | State::Downgrading { revoked, .. }
-                | State::Upgrading { revoked, .. } => *revoked = true,
-                _ => {}
-            }
-        }
-        self.make_stale(self.users);
-        self.users = 0;
-        self.exclusive = false;
-        self.term = term;
-        self.forget_unused_promise();
     }
 
     /// Gives back a cached lock. Returns false if it is in use, if it is not cached, or if the

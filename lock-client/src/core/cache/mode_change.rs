@@ -25,7 +25,8 @@ impl<W> CachedLock<W> {
     /// Turns a shared guard into an exclusive one if no other user has the lock or waits for it.
     pub fn upgrade(&mut self, guard: GuardKey, waiter: W, step: &mut Step<'_, W>) -> Upgrade {
         let State::Held { grant, yielding: None } = self.state else { return Upgrade::Refused };
-        let is_alone = self.users == 1 || mutant::is(Mutant::UpgradesBesideReaders);
+        let has_lost_users = self.stale.is_some() || self.is_kept_for_block();
+        let is_alone = (self.users == 1 && !has_lost_users) || mutant::is(Mutant::UpgradesBesideReaders);
         if !step.live || !self.is_alive(guard) || !is_alone || !self.waiters.is_empty() {
             return Upgrade::Refused;
         }
@@ -76,6 +77,7 @@ impl<W> CachedLock<W> {
 
     /// Whether the guard is valid while the lease is in force.
     pub(super) fn is_alive(&self, guard: GuardKey) -> bool {
-        guard.term == self.term && guard.token > self.forced
+        let counts = guard.term == self.term || (!self.closed && self.grace_of(guard).is_some());
+        counts && guard.token > self.forced
     }
 }

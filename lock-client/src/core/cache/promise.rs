@@ -11,8 +11,8 @@ use lock_protocol::FencingToken;
 use super::{CachedLock, GuardKey, State};
 use crate::mutant::{self, Mutant};
 
-/// Users whose guards are invalid, and who may still rely on a promise. They all belong to one
-/// lease term, because the lock serves no new user before they have stopped.
+/// Users whose guards are invalid, and who may still rely on a promise. Those without a grace belong
+/// to one lease term, because the lock serves no new user before they have stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleUsers {
     count: u32,

@@ -28,7 +28,8 @@ impl<W> CachedLock<W> {
         if is_valid {
             step.outbox.tickets.transfers.insert((self.name.clone(), guard.token), Transfer::Planned(transfer));
         }
-        self.end_uncached(guard.term, guard.token, step);
+        let term = self.end_grace(guard);
+        self.end_uncached(term, guard.token, step);
         is_valid
     }
 

@@ -226,7 +226,7 @@ impl<L: SharedSession> Clerk<L> {
             }
         }
         visited(locks);
-        let deadline_ns = Some(locks.session()).filter(|lease| lease.is_live()).map(|lease| lease.deadline_ns());
+        let deadline_ns = Some(locks.session()).filter(|lease| lease.is_live()).map(|lease| lease.end_ns(now));
         let next_ns =
             [exchange_ns, deadline_ns, locks.promise_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min();
         self.sessions.plan(session, next_ns);

@@ -10,12 +10,11 @@ use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
+use crate::error::DATA_LOST;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
-/// Begins the answer in the error for a cluster with smaller tokens. That error comes without a wait.
-pub const DATA_LOST: &str = "the cluster has lost data";
 /// Most addresses of members that are stored. A cluster has fewer.
 const MEMBERS_MAX: usize = 16;
 /// Attempts to lock the list of members. Another thread holds it only to copy it.

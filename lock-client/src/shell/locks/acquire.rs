@@ -198,10 +198,15 @@ pub(crate) async fn attempt<T>(
     shared.confine(AcquireError::SessionLost, tried).await
 }
 
-/// Whether a local user has one of the locks in a conflicting mode.
+/// Whether a local user has one of the locks in a conflicting mode. A suspended user counts, too.
 pub(crate) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
-    shared.lease.live_term().is_some()
-        && locals.iter().any(|(local, mode)| local.look(|cache| cache.is_used_against(*mode)))
+    if shared.lease.origin.is_forked() {
+        return false;
+    }
+    let is_live = shared.lease.live_term().is_some();
+    locals
+        .iter()
+        .any(|(local, mode)| local.look(|cache| (is_live || cache.has_graces()) && cache.is_used_against(*mode)))
 }
 
 fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {

@@ -10,6 +10,7 @@ use lock_protocol::{LockName, Mode};
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::validity::Standing;
 
 /// Identifies one lock of one session, while a block runs under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +33,9 @@ impl RunningBlock {
         RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_lost_block }
     }
 
-    /// Whether its lease term has ended. If that happened before it began, the grant may be gone.
+    /// Whether its lease term or its grace has ended. If that happened before it began, the grant may be gone.
     pub fn is_lost(&self) -> bool {
-        self.key.term < self.lock.0.lease().term()
+        self.lock.has_lost(&self.key, self.lock.0.lease().term())
     }
 
     /// Whether a block of an earlier lease term ran under the lock when this one began.
@@ -84,21 +85,30 @@ impl BlockedLock {
         LockId(Arc::as_ptr(&self.0).addr())
     }
 
+    fn has_lost(&self, block: &GuardKey, term: u64) -> bool {
+        self.0.lease().has_lost(block.term, block.grace, term)
+    }
+
     /// Whether any block still runs.
     pub fn has_blocks(&self) -> bool {
         !self.0.uses.lock().running.is_empty()
     }
 
-    /// Whether the guard of a block is invalid. That can be so before its lease term has ended.
+    /// Whether the guard of a block is lost. That can be so before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
-        let oldest = self.0.uses.lock().running.first().copied();
-        oldest.is_some_and(|key| self.0.valid_for(key).is_zero())
+        let list = self.0.uses.lock();
+        // Without a grace, no block is lost before the oldest.
+        let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
+        let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
+        drop(list);
+        keys.into_iter().any(|key| self.0.standing(key, !self.0.valid_for(key).is_zero()) == Standing::Lost)
     }
 
     /// Whether a lost block conflicts with this mode. A block does not count after a forced release.
     pub fn excludes(&self, mode: Mode) -> bool {
         let term = self.0.lease().term();
-        let conflicts = |key: &&GuardKey| key.term < term && (mode == Mode::Exclusive || key.mode == Mode::Exclusive);
+        let conflicts =
+            |key: &&GuardKey| self.has_lost(key, term) && (mode == Mode::Exclusive || key.mode == Mode::Exclusive);
         let token = self.0.uses.lock().running.iter().filter(conflicts).map(|key| key.token).max();
         token.is_some_and(|token| !self.0.is_forced(token))
     }
@@ -124,8 +134,9 @@ impl Pass {
     /// The name of the lock, if the session now releases it under a lost block. Each grant is reported once.
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(BlockedLock(local)) = self;
-        let ((term, _), mut list) = (local.lease().live_term()?, local.uses.lock());
-        let lost = list.running.iter().filter(|key| key.term < term).map(|key| key.token).max()?;
+        let (term, _) = local.lease().live_term().filter(|_| !local.look(CachedLock::has_graces))?;
+        let mut list = local.uses.lock();
+        let lost = list.running.iter().filter(|key| self.0.has_lost(key, term)).map(|key| key.token).max()?;
         (list.passed < Some(lost) && !local.is_forced(lost)).then(|| {
             list.passed = Some(lost);
             local.name()

@@ -18,7 +18,7 @@ use crate::shell::connection::line::Service;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
-use crate::shell::validity::{self, Loss, Validity};
+use crate::shell::validity::{Loss, Standing, Validity};
 
 /// The use of a lock, until the guard is dropped or lost.
 ///
@@ -28,7 +28,7 @@ use crate::shell::validity::{self, Loss, Validity};
 #[must_use = "the lock is free again as soon as the guard is dropped"]
 pub struct LockGuard {
     pub(super) local: Arc<LocalLock>,
-    key: GuardKey,
+    pub(super) key: GuardKey,
     pub(super) cache_mode: CacheMode,
     validity: Validity,
     /// Whether dropping this guard ends a user of the lock. False after a release, and during an
@@ -96,7 +96,8 @@ impl LockGuard {
         self.local.name()
     }
 
-    /// Returns whether the lock is still held. An invalid guard stays invalid.
+    /// Returns whether the lock is still held. An invalid guard stays invalid, unless it has an
+    /// [outage grace](LockGuard::set_outage_grace).
     ///
     /// The thread, process or machine can stop between this call and your next write, and the lease
     /// can end in that time. [`LockGuard::token`] protects such a write.
@@ -106,7 +107,7 @@ impl LockGuard {
 
     /// Like [`LockGuard::valid_for`], but makes no promise.
     pub(crate) fn time_left(&self) -> Duration {
-        self.validity.check(|| self.local.valid_for(self.key))
+        self.validity.check(self.key.grace, || self.local.valid_for(self.key))
     }
 
     /// Time for which the guard stays valid even if the lease is not renewed; zero if it is
@@ -116,7 +117,7 @@ impl LockGuard {
     /// this time has passed or the guard is dropped. [`crate::LockClient::close`] waits for that, too.
     /// Only an operator who takes the lock by force without waiting can break the promise.
     pub fn valid_for(&self) -> Duration {
-        self.validity.check(|| self.local.promise(self.key))
+        self.validity.check(self.key.grace, || self.local.promise(self.key))
     }
 
     /// Why the guard is invalid. `None` while it is valid.
@@ -177,9 +178,9 @@ impl LockGuard {
     }
 
     /// Lets the session release the grant after its last use (L27). Returns the session, or `None` if
-    /// the guard is invalid.
+    /// the guard is lost.
     pub(crate) fn stop_caching(&self) -> Option<Arc<Shared>> {
-        self.local.shared().filter(|_| self.is_valid()).inspect(|_| self.local.lock().on_published(self.key.token))
+        self.local.shared().filter(|_| !self.is_lost()).inspect(|_| self.local.lock().on_published(self.key.token))
     }
 
     /// Makes an exclusive guard shared. Its token stays the same. Other users of this process can
@@ -227,14 +228,14 @@ impl LockGuard {
         }
     }
 
-    /// Resolves when the guard is invalid: the lease ended, the session was lost or closed, or an
-    /// operator took the lock by force. [`LockGuard::is_valid`] can report this earlier, because
+    /// Resolves when the guard is lost: the lease or its grace ended, the session was lost or closed,
+    /// or an operator took the lock by force. [`LockGuard::is_valid`] can report this earlier, because
     /// this future must be polled.
     ///
     /// Stop writing, then drop the guard. A lock that was taken by force is blocked for all clients
     /// until the drop, at most for the time of a lease.
     pub async fn lost(&self) {
-        validity::lost(self.local.lease(), || self.is_valid()).await;
+        self.until(Standing::Lost).await;
     }
 }
 

@@ -113,7 +113,7 @@ mod tests {
     use Mode::{Exclusive, Shared};
 
     fn key(token: u64, mode: Mode, term: u64) -> GuardKey {
-        GuardKey { token: FencingToken(token), mode, term }
+        GuardKey::new(FencingToken(token), mode, term)
     }
 
     fn with_loan(grant: GuardKey, test: fn(&Loan)) {

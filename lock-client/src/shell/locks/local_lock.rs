@@ -165,7 +165,7 @@ impl LocalLock {
 
     /// How long the guard is valid from now on. Zero if it is invalid.
     pub(crate) fn valid_for(&self, guard: GuardKey) -> Duration {
-        validity::time_left(&self.lease, Some(guard.term), |_| !self.is_forced(guard.token))
+        validity::time_left(&self.lease, Some((guard.term, guard.grace)), |_| !self.is_forced(guard.token))
     }
 
     /// Whether an operator has ended the grant.
@@ -175,7 +175,9 @@ impl LocalLock {
 
     /// Like [`LocalLock::valid_for`], and the client keeps the grant for that time (L28).
     pub(crate) fn promise(&self, guard: GuardKey) -> Duration {
-        validity::time_left(&self.lease, Some(guard.term), |until_ns| self.lock().promise(guard, until_ns))
+        validity::time_left(&self.lease, Some((guard.term, guard.grace)), |until_ns| {
+            self.lock().promise(guard, until_ns)
+        })
     }
 
     /// How long the revoke hook may write under this grant from now on. Zero if it must stop.
@@ -201,7 +203,7 @@ impl LocalLock {
     pub(super) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<GuardKey> {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
-        let key = GuardKey { token, mode, term };
+        let key = GuardKey::new(token, mode, term);
         // Such a use must not share a token that was read. Its end gives up the grant.
         if matches!(cache_mode, CacheMode::Hot | CacheMode::Never) && self.is_token_read(token) {
             self.end(key, cache_mode, Shared::send);
@@ -250,7 +252,10 @@ impl LocalLock {
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
             CacheMode::Hot | CacheMode::Never => {
-                self.step_with(send, |cache, step| cache.end_uncached(guard.term, guard.token, step));
+                self.step_with(send, |cache, step| {
+                    let term = cache.end_grace(guard);
+                    cache.end_uncached(term, guard.token, step);
+                });
                 self.after_use();
                 return true;
             }
@@ -266,7 +271,8 @@ impl LocalLock {
     fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
-        let done = cache.end_cached(guard.term, guard.token);
+        let term = cache.end_grace(guard);
+        let done = cache.end_cached(term, guard.token);
         if done
             && cache.is_undecided(guard)
             && let Some(context) = self.context()
@@ -420,7 +426,10 @@ impl LocalLock {
         }
         // No block is lost in the first term.
         if term > 0 {
-            cache.set_lost_block(self.uses.kept_before(term));
+            if cache.has_graces() {
+                cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));
+            }
+            cache.set_lost_block(self.uses.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
         }
         cache
     }

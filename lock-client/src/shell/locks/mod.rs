@@ -7,6 +7,7 @@
 pub(crate) mod acquire;
 pub(crate) mod blocks;
 pub(crate) mod caching;
+mod grace;
 pub(crate) mod guard;
 pub(crate) mod loan;
 pub(crate) mod local_lock;

@@ -8,7 +8,7 @@ use lock_protocol::FencingToken;
 use crate::core::cache::GuardKey;
 use crate::shell::sync::unpoisoned;
 
-/// No other mutex is taken while this one is held.
+/// Only the mutex of the lease's outages is taken while this one is held.
 #[derive(Debug, Default)]
 pub(super) struct Uses(Mutex<List>);
 
@@ -29,10 +29,10 @@ impl Uses {
         unpoisoned(self.0.lock())
     }
 
-    /// Greatest token that a block of an earlier lease term keeps, or 0.
-    pub(super) fn kept_before(&self, term: u64) -> FencingToken {
+    /// Greatest token that a lost block keeps, or 0.
+    pub(super) fn kept(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
         let list = self.lock();
-        let lost = list.running.iter().filter(|key| key.term < term && list.passes == 0);
+        let lost = list.running.iter().filter(|key| is_lost(key) && list.passes == 0);
         lost.map(|key| key.token).max().unwrap_or(FencingToken(0))
     }
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
 
+use crate::core::grace::Grace;
 use crate::core::permits::{PermitState, Release};
 use crate::error::AcquireError;
 use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
-use crate::shell::validity::{self, Loss, Validity};
+use crate::shell::validity::{self, Loss, Standing, Validity};
 
 /// An acquire that the client knows. Its drop releases the permit.
 #[derive(Debug)]
@@ -105,7 +106,14 @@ pub(crate) async fn acquire_permit(
         *asked.0.lock() = Some(acquire);
         match request.answer().await? {
             (PermitState::Granted { token, slot }, term) => {
-                return Ok(Some(HeldPermit { request, token, slot, term, validity: Validity::new() }));
+                return Ok(Some(HeldPermit {
+                    request,
+                    token,
+                    slot,
+                    term,
+                    grace: Grace::NONE,
+                    validity: Validity::new(),
+                }));
             }
             (PermitState::Full, _) => return Ok(None),
             (PermitState::Limited(limit), _) => return Err(AcquireError::Limit(limit)),
@@ -124,18 +132,19 @@ pub struct HeldPermit {
     /// Slot of the permit.
     pub slot: u32,
     term: u64,
+    grace: Grace,
     validity: Validity,
 }
 
 impl HeldPermit {
     /// As [`crate::Permit::valid_for`].
     pub fn valid_for(&self) -> Duration {
-        self.validity.check(|| self.left(true))
+        self.validity.check(self.grace, || self.left(true))
     }
 
     /// As [`crate::Permit::is_valid`].
     pub fn is_valid(&self) -> bool {
-        !self.validity.check(|| self.left(false)).is_zero()
+        !self.validity.check(self.grace, || self.left(false)).is_zero()
     }
 
     /// As [`crate::Permit::loss`].
@@ -144,11 +153,33 @@ impl HeldPermit {
         (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
     }
 
+    /// As [`crate::Permit::set_outage_grace`]. The client keeps a permit until its drop, so the core need not know.
+    pub fn set_outage_grace(&mut self, grace: Duration) {
+        if self.grace.is_none() && self.is_valid() {
+            self.grace = Grace::new(grace);
+        }
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        Standing::of(self.grace, self.is_valid(), || {
+            let lease = &self.request.table.shared.lease;
+            let has_lost = lease.origin.is_forked() || lease.has_lost(self.term, self.grace, lease.term());
+            has_lost || self.request.is(&PermitState::Forced)
+        })
+    }
+
+    /// See [`Standing::until`].
+    pub(crate) async fn until(&self, wanted: Standing) -> bool {
+        let shared = &self.request.table.shared;
+        let on_stale = |until_ns| shared.on_stale(until_ns);
+        Standing::until(wanted, (&shared.lease, self.grace), || self.standing(), on_stale).await
+    }
+
     /// How long the permit is valid from now on, whatever earlier calls have returned. If `promises` is
     /// true, the client keeps the session for that time.
     pub fn left(&self, promises: bool) -> Duration {
         let PermitRequest { table, acquire } = &self.request;
-        validity::time_left(&table.shared.lease, Some(self.term), |until_ns| {
+        validity::time_left(&table.shared.lease, Some((self.term, self.grace)), |until_ns| {
             let mut permits = table.core.lock();
             let is_granted = matches!(permits.state(*acquire), Some(PermitState::Granted { .. }));
             if is_granted && promises {

@@ -127,7 +127,7 @@ impl Oracle {
 }
 
 fn is_valid(one: Use, local: &LocalLock) -> bool {
-    let grant = crate::core::cache::GuardKey { token: one.token, mode: one.mode, term: one.term };
+    let grant = crate::core::cache::GuardKey::new(one.token, one.mode, one.term);
     !local.valid_for(grant).is_zero()
 }
 

@@ -163,7 +163,7 @@ mod tests {
     fn judge(first_until: u64, tokens: [u64; 2], is_forced: bool) -> bool {
         let name = LockName::new("a").expect("a name");
         let mut seen = LockHistory::default();
-        let grant = |place: usize| GuardKey { mode: Mode::Exclusive, token: FencingToken(tokens[place]), term: 0 };
+        let grant = |place: usize| GuardKey::new(FencingToken(tokens[place]), Mode::Exclusive, 0);
         for (client, span) in [(0, 10..=first_until), (1, 20..=40)] {
             for now in span.step_by(5) {
                 let session = SessionId(client as u64 + 1);

@@ -26,7 +26,7 @@ fn c1_a_grant_whose_waiter_left_while_the_lease_was_over_is_released() {
     hot_script(|mut script| {
         script.acquire(Exclusive, 'a');
         let batch = script.submitted()[0].0;
-        script.now.real_ns += 5_000 * MS;
+        script.now.real_ns += 9_000 * MS;
         script.settle();
         script.answer(batch, granted(5));
         script.waiting.clear();

@@ -1,6 +1,7 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
+pub(crate) mod grace;
 mod hot;
 mod loan;
 pub(crate) mod promises;
@@ -294,10 +295,13 @@ pub(crate) fn l9_the_client_treats_its_lease_as_over_a_margin_earlier_than_the_s
 }
 
 #[test]
-fn l9_real_time_that_runs_ahead_of_boot_time_ends_guards_until_the_lease_is_renewed() {
+fn l9_a_step_of_real_time_ends_guards_only_if_it_uses_up_the_lease() {
     script(|mut script| {
         script.use_lock(5);
         script.now.real_ns += 2_000 * MS;
+        script.settle();
+        assert_eq!(script.guards[&'a'][0].valid_for().as_millis(), 7_000);
+        script.now.real_ns += 7_000 * MS;
         assert!(!script.is_valid('a'));
         script.settle();
         assert!(script.is_told(SessionEvent::Suspended));

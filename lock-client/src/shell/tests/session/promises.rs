@@ -27,12 +27,12 @@ impl Script {
 
     /// The time of day steps forward, and the session resumes within 3 s.
     fn step_time_of_day(&mut self) {
-        self.now.real_ns += 5_000 * MS;
+        self.now.real_ns += 9_000 * MS;
         self.run_renewed(3_000);
         assert!(self.is_told(SessionEvent::Resumed) && !self.is_valid('a'));
     }
 
-    fn keeps_lock(&mut self) -> bool {
+    pub(super) fn keeps_lock(&mut self) -> bool {
         !self.is_flushing() && self.submitted().is_empty() && !self.is_leaving()
     }
 
@@ -159,7 +159,7 @@ fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_time() {
 
 impl Script {
     /// A permit with token 6 and the request number 1.
-    fn permit(&mut self) -> HeldPermit {
+    pub(super) fn permit(&mut self) -> HeldPermit {
         let mut acquire = self.client.acquire_permit(&name(), PermitSize::new(1, 1).expect("a size"), true);
         assert!((&mut acquire).now_or_never().is_none());
         self.settle();
@@ -175,7 +175,7 @@ impl Script {
 pub(crate) fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() {
     script(|mut script| {
         let permit = script.permit();
-        script.now.real_ns += 5_000 * MS;
+        script.now.real_ns += 9_000 * MS;
         script.run_renewed(3_000);
         assert!(script.is_told(SessionEvent::Resumed) && !script.client.lease_left(script.now).is_zero());
         // The first question comes only now, so the permit cannot remember an earlier answer.

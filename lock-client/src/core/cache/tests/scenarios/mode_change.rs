@@ -3,7 +3,7 @@
 use super::*;
 
 fn grant(token: u64, mode: Mode) -> GuardKey {
-    GuardKey { token: FencingToken(token), mode, term: 0 }
+    GuardKey::new(FencingToken(token), mode, 0)
 }
 
 impl Script {

@@ -12,7 +12,7 @@ fn transferring() -> Script {
     let mut client = Script::cached(Exclusive, 5);
     let token = client.lock.start_cached(Exclusive, 0, 1).expect("it is cached");
     client.wait('w', Exclusive);
-    assert!(client.step(|lock, step| lock.transfer(GuardKey { token, mode: Exclusive, term: 0 }, TRANSFER, step)));
+    assert!(client.step(|lock, step| lock.transfer(GuardKey::new(token, Exclusive, 0), TRANSFER, step)));
     assert_eq!((client.flush(), client.sent()), (None, vec![]));
     client
 }

@@ -1,12 +1,14 @@
 //! The use of a lock or permit, which any thread can end.
 
+mod grace;
+
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use lock_client::cores::{LockId, Receipt, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
@@ -14,6 +16,7 @@ use super::blocks::Blocks;
 use super::guard::{Guard, transfer};
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
+use grace::Work;
 
 /// The use of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
@@ -24,6 +27,7 @@ pub struct Held {
     period: Option<Period>,
     /// End of the maximum hold.
     deadline: Option<Instant>,
+    has_grace: bool,
     state: ProcessLocal<Arc<Mutex<State>>>,
 }
 
@@ -33,6 +37,7 @@ struct State {
     blocks: Arc<Blocks>,
     /// Whether `blocks` counts this use.
     is_block: bool,
+    work: Work,
     /// Keeps the lock of a block after the end of its lease (C11).
     running: Option<RunningBlock>,
     /// Exists until the first read, if the use needs a token of its own (C3).
@@ -54,7 +59,11 @@ struct Call {
 }
 
 impl Held {
-    pub(super) fn new(guard: Guard, blocks: Arc<Blocks>) -> Self {
+    pub(super) fn new(mut guard: Guard, grace: Duration, blocks: Arc<Blocks>) -> Self {
+        let has_grace = !grace.is_zero();
+        if has_grace {
+            guard.set_outage_grace(grace);
+        }
         let of_lock = |lock: &LockGuard, period| (lock.name().clone(), lock.peek_token(), lock.mode(), None, period);
         let (name, token, mode, slot, period) = match &guard {
             Guard::Lock(lock) => of_lock(lock, None),
@@ -62,11 +71,11 @@ impl Held {
             Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
         let receipt = guard.lock().and_then(Receipt::take);
-        let (is_block, running, is_read_late, releasing, calls, expiry) = Default::default();
+        let (is_block, work, running, is_read_late, releasing, calls, expiry) = Default::default();
         let guard = Ok(Arc::new(guard));
-        let state = State { guard, blocks, is_block, running, receipt, is_read_late, releasing, calls, expiry };
+        let state = State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
-        Held { name, token: token.0, mode, slot, period, deadline: None, state }
+        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, state }
     }
 
     /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).
@@ -126,9 +135,10 @@ impl Held {
         self.state.get().is_none()
     }
 
-    /// See [`LockGuard::is_valid`].
+    /// See [`LockGuard::is_valid`]. This is the program's question: a library asks [`Held::is_lost`] or
+    /// [`Held::is_suspended`].
     pub fn is_valid(&self) -> bool {
-        self.cause().is_none()
+        self.shown(self.cause().is_none())
     }
 
     /// Why the lock is invalid. `None` if it is valid.
@@ -149,20 +159,27 @@ impl Held {
         Some(&mut *self.state.get()?.lock()).filter(|state| state.guard.is_ok()).map(use_it)
     }
 
-    /// See [`LockGuard::valid_for`].
+    /// See [`LockGuard::valid_for`]. Like [`Held::is_valid`], this is the program's question.
     pub fn valid_for(&self) -> Duration {
         let left =
             self.state.get().and_then(|state| Some(state.lock().guard.as_ref().ok()?.valid_for())).unwrap_or_default();
-        self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())))
+        let left = self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())));
+        self.shown(!left.is_zero());
+        left
     }
 
     /// The error for a lock that is invalid.
     pub fn loss(&self) -> Error {
-        self.error(self.cause().unwrap_or(Loss::Released))
+        let Some(state) = self.state.get().map(|state| state.lock()) else { return self.error(Loss::Forked) };
+        match self.loss_in(&state) {
+            Some(loss) => self.error(loss),
+            None if self.has_grace => self.suspension(),
+            None => self.error(Loss::Released),
+        }
     }
 
     fn error(&self, loss: Loss) -> Error {
-        Error::lost(&self.name, self.slot.is_some(), loss)
+        (self.errors())(loss)
     }
 
     /// Lets a close wait until this use is released, or until [`Held::end_block`] (C5). Returns false if
@@ -193,24 +210,26 @@ impl Held {
     /// Frees the lock. It does not wait until the release has left the process.
     ///
     /// # Errors
-    /// The lock was invalid before this call, unless a transfer has ended its use.
+    /// The lock was invalid before this call, unless a transfer has ended its use. See also [`Held::check_end`].
     pub fn release(&self) -> Result<(), Error> {
-        let cause = self.state.get().map_or(Some(Loss::Forked), |state| {
-            let mut state = state.lock();
-            let cause = self.cause_in(&state);
-            state.release(cause.unwrap_or(Loss::Released));
-            cause
-        });
-        cause.filter(|loss| *loss != Loss::Transferred).map_or(Ok(()), |loss| Err(self.error(loss)))
+        let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
+        let cause = self.cause_in(&state);
+        let checked = self.check_end_in(&state, cause);
+        state.release(cause.filter(|_| checked.is_err()).unwrap_or(Loss::Released));
+        checked
     }
 
-    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`].
+    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a grace,
+    /// call [`Held::confirm_step`] first.
     ///
     /// # Errors
     /// The lock is invalid or cannot be transferred. The use has not ended then.
     pub fn transfer(&self, within: Duration) -> Result<impl Future<Output = Result<String, Error>> + use<>, Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
-        self.cause_in(&state).map_or(Ok(()), |loss| Err(self.error(loss)))?;
+        self.loss_in(&state).map_or(Ok(()), |loss| Err(self.error(loss)))?;
+        if self.has_grace && self.cause_in(&state).is_some() {
+            return Err(self.suspension());
+        }
         state
             .guard
             .iter()
@@ -240,14 +259,27 @@ impl Held {
         self.state.get().map(|state| std::mem::take(&mut state.lock().releasing)).unwrap_or_default()
     }
 
-    /// See [`LockGuard::publish`].
+    /// See [`LockGuard::publish`]. It begins with [`Held::confirm_step`].
     pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.call(|guard| async move { guard.publish(value).await }.boxed())
+        let confirmed = self.has_grace.then(|| self.confirm_step());
+        let published = self.call(|guard| async move { guard.publish(value).await }.boxed());
+        async move {
+            OptionFuture::from(confirmed).await.transpose()?;
+            published.await
+        }
     }
 
-    /// See [`lock_client::Run::succeeded`].
+    /// See [`lock_client::Run::succeeded`]. It begins with [`Held::confirm_end`].
     pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.call(|guard| async move { guard.succeeded().await }.boxed())
+        let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.until_valid())).unzip();
+        let reported = self.call(|guard| async move { guard.succeeded().await }.boxed());
+        async move {
+            OptionFuture::from(before).await.transpose()?;
+            reported.await?;
+            // The answer can come before that of the renewal, without which the release cannot leave the process.
+            OptionFuture::from(after).await;
+            Ok(())
+        }
     }
 
     /// Reports that the job has failed. The caller has the job's error to return, so this has none. If
@@ -256,26 +288,31 @@ impl Held {
         self.call(|guard| async move { guard.failed().await }.boxed()).map(drop)
     }
 
-    /// Resolves when the lock is invalid or released.
+    /// Resolves when the lock is lost or released.
     pub fn lost(&self) -> impl Future<Output = ()> + use<> {
-        let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
-        let limit = timer.zip(self.deadline);
-        let lost = self.call(|guard| {
-            let lost = async move {
-                match limit {
-                    Some((timer, deadline)) => {
-                        timer.within(deadline.saturating_duration_since(Instant::now()), guard.lost()).await;
-                    }
-                    None => guard.lost().await,
-                }
-                Ok(())
-            };
-            lost.boxed()
-        });
-        lost.map(drop)
+        self.call_within_hold(|guard| async move { guard.lost().map(Ok).await }).map(drop)
     }
 
-    /// Runs a future that uses the guard. It fails if the lock is invalid, or is released meanwhile.
+    /// Like [`Held::call`], but also fails at the end of the maximum hold.
+    fn call_within_hold<F, W>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F, W>
+    where
+        F: FnOnce(Arc<Guard>) -> W,
+        W: Future<Output = Result<(), lock_client::Loss>> + Send + 'static,
+    {
+        let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
+        let (limit, error) = (timer.zip(self.deadline), self.errors());
+        self.call(|guard| {
+            let wait = start(guard).map(|waited| waited.map_err(Loss::from));
+            let limited = async move {
+                let Some((timer, deadline)) = limit else { return wait.await };
+                let waited = timer.within(deadline.saturating_duration_since(Instant::now()), wait).await;
+                waited.unwrap_or(Err(Loss::MaxHold))
+            };
+            limited.map(|waited| waited.map_err(error)).boxed()
+        })
+    }
+
+    /// Runs a future that uses the guard. It fails if the lock is lost, or is released meanwhile.
     fn call<F>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F>
     where
         F: FnOnce(Arc<Guard>) -> BoxFuture<'static, Result<(), Error>>,
@@ -283,20 +320,20 @@ impl Held {
         let call = Arc::new(Mutex::new(Call { future: Err(Loss::Forked), waker: Waker::noop().clone() }));
         if let Some(state) = self.state.get() {
             let mut state = state.lock();
-            call.lock().future = match self.cause_in(&state) {
+            call.lock().future = match self.loss_in(&state) {
                 Some(loss) => Err(loss),
                 None => state.guard.clone().map(start),
             };
             state.calls.retain(|call| call.strong_count() > 0);
             state.calls.push(Arc::downgrade(&call));
         }
-        let (name, is_permit) = (self.name.clone(), self.slot.is_some());
+        let error = self.errors();
         poll_fn(move |context| {
             let mut call = call.lock();
             call.waker.clone_from(context.waker());
             match &mut call.future {
                 Ok(future) => future.poll_unpin(context),
-                Err(loss) => Poll::Ready(Err(Error::lost(&name, is_permit, *loss))),
+                Err(loss) => Poll::Ready(Err(error(*loss))),
             }
         })
     }

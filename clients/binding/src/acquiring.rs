@@ -1,0 +1,57 @@
+//! The calls that begin a use. Their futures own their data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_client::{LockName, PermitSize, Ticket};
+use plumeria::engine::{Patience, Sessions};
+
+use crate::v2::{Error, Held, Job, Purpose, Request, Turn, Wait};
+
+/// One call of a client, with the outage grace of its use.
+pub struct Acquiring {
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) grace: Duration,
+}
+
+impl Acquiring {
+    /// See [`Sessions::acquire`].
+    pub fn acquire(
+        self,
+        request: Request,
+        purpose: Purpose,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Vec<Held>, Error>> {
+        let patience = Patience::new(wait, self.grace);
+        async move { self.sessions.acquire(&request, purpose, patience).await }
+    }
+
+    /// See [`Sessions::claim`].
+    pub fn claim(
+        self,
+        ticket: Ticket,
+        max_hold: Option<Duration>,
+        purpose: Purpose,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Held, Error>> {
+        let patience = Patience::new(wait, self.grace);
+        async move { self.sessions.claim(&ticket, max_hold, purpose, patience).await }
+    }
+
+    /// See [`Sessions::acquire_permit`].
+    pub fn acquire_permit(
+        self,
+        name: LockName,
+        size: PermitSize,
+        max_hold: Option<Duration>,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Held, Error>> {
+        let patience = Patience::new(wait, self.grace);
+        async move { self.sessions.acquire_permit(&name, size, max_hold, patience).await }
+    }
+
+    /// See [`Sessions::run_once`].
+    pub async fn run_once(self, job: Job, purpose: Purpose, is_regular: bool) -> Result<Turn, Error> {
+        self.sessions.run_once(&job, purpose, is_regular, self.grace).await.map(Turn::from)
+    }
+}

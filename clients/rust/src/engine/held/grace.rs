@@ -1,0 +1,142 @@
+//! A use that survives an outage (C14).
+//!
+//! A loop such as `while held.valid` ends at a suspension, although its work is not done. So a use records
+//! that the program has seen it invalid. Until the program confirms it, the library treats its work as lost.
+
+use std::sync::Arc;
+
+use super::{Held, State};
+use crate::engine::{Error, Loss};
+
+const SUSPENDED: &str = "is suspended: its lease has ended, and no primary has renewed it yet; confirm waits for that";
+const RELEASED: &str = "is lost: it was released while it was suspended; confirm it before the release";
+const GRACE_IS_OVER: &str = "is lost: no primary has renewed its lease within its outage grace";
+const UNCONFIRMED: &str = "is lost: the program has seen it invalid during an outage and has not confirmed it since, \
+    so its work may be incomplete";
+
+/// What the library knows of the work under a use with a grace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Work {
+    #[default]
+    Runs,
+    /// The program has seen the use invalid, and has not confirmed it since.
+    MayHaveStopped,
+    /// The work has succeeded, and the use was valid after that.
+    IsDone,
+}
+
+impl Held {
+    /// Whether the use has an outage grace. Without one, no confirmation waits.
+    pub fn has_grace(&self) -> bool {
+        self.has_grace
+    }
+
+    /// Whether the use is invalid for good.
+    pub fn is_lost(&self) -> bool {
+        self.state.get().is_none_or(|state| self.loss_in(&state.lock()).is_some())
+    }
+
+    /// Whether a confirmation would wait.
+    pub fn is_suspended(&self) -> bool {
+        self.has_grace && self.cause().is_some() && !self.is_lost()
+    }
+
+    /// The program's confirmation. It waits while the use is suspended.
+    pub fn confirm(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.confirm_as(Some(Work::Runs))
+    }
+
+    /// The library's confirmation before a fenced transaction, a transfer or a publication. Unlike
+    /// [`Held::confirm`], it fails if the program has seen the use invalid and has not confirmed it since.
+    pub fn confirm_step(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.confirm_as(None)
+    }
+
+    /// Like [`Held::confirm_step`], after the work of a block has succeeded. The release does not report a later
+    /// suspension.
+    pub fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        let is_transferred = self.cause() == Some(Loss::Transferred);
+        let confirmed = self.confirm_as(Some(Work::IsDone));
+        async move { if is_transferred { Ok(()) } else { confirmed.await } }
+    }
+
+    /// Waits while the use is suspended, and then sets the state of its work to `next`.
+    fn confirm_as(&self, next: Option<Work>) -> impl Future<Output = Result<(), Error>> + use<> {
+        let has_stopped = |state: &mut State| state.work == Work::MayHaveStopped && self.loss_in(state).is_none();
+        let refusal =
+            (next != Some(Work::Runs) && self.while_held(has_stopped) == Some(true)).then(|| self.unconfirmed());
+        let (state, valid) = (self.state.get().map(Arc::downgrade), self.until_valid());
+        async move {
+            refusal.map_or(Ok(()), Err)?;
+            valid.await?;
+            if let Some((state, next)) = state.and_then(|state| state.upgrade()).zip(next) {
+                state.lock().work = next;
+            }
+            Ok(())
+        }
+    }
+
+    pub(super) fn until_valid(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.call_within_hold(|guard| async move { guard.confirm().await })
+    }
+
+    /// The result that [`Held::release`] would have.
+    ///
+    /// # Errors
+    /// The use is lost. Or it has a grace, and is suspended or unconfirmed without a [`Held::confirm_end`].
+    pub fn check_end(&self) -> Result<(), Error> {
+        let state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
+        self.check_end_in(&state, self.cause_in(&state))
+    }
+
+    /// `cause` is the result of [`Held::cause_in`].
+    pub(super) fn check_end_in(&self, state: &State, cause: Option<Loss>) -> Result<(), Error> {
+        match (cause.and_then(|_| self.loss_in(state)), state.work) {
+            (Some(Loss::Transferred), _) | (None, Work::IsDone) => Ok(()),
+            (Some(loss), _) => Err(self.error(loss)),
+            (None, Work::MayHaveStopped) => Err(self.unconfirmed()),
+            (None, Work::Runs) if cause.is_some() => Err(self.error_with(RELEASED)),
+            (None, Work::Runs) => Ok(()),
+        }
+    }
+
+    /// Why the use is invalid for good. `None` if it is valid or suspended.
+    pub(super) fn loss_in(&self, state: &State) -> Option<Loss> {
+        // This comes first, because the cause of a suspension can change to that of a loss.
+        let may_resume = self.has_grace && state.guard.as_ref().is_ok_and(|guard| !guard.is_lost());
+        self.cause_in(state).filter(|cause| !may_resume || *cause != Loss::LeaseEnded)
+    }
+
+    /// The program gets this answer to its question whether the use is valid.
+    pub(super) fn shown(&self, is_valid: bool) -> bool {
+        if self.has_grace && !is_valid {
+            self.while_held(|state| {
+                if state.work == Work::Runs {
+                    state.work = Work::MayHaveStopped;
+                }
+            });
+        }
+        is_valid
+    }
+
+    /// Returns the function that makes the error for a loss.
+    pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
+        let (name, is_permit, has_grace) = (self.name.clone(), self.slot.is_some(), self.has_grace);
+        move |loss| match loss {
+            Loss::LeaseEnded if has_grace => Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER),
+            _ => Error::lost(&name, is_permit, loss),
+        }
+    }
+
+    pub(super) fn suspension(&self) -> Error {
+        self.error_with(SUSPENDED)
+    }
+
+    fn unconfirmed(&self) -> Error {
+        self.error_with(UNCONFIRMED)
+    }
+
+    fn error_with(&self, state: &str) -> Error {
+        Error::invalid_use(&self.name, self.slot.is_some(), Loss::LeaseEnded, state)
+    }
+}

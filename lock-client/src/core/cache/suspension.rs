@@ -1,0 +1,85 @@
+//! The users of a lock when the lease runs out (L10, C14).
+//!
+//! A user without a grace is lost. It did not know when it lost the lock, so its grant serves no later
+//! exclusive user. The client gives the grant back when the lease is in force again, and no user relies on
+//! it.
+//!
+//! A user with a grace still counts, so the client keeps its grant as for a valid guard. When the grace is
+//! over, that user is lost in the same way. A close treats it like a user without a grace.
+
+use super::{CachedLock, GuardKey, State};
+use crate::core::grace::Grace;
+
+/// Lease term of a user that the lock does not count.
+const NO_TERM: u64 = u64::MAX;
+
+impl<W> CachedLock<W> {
+    /// Gives a guard without a grace this one. Returns `None` if the guard is lost.
+    pub(crate) fn begin_grace(&mut self, guard: GuardKey, grace: Grace) -> Option<GuardKey> {
+        (self.is_alive(guard) && !self.closed).then(|| {
+            self.graces.push((guard.term, grace));
+            GuardKey { grace, ..guard }
+        })
+    }
+
+    /// Whether a user with a grace counts, be it valid or suspended.
+    #[inline]
+    pub(crate) fn has_graces(&self) -> bool {
+        !self.graces.is_empty() && !self.closed
+    }
+
+    /// Position of a guard in `graces`.
+    pub(super) fn grace_of(&self, guard: GuardKey) -> Option<usize> {
+        self.graces.iter().position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.uncounted)
+    }
+
+    /// The first step of the end of a use. Returns the lease term with which the caller ends it.
+    #[inline]
+    pub(crate) fn end_grace(&mut self, guard: GuardKey) -> u64 {
+        let Some(at) = self.grace_of(guard) else { return guard.term };
+        self.graces.swap_remove(at);
+        if !self.closed {
+            return self.term;
+        }
+        self.end_stale_user();
+        NO_TERM
+    }
+
+    /// The lease has run out, or the session ends. `term` is the new lease term.
+    pub fn suspend(&mut self, term: u64) {
+        let lost = self.users - if self.closed { 0 } else { self.graces.len() as u32 };
+        self.make_stale(lost);
+        self.lose_users(lost);
+        self.term = term;
+    }
+
+    /// Loses the suspended users whose grace is over. `is_over` gets the first lease term and the grace.
+    pub(crate) fn end_graces(&mut self, is_over: impl Fn(u64, Grace) -> bool) {
+        let lost = self.graces.extract_if(.., |(began, grace)| *began < self.term && is_over(*began, *grace)).count();
+        self.lose_users(lost as u32);
+    }
+
+    fn lose_users(&mut self, count: u32) {
+        self.users -= count;
+        self.exclusive &= self.users > 0;
+        let given_up = self.given_up();
+        match &mut self.state {
+            _ if count == 0 => {}
+            // Further shared users may join those that remain.
+            State::Held { grant, .. }
+            | State::Flushing { grant, .. }
+            | State::Downgrading { grant, .. }
+            | State::Upgrading { grant, .. }
+                if self.users > 0 =>
+            {
+                self.published = self.published.max(grant.token);
+            }
+            State::Held { yielding, .. } => *yielding = Some(given_up),
+            State::Flushing { revoked, .. } | State::Downgrading { revoked, .. } | State::Upgrading { revoked, .. } => {
+                *revoked = true;
+            }
+            _ => {}
+        }
+        self.forget_unused_promise();
+    }
+}

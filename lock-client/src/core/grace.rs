@@ -1,0 +1,111 @@
+//! The outage grace of a use, and the outages that it is compared with (C14).
+//!
+//! An *outage* lasts from the end of a session's lease to its next renewal. A use with a grace is
+//! suspended in that time. **It is valid again only if its grant has never ended.** This rests on the
+//! same proof as a lock that stays cached through an outage:
+//!
+//! - A primary renews no session that has expired or was evicted (L7, L38).
+//! - The answer to a renewal has all forced releases, and the client applies them first (L23).
+//! - The client itself keeps the grant, because the use still counts: see `cache/suspension.rs`.
+//!
+//! An outage begins at the deadline in boot time, even if a step of real time has ended the lease
+//! earlier. So every promise of a use has ended when its grace is over (L28).
+
+use std::time::Duration;
+
+/// Longest outage grace.
+pub const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The longest outage that a use survives, ms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Grace(u32);
+
+impl Grace {
+    /// The use is lost when the lease runs out.
+    pub const NONE: Grace = Grace(0);
+
+    /// Rounds up to whole ms, and to at most [`OUTAGE_GRACE_MAX`].
+    pub(crate) fn new(grace: Duration) -> Self {
+        Grace(grace.min(OUTAGE_GRACE_MAX).as_nanos().div_ceil(1_000_000) as u32)
+    }
+
+    /// Whether this is [`Grace::NONE`].
+    #[inline]
+    pub fn is_none(self) -> bool {
+        self == Grace::NONE
+    }
+
+    pub(crate) fn duration(self) -> Duration {
+        Duration::from_nanos(self.ns())
+    }
+
+    fn ns(self) -> u64 {
+        u64::from(self.0) * 1_000_000
+    }
+}
+
+/// The outages of one session.
+#[derive(Debug, Default)]
+pub(crate) struct Outages {
+    /// The lease term that each earlier outage has ended, and the outage's length in ns. An outage replaces
+    /// those before it that are not longer, so the list stays short and needs no limit.
+    past: Vec<(u64, u64)>,
+    /// The lease term that the current outage has ended, and the boot time of its start in ns.
+    current: Option<(u64, u64)>,
+    has_ended: bool,
+}
+
+impl Outages {
+    /// The lease of this term has run out. `deadline_ns` is its end in boot time.
+    pub(crate) fn on_suspended(&mut self, term: u64, deadline_ns: u64) {
+        self.current.get_or_insert((term, deadline_ns));
+    }
+
+    /// The lease is in force again at this boot time, ns.
+    pub(crate) fn on_resumed(&mut self, now_ns: u64) {
+        let Some((term, began_ns)) = self.current.take() else { return };
+        let length_ns = now_ns.saturating_sub(began_ns);
+        self.past.retain(|(_, earlier_ns)| *earlier_ns > length_ns);
+        self.past.push((term, length_ns));
+    }
+
+    /// The session is lost, or its close has begun. No grace outlasts that.
+    pub(crate) fn on_ended(&mut self) {
+        self.has_ended = true;
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether an outage since the lease term `began` has lasted as long as the grace.
+    pub(crate) fn has_outlasted(&self, began: u64, grace: Grace, now_ns: u64) -> bool {
+        let current = self.current.map(|(term, began_ns)| (term, now_ns.saturating_sub(began_ns)));
+        self.past.iter().chain(&current).any(|(term, length_ns)| began <= *term && *length_ns >= grace.ns())
+    }
+
+    /// Boot time at which the current outage outlasts this grace, ns.
+    pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
+        self.current.map(|(_, began_ns)| began_ns.saturating_add(grace.ns()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    #[test]
+    fn c14_a_grace_begins_anew_for_each_outage_and_ignores_outages_before_its_use() {
+        let mut outages = Outages::default();
+        for (term, length_ms) in [(0, 2), (1, 9), (2, 4), (3, 4)] {
+            outages.on_suspended(term, term * 100 * MS);
+            outages.on_resumed((term * 100 + length_ms) * MS);
+        }
+        let has_outlasted = |(began, grace_ms)| outages.has_outlasted(began, Grace(grace_ms), u64::MAX);
+        assert_eq!([(0, 9), (1, 9), (3, 4)].map(has_outlasted), [true; 3]);
+        assert_eq!([(0, 10), (2, 5), (4, 1)].map(has_outlasted), [false; 3]);
+        assert_eq!(outages.past.len(), 2);
+    }
+}

@@ -1,0 +1,61 @@
+//! A guard that survives an outage (C14). `core/grace.rs` explains why that is safe.
+
+use std::time::Duration;
+
+use crate::core::cache::GuardKey;
+use crate::core::grace::Grace;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::validity::{Loss, Standing};
+
+impl LockGuard {
+    /// Lets the guard survive outages that end less than `grace` after the end of the lease. A grace above
+    /// [`crate::OUTAGE_GRACE_MAX`] is cut to it. Call this directly after the acquire. The call does nothing if
+    /// the guard is lost or has a grace.
+    ///
+    /// When the lease runs out, the guard is *suspended*: it is invalid, but not [lost](LockGuard::lost). It is valid
+    /// again, with the same token, when a primary confirms that its grant has never ended.
+    ///
+    /// A client that is cut off cannot tell that another holder has begun. So call [`LockGuard::confirm`] before each
+    /// step of the work, or fence it.
+    pub fn set_outage_grace(&mut self, grace: Duration) {
+        if !grace.is_zero() && self.key.grace.is_none() && self.is_valid() {
+            self.key = self.local.lock().begin_grace(self.key, Grace::new(grace)).unwrap_or(self.key);
+        }
+    }
+
+    /// Whether the guard is invalid for good.
+    pub fn is_lost(&self) -> bool {
+        self.standing() == Standing::Lost
+    }
+
+    /// Waits while the guard is suspended. If it is valid, the call returns at once and sends no request.
+    ///
+    /// # Errors
+    /// The guard is lost.
+    pub async fn confirm(&self) -> Result<(), Loss> {
+        if self.until(Standing::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
+    }
+
+    pub(crate) fn has_grace(&self) -> bool {
+        !self.key.grace.is_none()
+    }
+
+    fn standing(&self) -> Standing {
+        self.local.standing(self.key, self.is_valid())
+    }
+
+    pub(super) async fn until(&self, wanted: Standing) -> bool {
+        let on_stale = |until_ns| self.local.shared().into_iter().for_each(|shared| shared.on_stale(until_ns));
+        Standing::until(wanted, (self.local.lease(), self.key.grace), || self.standing(), on_stale).await
+    }
+}
+
+impl LocalLock {
+    pub(super) fn standing(&self, guard: GuardKey, is_valid: bool) -> Standing {
+        Standing::of(guard.grace, is_valid, || {
+            let lease = self.lease();
+            self.is_inherited() || self.is_forced(guard.token) || lease.has_lost(guard.term, guard.grace, lease.term())
+        })
+    }
+}

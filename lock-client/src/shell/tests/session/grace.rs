@@ -1,0 +1,181 @@
+//! Guards with an outage grace (C14). The lease runs out 9 s after its renewal.
+
+use std::time::Duration;
+
+use super::*;
+use crate::shell::locks::blocks::RunningBlock;
+use crate::shell::validity::{Loss, Standing};
+
+const GRACE: Duration = Duration::from_secs(60);
+
+impl Script {
+    fn guard(&self, user: char) -> &LockGuard {
+        &self.guards[&user][0]
+    }
+
+    fn give_grace(&mut self, user: char) {
+        self.guards.get_mut(&user).expect("a guard")[0].set_outage_grace(GRACE);
+    }
+
+    /// User 'a' has the lock with token 5 and a grace.
+    fn use_with_grace(&mut self) {
+        self.use_lock(5);
+        self.give_grace('a');
+    }
+
+    /// The client has no connection until this time after the end of its lease.
+    fn suspend_for(&mut self, ms: u64) {
+        self.disconnect();
+        self.run(9_000 + ms);
+    }
+
+    fn resume(&mut self, notices: Vec<Notice>) {
+        self.stamps();
+        self.connect();
+        self.renew_newest(notices);
+    }
+
+    /// `None` while the guard is suspended.
+    fn confirmed(&self, user: char) -> Option<Result<(), Loss>> {
+        self.guard(user).confirm().now_or_never()
+    }
+}
+
+#[test]
+fn c14_a_suspended_guard_keeps_its_lock_and_is_valid_again_after_each_outage() {
+    script(|mut script| {
+        script.use_with_grace();
+        script.acquire(Exclusive, 'b');
+        for _ in 0..2 {
+            script.suspend_for(59_000);
+            assert_eq!((script.confirmed('a'), script.guard('a').valid_for()), (None, Duration::ZERO));
+            assert!(script.guard('a').lost().now_or_never().is_none());
+            script.resume(revoke(5));
+            assert_eq!((script.confirmed('a'), script.guard('a').valid_for().as_millis()), (Some(Ok(())), 9_000));
+            assert!(script.keeps_lock() && !script.has('b'));
+        }
+        script.drop_guards('a');
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn c14_at_the_end_of_the_grace_the_loss_is_signalled_and_the_lock_goes_back() {
+    script(|mut script| {
+        script.use_with_grace();
+        let guard = script.guards.remove(&'a').expect("a guard").remove(0);
+        script.suspend_for(59_000);
+        let mut lost = Box::pin(guard.lost());
+        assert!(lost.as_mut().now_or_never().is_none());
+        script.settle();
+        script.run(1_100);
+        assert!(lost.now_or_never().is_some());
+        script.resume(Vec::new());
+        assert_eq!(guard.confirm().now_or_never(), Some(Err(Loss::LeaseEnded)));
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn c14_a_block_keeps_its_lock_after_the_end_of_its_grace() {
+    script(|mut script| {
+        script.use_with_grace();
+        let block = RunningBlock::begin(script.guard('a'));
+        script.suspend_for(59_000);
+        assert!(!block.is_lost());
+        script.run(1_000);
+        script.resume(Vec::new());
+        assert!(block.is_lost() && script.keeps_lock());
+        drop(block);
+        script.settle();
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+pub(crate) fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
+    script(|mut script| {
+        script.use_with_grace();
+        script.suspend_for(1_000);
+        script.resume(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
+        assert_eq!(script.confirmed('a'), Some(Err(Loss::Forced)));
+        script.drop_guards('a');
+        assert_eq!(script.submitted()[0].1[0].1, "release 5");
+    });
+}
+
+#[test]
+pub(crate) fn c14_the_end_of_the_session_loses_a_suspended_guard() {
+    script(|mut script| {
+        script.use_with_grace();
+        script.suspend_for(1_000);
+        script.connect();
+        script.event(renewed(Err(Refusal::SessionGone), Load::default()));
+        assert_eq!(script.confirmed('a'), Some(Err(Loss::SessionLost)));
+        script.drop_guards('a');
+    });
+}
+
+#[test]
+pub(crate) fn c14_an_answer_whose_own_lease_is_over_confirms_nothing() {
+    script(|mut script| {
+        script.use_with_grace();
+        script.suspend_for(1_000);
+        script.connect();
+        script.advance(9_000);
+        script.renew_newest(Vec::new());
+        assert_eq!(script.confirmed('a'), None);
+    });
+}
+
+#[test]
+fn c14_readers_join_a_resumed_one_and_a_grant_with_a_lost_reader_is_not_cached() {
+    script(|mut script| {
+        script.use_lock(5);
+        script.drop_guards('a');
+        script.acquire(Shared, 'a');
+        script.acquire(Shared, 'b');
+        script.give_grace('a');
+        script.suspend_for(1_000);
+        script.resume(Vec::new());
+        script.acquire(Shared, 'c');
+        assert_eq!(['a', 'b', 'c'].map(|user| script.is_valid(user)), [true, false, true]);
+        script.drop_guards('b');
+        script.drop_guards('a');
+        assert!(script.keeps_lock());
+        script.drop_guards('c');
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn c14_a_close_loses_a_resumed_guard_and_waits_for_its_promise() {
+    script(|mut script| {
+        script.use_with_grace();
+        script.suspend_for(1_000);
+        script.resume(Vec::new());
+        assert!(!script.guard('a').valid_for().is_zero());
+        let mut close = script.client.close();
+        assert!((&mut close).now_or_never().is_none());
+        script.settle();
+        assert_eq!(script.confirmed('a'), Some(Err(Loss::Closed)));
+        assert!(script.keeps_lock());
+        script.drop_guards('a');
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn c14_a_permit_is_valid_again_unless_an_operator_has_taken_it() {
+    script(|mut script| {
+        let mut permit = script.permit();
+        permit.set_outage_grace(GRACE);
+        script.suspend_for(1_000);
+        assert_eq!(permit.standing(), Standing::Suspended);
+        script.resume(Vec::new());
+        assert_eq!(permit.standing(), Standing::Valid);
+        script.suspend_for(1_000);
+        script.resume(vec![Notice::PermitForced { name: name(), acquire: RequestNumber(1) }]);
+        assert_eq!((permit.standing(), permit.loss()), (Standing::Lost, Some(Loss::Forced)));
+    });
+}
