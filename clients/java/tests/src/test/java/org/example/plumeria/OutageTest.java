@@ -164,6 +164,7 @@ class OutageTest {
             assertInstanceOf(LockLostException.class, failureOf(waiting));
             outage.end();
             assertFalse(guard.isValid() || brief.isValid());
+            assertLost("within its outage grace", brief::close);
             other.acquire("brief", DEADLINE).close();
         }
     }
@@ -317,7 +318,7 @@ class OutageTest {
             Guard guard = outage.client.acquire("stepped");
             outage.stopMember();
             outage.step(Duration.ofMinutes(30));
-            outage.step(Duration.ofMinutes(-60));
+            outage.step(Duration.ofHours(-1));
             long left = guard.validFor().toMinutes();
             assertTrue(left > 20 && left < 25, left + " minutes");
             outage.end();

@@ -133,8 +133,11 @@ class SpringTest {
             ThreadLock view =
                     (ThreadLock) application.getBean(LockRegistry.class).obtain("graced");
             view.lock();
-            assertNotNull(view.hold().state.outage);
-            view.unlock();
+            try {
+                assertNotNull(view.hold().state.outage);
+            } finally {
+                view.unlock();
+            }
             SimpleLock lock = application
                     .getBean(LockProvider.class)
                     .lock(new LockConfiguration(Instant.now(), "graced-task", DEADLINE, Duration.ZERO))
