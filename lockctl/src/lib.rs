@@ -4,7 +4,8 @@
 //!
 //! - **The command ends before its lock can be lost.** The client knows a local deadline for its
 //!   lease, which lies before the server's. If the lease is not renewed, the command's processes
-//!   get SIGTERM and then SIGKILL before the local deadline. `schedule` decides when.
+//!   get SIGTERM and then SIGKILL before the local deadline. `schedule` decides when. With an outage
+//!   grace, they are paused instead, until the cluster confirms the lock.
 //! - **The lock is released after all of the command's processes have ended**, not after the first.
 //!   `platform::command_processes` says which these are.
 //! - **The command ends with `lockctl`.** `signals` forwards the signals that would end `lockctl`.
@@ -34,6 +35,7 @@
 //! - Processes that have a session of their own, such as daemons, are not ended with the command.
 //!   The same holds for a process that clears its environment and changes its process group.
 //! - A `lockctl` that is stopped by SIGSTOP does not end the command in time.
+//! - If another program continues a paused command, it runs until `lockctl` looks next.
 //! - A script that lost a lock of `acquire` continues. `release` reports the loss.
 //! - `acquire` decides from a script's text for which process it holds a lock. Beyond one rule, it
 //!   guesses and prints a warning.

@@ -18,6 +18,7 @@
 use std::fs::File;
 use std::io::stdin;
 use std::os::fd::AsFd;
+use std::pin::pin;
 
 use lock_client::Endpoint;
 use rustix::process::setsid;
@@ -28,7 +29,9 @@ use tokio::net::unix::pipe;
 
 use crate::acquire::owner::Owner;
 use crate::acquire::release_socket::{ReleaseSocket, Released};
-use crate::cluster::lock_request::{HeldLocks, LockRequest, acquire};
+use crate::cluster::held_locks::HeldLocks;
+use crate::cluster::lock_request::{LockRequest, acquire};
+use crate::cluster::session::CLOSE_TIMEOUT;
 use crate::options::arguments::Common;
 use crate::options::locking::Acquire;
 use crate::output::failure::{Failure, exit};
@@ -118,16 +121,24 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
         () = signals.termination() => None,
     };
     let was_held = !held.valid_for().is_zero();
-    let is_confirmed = held.release().await;
+    let mut release = pin!(held.release());
+    // The caller does not wait for the end of an outage, because this process goes on without it.
+    let is_confirmed = tokio::time::timeout(CLOSE_TIMEOUT, &mut release).await.ok();
     // The caller may acquire the lock again as soon as it has the answer.
     drop(socket);
     if let Some(call) = call {
         let released = match (was_held, is_confirmed) {
             (false, _) => Released::Lost,
-            (true, false) => Released::Unconfirmed,
-            (true, true) => Released::Confirmed,
+            (true, None | Some(false)) => Released::Unconfirmed,
+            (true, Some(true)) => Released::Confirmed,
         };
         call.answer(released).await;
+    }
+    if is_confirmed.is_none() {
+        tokio::select! {
+            _ = release => {}
+            () = signals.termination() => {}
+        }
     }
     Ok(exit::OK)
 }

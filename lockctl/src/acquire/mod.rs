@@ -96,7 +96,9 @@ pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) 
     match released {
         Released::Confirmed => printed.map(|()| exit::OK),
         Released::Unconfirmed => {
-            say(&format!("the cluster did not confirm the release: '{name}' is free when its lease ends"));
+            say(&format!(
+                "the cluster did not confirm the release: '{name}' is free when the cluster answers again, or when its lease ends"
+            ));
             Ok(exit::OK)
         }
         Released::Lost => Err(Failure::new(

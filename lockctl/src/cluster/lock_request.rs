@@ -6,17 +6,21 @@
 //! A request fails with "in use" only if the cluster says so. After the time limit, a request waits
 //! until the cluster answers or is known to be down. Otherwise a free lock would be reported as
 //! busy on a slow link.
+//!
+//! A request waits through an outage for its [patience](LockRequest::patience). It returns its grants
+//! only under a fresh lease, so that a command never starts with a lease that is nearly over.
 
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all};
 use lock_client::{
-    AcquireError, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize, Run,
-    Ticket, TransferError,
+    AcquireError, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize,
+    PublishError, QueryError, TRANSFER_MAX, Ticket,
 };
 
+use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::nesting;
-use crate::cluster::session::{close, connect};
+use crate::cluster::session::{close, connect_patiently};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
@@ -50,6 +54,7 @@ pub(crate) struct LockRequest<'a> {
     /// If set, the only name is that of a semaphore.
     pub(crate) permit: Option<PermitSize>,
     pub(crate) lease: Duration,
+    pub(crate) outage_grace: Duration,
     pub(crate) limit: WaitLimit,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
@@ -70,6 +75,7 @@ impl<'a> LockRequest<'a> {
             permit,
             mode: if how.shared { Mode::Shared } else { Mode::Exclusive },
             lease: how.lease,
+            outage_grace: Duration::ZERO,
             limit: match (how.try_only, how.wait) {
                 (true, _) => WaitLimit::Try,
                 (false, Some(limit)) => WaitLimit::For(limit),
@@ -80,69 +86,26 @@ impl<'a> LockRequest<'a> {
             is_quiet: false,
         })
     }
-}
 
-/// All locks of a request, its permit, or the run of its job.
-#[derive(Debug)]
-pub(crate) struct HeldLocks {
-    pub(crate) client: LockClient,
-    /// In the order of the request.
-    pub(super) guards: Vec<LockGuard>,
-    pub(super) permit: Option<Permit>,
-    pub(super) run: Option<Run>,
-    /// Time from the request to the last grant.
-    pub(crate) waited: Duration,
-}
-
-impl HeldLocks {
-    /// Time for which all of them are certainly held.
-    pub(crate) fn valid_for(&self) -> Duration {
-        self.guards()
-            .map(LockGuard::valid_for)
-            .chain(self.permit.iter().map(Permit::valid_for))
-            .min()
-            .unwrap_or_default()
-    }
-
-    /// Resolves when one of them is lost.
-    pub(crate) async fn lost(&self) {
-        if let Some(permit) = &self.permit {
-            permit.lost().await;
-        } else if self.guards().next().is_some() {
-            select_all(self.guards().map(|guard| guard.lost().boxed())).await;
+    /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
+    fn patience(&self, waited: Duration) -> Duration {
+        match self.limit {
+            _ if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
+            WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
+            WaitLimit::For(_) | WaitLimit::Try => self.outage_grace.saturating_sub(waited),
+            // Its wait for other holders does not count.
+            WaitLimit::None => self.outage_grace,
         }
-    }
-
-    /// The fencing tokens, in the order of the request.
-    pub(crate) fn tokens(&self) -> Vec<u64> {
-        self.guards().map(LockGuard::token).chain(self.permit.iter().map(Permit::token)).map(|token| token.0).collect()
-    }
-
-    fn guards(&self) -> impl Iterator<Item = &LockGuard> {
-        self.guards.iter().chain(self.run.iter().map(Run::guard))
-    }
-
-    /// The slot of the permit.
-    pub(crate) fn slot(&self) -> Option<u32> {
-        self.permit.as_ref().map(Permit::slot)
-    }
-
-    /// Parks the only lock.
-    pub(crate) async fn transfer(&mut self, within: Duration) -> Result<Ticket, TransferError> {
-        self.guards.pop().ok_or(TransferError::NotHeld)?.transfer(within).await
-    }
-
-    /// Releases the locks and closes the session. Returns false if the cluster does not confirm it.
-    /// Then the locks are free when the lease ends.
-    pub(crate) async fn release(self) -> bool {
-        drop((self.guards, self.permit, self.run));
-        close(&self.client).await
     }
 }
 
 pub(super) enum NotAcquired {
     /// The request continues in a new session.
     SessionLost,
+    /// The grant was lost before its use. The request continues in the same session.
+    Again,
+    /// No primary has answered. The request continues if it has patience left.
+    Unanswered(Failure),
     /// The cluster says that others hold it.
     InUse(Failure),
     Failed(Failure),
@@ -151,7 +114,16 @@ pub(super) enum NotAcquired {
 impl NotAcquired {
     /// For the failure with which [`Waiting`] ends a wait.
     fn after_wait(failure: Failure) -> Self {
-        if failure.exit == exit::NOT_HAD { NotAcquired::InUse(failure) } else { NotAcquired::Failed(failure) }
+        if failure.exit == exit::NOT_HAD { NotAcquired::InUse(failure) } else { NotAcquired::Unanswered(failure) }
+    }
+}
+
+impl From<QueryError> for NotAcquired {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::NoPrimary { .. } => NotAcquired::Unanswered(error.into()),
+            error => NotAcquired::Failed(error.into()),
+        }
     }
 }
 
@@ -187,13 +159,17 @@ pub(crate) async fn acquire(
         nesting::enter(client, request, common).await.map_err(never)?;
         match (request.permit, request.names) {
             (Some(size), [name]) => {
-                Ok((Vec::new(), Some(acquire_permit(client, name, size, request.limit, waiting).await?)))
+                let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
+                permit.set_outage_grace(request.outage_grace);
+                let is_fresh = is_fresh(client, permit.lost()).await;
+                if is_fresh { Ok((Vec::new(), Some(permit))) } else { Err(NotAcquired::Again) }
             }
             _ => Ok((acquire_locks(client, request, waiting).await?, None)),
         }
     };
     let (client, (guards, permit), waited) = in_session(request, common, interrupted, attempt).await?;
-    let held = HeldLocks { client, guards, permit, run: None, waited };
+    let has_outage_grace = !request.outage_grace.is_zero();
+    let held = HeldLocks { client, guards, permit, run: None, has_outage_grace, waited };
     let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
     tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
     Ok(held)
@@ -208,10 +184,16 @@ pub(super) async fn in_session<T>(
     attempt: impl AsyncFn(&LockClient, &mut Waiting<'_>) -> Result<T, NotAcquired>,
 ) -> Result<(LockClient, T, Duration), Failure> {
     let mut waiting = Waiting::new(request);
+    let mut session = None;
     loop {
-        let client = tokio::select! {
-            client = connect(common, request.lease, common.connect_timeout) => client?,
-            failure = interrupted() => return Err(failure),
+        let patience = request.patience(waiting.elapsed());
+        let client = match session.take() {
+            Some(client) => client,
+            None => tokio::select! {
+                client = connect_patiently(common, request.lease, patience, || waiting.show_outage()) => client,
+                failure = interrupted() => Err(failure),
+            }
+            .inspect_err(|_| waiting.clear())?,
         };
         let acquired = tokio::select! {
             acquired = attempt(&client, &mut waiting) => acquired,
@@ -221,7 +203,12 @@ pub(super) async fn in_session<T>(
         match acquired {
             Ok(acquired) => return Ok((client, acquired, waiting.elapsed())),
             Err(NotAcquired::SessionLost) => client.abandon(),
-            Err(NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {
+            Err(NotAcquired::Again) => session = Some(client),
+            Err(NotAcquired::Unanswered(_)) if !request.patience(waiting.elapsed()).is_zero() => {
+                waiting.show_outage();
+                session = Some(client);
+            }
+            Err(NotAcquired::Unanswered(failure) | NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {
                 close(&client).await;
                 return Err(failure);
             }
@@ -242,7 +229,7 @@ async fn acquire_permit(
             Ok(Some(permit)) => Ok(permit),
             Ok(None) => Err(NotAcquired::InUse(waiting.in_use(client).await)),
             Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => {
-                Err(NotAcquired::Failed(waiting.unanswered(reason)))
+                Err(NotAcquired::Unanswered(waiting.unanswered(reason)))
             }
             Err(error) => Err(error.into()),
         };
@@ -259,13 +246,42 @@ pub(super) async fn acquire_locks(
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
-    let guards = acquire_in(client, request, waiting).await?;
+    let mut guards = acquire_in(client, request, waiting).await?;
+    guards.iter_mut().for_each(|guard| guard.set_outage_grace(request.outage_grace));
     if let Some(value) = request.value {
         for guard in &guards {
-            guard.publish(value.as_str()).await.map_err(|error| NotAcquired::Failed(error.into()))?;
+            publish(guard, value).await?;
         }
     }
-    Ok(guards)
+    let lost = select_all(guards.iter().map(|guard| guard.lost().boxed())).map(drop);
+    match (is_fresh(client, lost).await, request.ticket) {
+        (true, _) => Ok(guards),
+        (false, None) => Err(NotAcquired::Again),
+        (false, Some(_)) => Err(NotAcquired::Failed(Failure::new(
+            exit::LOST,
+            "the lock was claimed, but lost before the command began",
+        ))),
+    }
+}
+
+/// Waits until most of the lease is left. Returns false if the grant is `lost` first.
+pub(super) async fn is_fresh(client: &LockClient, lost: impl Future<Output = ()>) -> bool {
+    tokio::select! {
+        biased;
+        () = lost => false,
+        () = client.until_lease_is_fresh() => true,
+    }
+}
+
+async fn publish(guard: &LockGuard, value: &LockValue) -> Result<(), NotAcquired> {
+    loop {
+        match guard.publish(value.as_str()).await {
+            Err(PublishError::Query(QueryError::NoPrimary { .. })) if !guard.is_lost() => {}
+            Err(error) if !guard.is_lost() => return Err(NotAcquired::Failed(error.into())),
+            // The caller's next step handles a lost guard.
+            _ => return Ok(()),
+        }
+    }
 }
 
 async fn acquire_in(
@@ -274,13 +290,13 @@ async fn acquire_in(
     waiting: &mut Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
     if let Some(ticket) = request.ticket {
-        return Ok(vec![claim(client, ticket).await?]);
+        return Ok(vec![claim(client, ticket, request.patience(waiting.elapsed())).await?]);
     }
     if let ([name], WaitLimit::Try) = (request.names, request.limit) {
         return match client.try_acquire(name.as_str(), request.mode).await {
             Ok(Some(guard)) => Ok(vec![guard]),
             Ok(None) => Err(NotAcquired::InUse(waiting.in_use(client).await)),
-            Err(AcquireError::Timeout { reason, .. }) => Err(NotAcquired::Failed(waiting.unanswered(reason))),
+            Err(AcquireError::Timeout { reason, .. }) => Err(NotAcquired::Unanswered(waiting.unanswered(reason))),
             Err(error) => Err(error.into()),
         };
     }
@@ -291,8 +307,8 @@ async fn acquire_in(
 }
 
 /// A claim never waits for another holder, so its timeout means an outage.
-async fn claim(client: &LockClient, ticket: &Ticket) -> Result<LockGuard, NotAcquired> {
-    client.claim_timeout(ticket, client.lease()).await.map_err(|error| {
+async fn claim(client: &LockClient, ticket: &Ticket, patience: Duration) -> Result<LockGuard, NotAcquired> {
+    client.claim_timeout(ticket, patience.max(client.lease())).await.map_err(|error| {
         let status = match error {
             ClaimError::Acquire(AcquireError::Timeout { .. }) => exit::UNAVAILABLE,
             ClaimError::Acquire(error) => return error.into(),

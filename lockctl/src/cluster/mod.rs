@@ -2,6 +2,7 @@
 
 mod differences;
 pub(crate) mod expiry;
+pub(crate) mod held_locks;
 pub(crate) mod level;
 pub(crate) mod listings;
 pub(crate) mod lock_pages;

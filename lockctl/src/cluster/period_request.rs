@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
-use crate::cluster::lock_request::{HeldLocks, LockRequest, NotAcquired, WaitLimit, acquire_locks, in_session};
+use crate::cluster::held_locks::HeldLocks;
+use crate::cluster::lock_request::{LockRequest, NotAcquired, WaitLimit, acquire_locks, in_session, is_fresh};
 use crate::cluster::session::close;
 use crate::cluster::waiting::Waiting;
 use crate::cluster::{listings, nesting};
@@ -96,7 +97,8 @@ pub(crate) async fn begin(
         };
     match in_session(request, common, interrupted, attempt).await? {
         (client, Ok((run, previous)), waited) => {
-            Ok(Ok((HeldLocks { client, guards: Vec::new(), permit: None, run: Some(run), waited }, previous)))
+            let (guards, has_outage_grace) = (Vec::new(), !request.outage_grace.is_zero());
+            Ok(Ok((HeldLocks { client, guards, permit: None, run: Some(run), has_outage_grace, waited }, previous)))
         }
         (client, Err(skip), _) => {
             close(&client).await;
@@ -129,8 +131,12 @@ async fn begin_in(
         tokio::time::sleep(BEGIN_POLL).await;
         request.limit = WaitLimit::Try;
     };
-    let begun = guard.begin_run(once).await.map_err(|error| NotAcquired::Failed(not_begun(once, error)))?;
-    Ok(begun.map(|run| (run, previous)).map_err(|mark| Skip::Done { mark, is_active: false }))
+    match guard.begin_run(once).await.map_err(|error| not_begun(once, error))? {
+        Err(mark) => Ok(Err(Skip::Done { mark, is_active: false })),
+        // An outage can have delayed this answer.
+        Ok(run) if is_fresh(client, run.guard().lost()).await => Ok(Ok((run, previous))),
+        Ok(_) => Err(not_begun(once, OnceError::NotHeld)),
+    }
 }
 
 async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Result<Skip, NotAcquired> {
@@ -140,7 +146,7 @@ async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Res
     let is_unreported = latest.as_ref().is_ok_and(|job| job.as_ref().is_none_or(|job| job.schedule.is_none()));
     let latest = match latest {
         Ok(job) => job.map(|job| (job.is_marked, job.outcome == RunOutcome::Running, job.run)),
-        Err(error) if !error.is_unsupported() => return Err(NotAcquired::Failed(error.into())),
+        Err(error) if !error.is_unsupported() => return Err(error.into()),
         // Members of earlier versions know only marks, so a holder without one can be a run with retries.
         Err(_) => {
             let mark = listings::mark(client, name).await.ok().flatten();
@@ -154,19 +160,26 @@ async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Res
     })
 }
 
-fn not_begun(once: &RunRequest, error: OnceError) -> Failure {
+fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
     use lock_client::QueryError::{Closed, NoPrimary};
-    let is_in_doubt =
-        once.retry == Retry::Never && matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
+    let is_unanswered = matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
+    let is_in_doubt = once.retry == Retry::Never && is_unanswered;
     let doubt = if is_in_doubt { ", but the period may count as done (see 'lockctl marks')" } else { "" };
     let Failure { exit, line } = error.into();
-    Failure::new(exit, format!("the command was not started{doubt}: {line}"))
+    let failure = Failure::new(exit, format!("the command was not started{doubt}: {line}"));
+    // In doubt, another attempt could find the mark of this one, and report a normal skip.
+    if is_unanswered && !is_in_doubt { NotAcquired::Unanswered(failure) } else { NotAcquired::Failed(failure) }
 }
 
-/// Reports the outcome, while the lock is held. Fails only if the mark of a successful run depends on it.
-pub(crate) async fn end(once: &RunRequest, held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
+/// Reports the outcome, while the lock is held. It waits through an outage until the lock is lost.
+pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
     let Some(run) = &held.run else { return Ok(()) };
-    let Err(Failure { exit, line }) = run.end(outcome).await.map_err(Failure::from) else { return Ok(()) };
+    Ok(run.end(outcome).await?)
+}
+
+/// Handles the failure of [`end`]. Fails only if the mark of a successful run depends on the report.
+pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
+    let Failure { exit, line } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
         let line = format!("the command succeeded, but its mark may be missing, so it can run again: {line}");
         return Err(Failure::new(exit, line));
@@ -191,14 +204,20 @@ pub(crate) async fn record_failure(
     let mut once = once.clone();
     once.retry = Retry::AfterFailure;
     let request = LockRequest { limit: WaitLimit::Try, value: None, ..*request };
-    let held = match begin(&once, &request, common, interrupted).await? {
+    let held = match begin(&once, &request, common, &mut interrupted).await? {
         Ok((held, _)) => held,
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),
         Err(_) => return Err(Failure::new(status, "the job's lock is in use, or another period's mark blocks it")),
     };
-    end(&once, &held, RunOutcome::Failed { status: Some(status.into()) }).await?;
-    held.release().await;
-    Ok(())
+    let recorded = async {
+        let ended = end(&held, RunOutcome::Failed { status: Some(status.into()) }).await;
+        held.release().await;
+        ended
+    };
+    tokio::select! {
+        recorded = recorded => recorded,
+        failure = interrupted() => Err(failure),
+    }
 }
 
 #[cfg(test)]

@@ -1,16 +1,20 @@
 //! Connections of `lockctl` to the cluster, with and without a session.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_client::{Builder, ConnectError, LockClient, Operator};
 use nix::unistd::{User, getuid};
 
-use crate::cluster::unreachable::no_cluster;
+use crate::cluster::unreachable::{lacks_certificate, no_cluster};
 use crate::options::arguments::Common;
 use crate::output::failure::Failure;
 
-/// Longest wait for the end of a session. After that it ends with its lease.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for the end of a session that holds no valid lock. After that it ends with its lease.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shortest search that follows an earlier one. It is long enough to get an answer from each member.
+const SEARCH_MIN: Duration = Duration::from_millis(500);
+/// Begins the message of a search that has found no primary.
+const NO_SESSION: &str = "no primary opened a session";
 
 /// Opens a session. `limit` is the longest search for a primary.
 pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -> Result<LockClient, Failure> {
@@ -25,12 +29,36 @@ pub(crate) async fn connect_with(
     settings: impl FnOnce(Builder) -> Builder,
 ) -> Result<LockClient, Failure> {
     let connected = settings(builder(common, limit).name(client_name(common)).lease(lease)).connect().await;
-    explained(connected, "no primary opened a session", common).await
+    explained(connected, NO_SESSION, common).await
+}
+
+/// Opens a session. During an outage, it repeats the search until `patience` is over, unless the user has set a connect
+/// timeout. It calls `on_outage` before each further search.
+pub(crate) async fn connect_patiently(
+    common: &Common,
+    lease: Duration,
+    patience: Duration,
+    mut on_outage: impl FnMut(),
+) -> Result<LockClient, Failure> {
+    let patience = if common.given_connect_timeout.is_some() { Duration::ZERO } else { patience };
+    let (began, mut limit) = (Instant::now(), common.connect_timeout());
+    loop {
+        let connected = builder(common, limit).name(client_name(common)).lease(lease).connect().await;
+        let is_outage = connected.as_ref().is_err_and(ConnectError::is_outage);
+        let Err(ConnectError::NoPrimary { tried, .. }) = connected else { return Ok(connected?) };
+        let left = patience.saturating_sub(began.elapsed());
+        if left.is_zero() || !is_outage || lacks_certificate(common).await {
+            return explained(Err(ConnectError::NoPrimary { waited: began.elapsed(), tried }), NO_SESSION, common)
+                .await;
+        }
+        on_outage();
+        limit = left.clamp(SEARCH_MIN, common.connect_timeout());
+    }
 }
 
 /// Finds the primary without opening a session, so that operators also reach a full cluster.
 pub(crate) async fn operator(common: &Common) -> Result<Operator, Failure> {
-    explained(builder(common, common.connect_timeout).connect_operator().await, "no primary answered", common).await
+    explained(builder(common, common.connect_timeout()).connect_operator().await, "no primary answered", common).await
 }
 
 /// Asks the primary without opening a session.
@@ -66,7 +94,12 @@ async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &C
 
 /// Ends a session. Returns whether the cluster confirmed it.
 pub(crate) async fn close(client: &LockClient) -> bool {
-    let closed = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;
+    close_within(client, CLOSE_TIMEOUT).await
+}
+
+/// Like [`close`], with another timeout.
+pub(crate) async fn close_within(client: &LockClient, limit: Duration) -> bool {
+    let closed = tokio::time::timeout(limit, client.close()).await;
     if closed.is_err() {
         client.abandon();
     }

@@ -29,6 +29,13 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
     )
 }
 
+/// Whether a member accepts only TLS, while this client has no certificate.
+pub(crate) async fn lacks_certificate(common: &Common) -> bool {
+    let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();
+    let fault = tokio::time::timeout(CHECK_TIMEOUT, tls_fault(&addresses, common));
+    common.tls.is_none() && matches!(fault.await, Ok(Some(ConnectionFault::CertificateMissing)))
+}
+
 /// The first fault of TLS at these addresses.
 async fn tls_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
     let check = |(address, _): &(String, String)| {

@@ -58,7 +58,7 @@ impl<'a> Waiting<'a> {
     ///   client that only caches a lock has time to release it.
     /// - The cluster does not answer: a check failed, or no two checks agreed in time.
     pub(crate) async fn report_until(&mut self, client: &LockClient, limit: Option<Duration>) -> Failure {
-        let mut was_queued = false;
+        let (began, mut was_queued) = (Instant::now(), false);
         loop {
             if limit.is_none() && self.is_shown && !self.at_terminal {
                 // Nothing more is written, so further checks would only put load on the cluster.
@@ -72,7 +72,7 @@ impl<'a> Waiting<'a> {
                 (Ok(Queued { is_queued: true, blocked_by: Some(who) }), Some(_)) if was_queued => {
                     return self.not_acquired(&who);
                 }
-                (Ok(_), Some(overdue)) if overdue > QUEUE_MAX => {
+                (Ok(_), Some(overdue)) if overdue.min(began.elapsed()) > QUEUE_MAX => {
                     return self.unanswered("the cluster does not accept the request");
                 }
                 (Ok(queued), _) => {
@@ -83,7 +83,7 @@ impl<'a> Waiting<'a> {
                 // The request ends as well, and reports the reason.
                 (Err(QueryError::Closed), _) => {}
                 (Err(error), Some(_)) => return self.unanswered(&error.to_string()),
-                (Err(_), None) => self.show("the cluster does not answer"),
+                (Err(_), None) => self.show_outage(),
             }
         }
     }
@@ -143,6 +143,11 @@ impl<'a> Waiting<'a> {
             }
         }
         Ok(all)
+    }
+
+    /// Reports that the request waits for a primary.
+    pub(crate) fn show_outage(&mut self) {
+        self.show("the cluster does not answer");
     }
 
     fn show(&mut self, state: &str) {

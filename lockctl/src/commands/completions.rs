@@ -148,6 +148,6 @@ fn common(words: &[OsString]) -> Option<Common> {
     let matches = Arguments::command().ignore_errors(true).try_get_matches_from(before).ok()?;
     let mut common = Common::from_arg_matches(&matches).ok()?;
     variables::complete(&mut common).ok()?;
-    common.connect_timeout = common.connect_timeout.min(NAMES_TIMEOUT);
+    common.given_connect_timeout = Some(common.connect_timeout().min(NAMES_TIMEOUT));
     Some(common)
 }

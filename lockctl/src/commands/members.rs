@@ -60,11 +60,11 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
             }
             tried.push((endpoint, refusal.to_string()));
         }
-        if is_promoting && begun.elapsed() > PROMOTION_TIMEOUT.max(common.connect_timeout) {
+        if is_promoting && begun.elapsed() > PROMOTION_TIMEOUT.max(common.connect_timeout()) {
             let line = "the promotion has not finished, but it may still happen: 'lockctl members' shows the primary";
             return Err(Failure::new(exit::UNAVAILABLE, line));
         }
-        if !is_promoting && begun.elapsed() > common.connect_timeout {
+        if !is_promoting && begun.elapsed() > common.connect_timeout() {
             return Err(no_cluster("no primary took the change", begun.elapsed(), &tried, common).await);
         }
         tokio::time::sleep(PAUSE).await;

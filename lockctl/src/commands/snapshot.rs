@@ -176,7 +176,7 @@ async fn primary(common: &Common) -> Result<String, Failure> {
         if let Some(primary) = cluster.primary().filter(|_| verdict.serves) {
             return Ok(primary.to_owned());
         }
-        if begun.elapsed() >= common.connect_timeout {
+        if begun.elapsed() >= common.connect_timeout() {
             if !cluster.is_answered() {
                 return Err(
                     no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await

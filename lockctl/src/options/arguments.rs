@@ -19,6 +19,8 @@ use crate::options::values::{bench_prefix, duration, endpoint, interval, lock_na
 pub(crate) const EXEC: &str = "__exec";
 /// The hidden subcommand that ends the command when `lockctl` dies.
 pub(crate) const WATCHDOG: &str = "__watchdog";
+/// Default of `--connect-timeout`.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs commands under locks, and shows locks and members of a Plumeria cluster.
 #[derive(Debug, Parser)]
@@ -48,9 +50,10 @@ pub(crate) struct Common {
     /// Name that others see as the holder of the lock [default: USER@HOST/lockctl]
     #[arg(long = "name", global = true, value_name = "TEXT")]
     pub(crate) client_name: Option<String>,
-    /// Longest search for a member that serves
-    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
-    pub(crate) connect_timeout: Duration,
+    /// Longest search for a member that serves [default: 5s, or longer with --wait, --outage-grace
+    /// or a ticket]
+    #[arg(long = "connect-timeout", global = true, value_name = "TIME", value_parser = duration)]
+    pub(crate) given_connect_timeout: Option<Duration>,
     /// Log the client's connections and requests on standard error
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
@@ -65,6 +68,16 @@ pub(crate) struct Common {
     /// Content of the certificate files; set by `variables`.
     #[arg(skip)]
     pub(crate) tls: Option<Tls>,
+    /// Outage grace of a run without that flag. `variables` reads it from the files.
+    #[arg(skip)]
+    pub(crate) default_outage_grace: Duration,
+}
+
+impl Common {
+    /// Longest search for a primary, for a call without further patience.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        self.given_connect_timeout.unwrap_or(CONNECT_TIMEOUT)
+    }
 }
 
 /// `tls_cert`, `tls_key` and `tls_ca` must be given together. With them, the client uses only TLS.
@@ -388,6 +401,9 @@ pub(crate) struct Bench {
 /// The hidden command that ends the guarded command when `lockctl` dies.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
+    /// Only join the process group, as an anchor of the watchdog.
+    #[arg(long)]
+    pub(crate) anchor: bool,
     /// The command's process group.
     pub(crate) group: i32,
     /// The mark of the command's processes.

@@ -1,9 +1,12 @@
 //! The configuration files of the user and of the host: TOML with the names of the flags as keys.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use lock_client::input::{self, Endpoints, find_character, line_of, quoted, variable};
 use toml::de::{DeTable, DeValue};
+
+use crate::options::values::outage_grace;
 
 /// The file of the host.
 const HOST_FILE: &str = "/etc/plumeria/lockctl.toml";
@@ -22,6 +25,7 @@ pub(super) struct Settings {
     pub(super) tls_key: Option<PathBuf>,
     pub(super) tls_ca: Option<PathBuf>,
     pub(super) tls_cluster: Option<String>,
+    pub(super) outage_grace: Option<Duration>,
 }
 
 /// The files of the user and of the host that exist, in this order.
@@ -46,6 +50,7 @@ impl Settings {
                 tls_key: first.tls_key.or(next.tls_key),
                 tls_ca: first.tls_ca.or(next.tls_ca),
                 tls_cluster: first.tls_cluster.or(next.tls_cluster),
+                outage_grace: first.outage_grace.or(next.outage_grace),
             })
         })
     }
@@ -67,8 +72,9 @@ impl Settings {
             "tls-key" => self.tls_key.replace(path()?).is_some(),
             "tls-ca" => self.tls_ca.replace(path()?).is_some(),
             "tls-cluster" => self.tls_cluster.replace(text(value)?.trim().to_owned()).is_some(),
+            "outage-grace" => self.outage_grace.replace(outage_grace(&text(value)?)?).is_some(),
             _ => {
-                let known = "endpoints, tls-cert, tls-key, tls-ca and tls-cluster, without a [section]";
+                let known = "endpoints, tls-cert, tls-key, tls-ca, tls-cluster and outage-grace, without a [section]";
                 return Err(format!("unknown key {}; the keys are {known}", quoted(key)));
             }
         };
@@ -147,6 +153,7 @@ mod tests {
             ("tls-key = \"$HOME/key\"", "variables are not replaced"),
             ("tls-key = \"\"", "it is empty"),
             ("tls_cert = \"b\"", "set twice"),
+            ("outage-grace = \"25h\"", "at most 24h"),
         ] {
             let (number, problem) = parsed(&format!("{PLAIN}{line}\n")).expect_err(line);
             assert!(number == 3 && problem.contains(expected), "{line}: {number}: {problem}");

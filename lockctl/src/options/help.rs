@@ -11,8 +11,8 @@ Examples:
   lockctl usage                            show which client fills the cluster
   lockctl status                           show whether the cluster serves
 
-A configuration file is TOML with the keys endpoints, tls-cert, tls-key, tls-ca
-and tls-cluster. Options and variables take precedence over it.
+A configuration file is TOML with the keys endpoints, tls-cert, tls-key, tls-ca,
+tls-cluster and outage-grace. Options and variables take precedence over it.
 
 Exit status:
   0   success

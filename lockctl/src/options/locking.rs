@@ -10,7 +10,7 @@ use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
 use crate::options::values::{
-    duration, lease, lock_name, lock_value, max_hold, offset, period, process, units, within,
+    duration, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, within,
 };
 
 /// Mode, wait and lease of `run` and `acquire`.
@@ -120,6 +120,10 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
+    /// Survive an outage of the cluster that outlasts the lease by up to this time: pause the
+    /// command instead of ending it [default: from the configuration file, or 0]
+    #[arg(long, value_name = "TIME", value_parser = outage_grace)]
+    pub(crate) outage_grace: Option<Duration>,
     /// End the command after this time, as if the lock were lost [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,

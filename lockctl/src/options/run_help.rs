@@ -19,6 +19,17 @@ that the command leaves running are ended before the lock is released. Signals
 to lockctl are forwarded to the command. Ctrl-Z does not suspend it, because it
 would lose the lock. --max-hold ends the command in the same way.
 
+With --outage-grace, lockctl pauses the command instead (SIGSTOP). It continues
+the command when the cluster confirms the same lock. If the lock is lost, or
+--outage-grace or --max-hold is over, it kills the command. Signals wait for the
+end of the pause. A pause does not reach work elsewhere, such as a container or
+a SQL statement: use a longer --lease and --outage-grace 0 for that.
+
+A call that begins during an outage waits for the cluster until --wait is over.
+Without --wait, it waits for its --outage-grace, and with a ticket for 1h. After
+the command, lockctl tries to report the outcome and to release the lock until
+the lease and --outage-grace are over, or until a signal arrives.
+
 lockctl cannot end processes with their own session (daemons, setsid) or of
 another user: write 'sudo lockctl run ...', not 'lockctl run ... sudo'. It
 cannot act while it is stopped or its host is suspended. If two writers at once
@@ -90,6 +101,7 @@ Examples:
   lockctl run --limit 4 gpu -- sh -c './train --gpu $LOCK_SLOT'
   lockctl run --limit 3 --weight 2 encode -- ./encode.sh
   lockctl run --schedule '0 3 1 * *' --time-zone Europe/London bill -- ./bill.sh
+  lockctl run --outage-grace 10m import -- ./import.sh
   lockctl run --max-hold 2h backup -- ./backup.sh
   lockctl run --once-per 1d --offset 12h report -- ./report.sh
   lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh

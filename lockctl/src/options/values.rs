@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, PERIOD_MAX, TRANSFER_MAX};
+use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, PERIOD_MAX, TRANSFER_MAX};
 use rustix::process::Pid;
 
 use crate::platform::processes;
@@ -101,6 +101,11 @@ pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
         Duration::ZERO => Err("the command needs some time; leave the option out for no limit".to_owned()),
         max_hold => Ok(max_hold),
     }
+}
+
+pub(crate) fn outage_grace(text: &str) -> Result<Duration, String> {
+    let grace = Some(duration(text)?).filter(|grace| *grace <= OUTAGE_GRACE_MAX);
+    grace.ok_or_else(|| "an outage grace has at most 24h".to_owned())
 }
 
 /// The length of a period. All periods are equally long, so months and years are refused.

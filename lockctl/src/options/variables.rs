@@ -11,8 +11,8 @@ const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 /// Default name of a cluster.
 const CLUSTER: &str = "plumeria";
 
-/// Sets `endpoints` and `tls`. Returns a message that names the variable or the file if a value is
-/// wrong.
+/// Sets `endpoints`, `tls` and `default_outage_grace`. Returns a message that names the
+/// variable or the file if a value is wrong.
 pub(crate) fn complete(common: &mut Common) -> Result<(), String> {
     let given = common.given_endpoints.iter().flat_map(|list| list.0.clone()).collect::<Vec<_>>();
     let given = Some(Endpoints(given)).filter(|list| !list.0.is_empty());
@@ -23,9 +23,11 @@ pub(crate) fn complete(common: &mut Common) -> Result<(), String> {
         tls_key: or_variable(options.tls_key.clone(), "LOCK_TLS_KEY", path)?,
         tls_ca: or_variable(options.tls_ca.clone(), "LOCK_TLS_CA", path)?,
         tls_cluster: or_variable(options.tls_cluster.clone(), "LOCK_TLS_CLUSTER", text::<String>)?,
+        outage_grace: None,
     };
     let files = or_variable(common.config.clone(), "LOCK_CONFIG", path)?.map_or_else(default_files, |file| vec![file]);
     let settings = settings.or_files(&files)?;
+    common.default_outage_grace = settings.outage_grace.unwrap_or_default();
     common.endpoints = settings.endpoints.map_or_else(|| DEV_CLUSTER.parse(), Ok)?.0;
     let in_files: String = files.iter().map(|file| format!(", and {}", file.display())).collect();
     let (certificate, key, authority) = match (settings.tls_cert, settings.tls_key, settings.tls_ca) {

@@ -16,6 +16,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 /// The variable that holds the mark. A run inside a run adds its own.
 pub(crate) const MARK: &str = "LOCKCTL_RUN";
 
+/// The name under which the watchdog and its anchors run.
+pub(crate) const WATCHDOG_NAME: &str = "plumeria-watchdog";
+
 /// The marks of the runs around this one, followed by a mark that no other run has.
 pub(crate) fn new_mark() -> String {
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();

@@ -44,6 +44,25 @@ pub(crate) fn check_visible() -> Result<(), Failure> {
 /// Does nothing: processes outside the command's group are unknown.
 pub(crate) fn signal_others(_: &CommandProcesses, _: Signal) {}
 
+/// Does nothing, like [`signal_others`].
+pub(crate) fn continue_others(_: &CommandProcesses) {}
+
+/// Does nothing, like [`signal_others`].
+pub(crate) fn kill_others(_: &CommandProcesses) {}
+
+/// A pause would stop the `lockctl` of a nested run, but would not find its command.
+pub(crate) const HAS_PAUSE: bool = false;
+
+/// See [`HAS_PAUSE`].
+pub(crate) fn can_pause(_: &CommandProcesses) -> bool {
+    false
+}
+
+/// Fails. See [`HAS_PAUSE`].
+pub(crate) fn pause(_: &CommandProcesses) -> Option<Vec<Pid>> {
+    None
+}
+
 /// Does nothing: the system gives orphans to its own first process.
 pub(crate) fn reap_orphans(_: &[Pid]) {}
 

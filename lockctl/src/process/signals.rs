@@ -29,6 +29,8 @@ pub(crate) enum Request {
     Suspend,
     /// The terminal has another size.
     Resize,
+    /// SIGCONT. A run around this one may have paused this process and its command.
+    Continue,
 }
 
 /// The signals that are blocked: all except SIGCHLD, which [`Children`] receives. A fault of this
@@ -104,7 +106,7 @@ impl Signals {
             match self.next().await {
                 Request::End(signal) => return Failure::signal(signal.as_raw()),
                 Request::Suspend => suspend(),
-                Request::Resize => {}
+                Request::Resize | Request::Continue => {}
             }
         }
     }
@@ -124,7 +126,8 @@ fn request(signal: Signal) -> Option<Request> {
     match signal {
         Signal::TSTP => Some(Request::Suspend),
         Signal::WINCH => Some(Request::Resize),
-        Signal::CONT | Signal::TTIN | Signal::TTOU | Signal::URG => None,
+        Signal::CONT => Some(Request::Continue),
+        Signal::TTIN | Signal::TTOU | Signal::URG => None,
         signal => Some(Request::End(signal)),
     }
 }
@@ -156,6 +159,6 @@ mod tests {
             assert_eq!(request(signal), Some(Request::End(signal)));
         }
         assert_eq!(request(Signal::TSTP), Some(Request::Suspend));
-        assert_eq!(request(Signal::CONT), None);
+        assert_eq!(request(Signal::TTOU), None);
     }
 }

@@ -55,9 +55,31 @@ impl RunningCommand {
         self.processes.signal_group(signal);
     }
 
-    /// Lets stopped processes continue.
+    /// Lets the stopped processes of its group continue.
     pub(crate) fn resume(&self) {
         self.forward(Signal::CONT);
+    }
+
+    /// Lets all of its stopped processes continue, except for the commands of nested runs.
+    pub(crate) fn resume_all(&self) {
+        platform::continue_others(&self.processes);
+        self.resume();
+        self.watchdog.anchor(&[]);
+    }
+
+    /// Whether [`RunningCommand::pause`] can be expected to succeed.
+    pub(crate) fn can_pause(&self) -> bool {
+        platform::can_pause(&self.processes)
+    }
+
+    /// Stops all of its processes. Returns false if one may still run.
+    pub(crate) fn pause(&self) -> bool {
+        platform::pause(&self.processes).inspect(|groups| self.watchdog.anchor(groups)).is_some()
+    }
+
+    /// Stops the processes that another program has continued during a pause. Returns false if one may still run.
+    pub(crate) fn keep_paused(&self) -> bool {
+        platform::pause(&self.processes).is_some()
     }
 
     /// Sends SIGTERM to all processes of the command. Returns false if they belong to another user,
@@ -66,14 +88,13 @@ impl RunningCommand {
         let is_ours = self.processes.signal_group(Signal::TERM);
         platform::signal_others(&self.processes, Signal::TERM);
         // A stopped process sees the signal only when it continues.
-        self.processes.signal_group(Signal::CONT);
-        platform::signal_others(&self.processes, Signal::CONT);
+        self.resume_all();
         is_ours
     }
 
     /// Sends SIGKILL to all processes of the command. Returns false if they belong to another user.
     pub(crate) fn kill(&self) -> bool {
-        platform::signal_others(&self.processes, Signal::KILL);
+        platform::kill_others(&self.processes);
         self.processes.signal_group(Signal::KILL)
     }
 

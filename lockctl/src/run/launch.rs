@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 
 use crate::options::arguments::{EXEC, Exec, WATCHDOG};
 use crate::output::failure::Failure;
-use crate::platform::command_processes::CommandProcesses;
+use crate::platform::command_processes::{CommandProcesses, WATCHDOG_NAME};
 use crate::platform::{kill_command_with_parent, this_program};
 use crate::process::signals;
 use crate::run::program;
@@ -29,8 +29,16 @@ pub(crate) fn command(command: &[OsString]) -> Command {
 /// those of `lockctl`, so that one signal to "all of lockctl" does not end both.
 pub(crate) fn watchdog(processes: &CommandProcesses) -> Command {
     let mut child = Command::new(this_program());
-    child.arg0("plumeria-watchdog").arg(WATCHDOG).arg(processes.group.as_raw_pid().to_string()).arg(&processes.mark);
+    child.arg0(WATCHDOG_NAME).arg(WATCHDOG).arg(processes.group.as_raw_pid().to_string()).arg(&processes.mark);
     child.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    child
+}
+
+/// Returns a call that starts an anchor of the watchdog. The anchor joins `group` itself, because a pause of that group
+/// would block a start that has not finished.
+pub(crate) fn anchor(group: &str, mark: &str) -> Command {
+    let mut child = Command::new(this_program());
+    child.arg0(WATCHDOG_NAME).args([WATCHDOG, "--anchor", group, mark]).stdin(Stdio::piped());
     child
 }
 

@@ -2,6 +2,7 @@
 
 mod calendar;
 mod command;
+mod ending;
 pub(crate) mod launch;
 mod once;
 mod program;
@@ -17,7 +18,8 @@ use std::time::{Duration, Instant, SystemTime};
 use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period, RunOutcome, RunRequest};
 use serde::Serialize;
 
-use crate::cluster::lock_request::{HeldLocks, LockRequest, WaitLimit, acquire};
+use crate::cluster::held_locks::HeldLocks;
+use crate::cluster::lock_request::{LockRequest, WaitLimit, acquire};
 use crate::cluster::nesting;
 use crate::cluster::period_request::{self, Skip};
 use crate::commands::marks::MarkJson;
@@ -31,6 +33,7 @@ use crate::platform;
 use crate::process::descriptors;
 use crate::process::on_main_thread;
 use crate::process::signals::{self, Signals};
+use crate::run::ending::Ending;
 use crate::run::schedule::Schedule;
 
 /// Runs the command. Returns the exit status.
@@ -55,6 +58,7 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
         request.limit = WaitLimit::Try;
     }
     request.ticket = ticket.as_ref();
+    request.outage_grace = options.outage_grace.unwrap_or(common.default_outage_grace);
     request.is_quiet = options.once.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
     if let Err(failure) = program::check(program) {
@@ -106,28 +110,46 @@ async fn run_locked(
     environment.extend(slot.map(|slot| ("LOCK_SLOT", slot.to_string())));
     environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
     environment.push(nesting::variable(&held.client, request, common));
-    let mut ended = run_command(options, &held, environment, &mut signals).await;
+    let mut ending = Ending::default();
+    let mut ended = run_command(options, request, &held, environment, &mut signals, &mut ending).await;
     let is_held_too_long = options.max_hold.is_some_and(|most| begun.elapsed() >= most) && !held.valid_for().is_zero();
     if let (Some(once), Some(outcome)) = (once, outcome(&ended, is_held_too_long))
-        && let Err(failure) = period_request::end(once, &held, outcome).await
+        && let Err(failure) = ending.wait(period_request::end(&held, outcome), &mut signals).await.and_then(|end| end)
+        && let Err(failure) = period_request::unreported(once, outcome, failure)
     {
         say(&failure.line);
         ended = Ok((failure.exit, failure.exit == exit::LOST));
     }
     if matches!(ended, Ok((exit::OK, false)))
-        && let Err(failure) = tickets::transfer(&options.tickets, &options.names, &mut held).await
+        && let Err(failure) = transfer(options, &mut held, &mut signals, &mut ending).await
     {
         say(&format!("the command has succeeded, but {}", failure.line));
         ended = Ok((failure.exit, failure.exit == exit::LOST));
     }
     let held_ms = ms(begun.elapsed());
-    held.release().await;
+    let client = held.client.clone();
+    if ending.wait(held.release(), &mut signals).await.is_err() {
+        client.abandon();
+    }
     let (exit, lost) = ended?;
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
         report(&Report { names: &options.names, tokens, exit, lost, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
+}
+
+async fn transfer(
+    options: &Run,
+    held: &mut HeldLocks,
+    signals: &mut Signals,
+    ending: &mut Ending,
+) -> Result<(), Failure> {
+    if options.tickets.transfer.is_some() {
+        ending.wait(held.outlast_outage(), signals).await?;
+    }
+    // No signal ends this step, because the lock could stay parked without a ticket.
+    tickets::transfer(&options.tickets, &options.names, held).await
 }
 
 /// The outcome to report. A lost lease needs no report, which could only wait for a cluster that is away.
@@ -153,16 +175,20 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
 
 async fn run_command(
     options: &Run,
+    request: &LockRequest<'_>,
     held: &HeldLocks,
     environment: Vec<(&'static str, String)>,
     signals: &mut Signals,
+    ending: &mut Ending,
 ) -> Result<(u8, bool), Failure> {
     // The server may have granted another lease than the one that was asked for.
     let schedule = Schedule::new(held.client.lease(), options.grace).map_err(Failure::usage)?;
+    let pauses = platform::HAS_PAUSE && !request.outage_grace.is_zero();
+    let schedule = schedule.with_max_hold(options.max_hold).with_pause(pauses);
     if let Some(warning) = schedule.warning() {
         say(&warning);
     }
-    supervisor::supervise(&options.command, environment, schedule.with_max_hold(options.max_hold), held, signals).await
+    supervisor::supervise(&options.command, environment, schedule, held, signals, ending).await
 }
 
 fn duplicate(names: &[LockName]) -> Option<&LockName> {

@@ -9,6 +9,13 @@
 //! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
 //! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
 //! SIGTERM back, and SIGKILL follows after the grace. The end of the maximum hold begins the same steps.
+//!
+//! With an outage grace, the command gets no SIGTERM for its lease, and is paused where it would get
+//! SIGKILL. **No process of the command runs after the lease has ended** (L22):
+//!
+//! - After each look with at most [`KILL_MARGIN`] left, the command is paused or killed.
+//! - Only a renewal ends a pause without SIGKILL. It proves that the grant has never ended (C14).
+//! - [`Countdown::may_run`] guards every other SIGCONT.
 
 use std::time::Duration;
 
@@ -33,6 +40,8 @@ pub(crate) const DYING_MAX: Duration = Duration::from_secs(5);
 const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Shortest time between two looks at the deadline.
 const LOOK_MIN: Duration = Duration::from_millis(5);
+/// Time between two looks during a pause.
+const LOOK_PAUSED: Duration = Duration::from_millis(200);
 
 /// The lease, the grace and the maximum hold of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +49,8 @@ pub(crate) struct Schedule {
     lease: Duration,
     grace: Duration,
     max_hold: Duration,
+    /// Whether an outage pauses the command instead of ending it.
+    pauses: bool,
 }
 
 /// The lease leaves no time for the command.
@@ -64,7 +75,7 @@ impl Schedule {
     /// The default `grace` is a fifth of the lease.
     pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
         let grace = grace.unwrap_or(lease / 5);
-        let schedule = Schedule { lease, grace, max_hold: Duration::MAX };
+        let schedule = Schedule { lease, grace, max_hold: Duration::MAX, pauses: false };
         match schedule.spare() {
             Some(_) => Ok(schedule),
             None => Err(TooShort { lease, grace }),
@@ -74,6 +85,11 @@ impl Schedule {
     /// Sets the time from the start of the command to SIGTERM.
     pub(crate) fn with_max_hold(self, max_hold: Option<Duration>) -> Self {
         Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
+    }
+
+    /// Lets an outage pause the command.
+    pub(crate) fn with_pause(self, pauses: bool) -> Self {
+        Schedule { pauses, ..self }
     }
 
     /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`
@@ -87,7 +103,7 @@ impl Schedule {
     /// One line if a change of the primary can take longer than the lease allows.
     pub(crate) fn warning(&self) -> Option<String> {
         let spare = self.spare().unwrap_or_default();
-        (spare < FAIL_OVER).then(|| {
+        (spare < FAIL_OVER && !self.pauses).then(|| {
             let remedy = match self.grace > self.lease / 5 {
                 true => "a longer lease or a shorter grace",
                 false => "a lease of 8 s or more",
@@ -110,12 +126,17 @@ pub(crate) enum Step {
     Terminate,
     /// Send SIGKILL.
     Kill,
+    /// Send SIGSTOP.
+    Pause,
+    /// Send SIGCONT.
+    Continue,
 }
 
-/// The last step that was taken to end a command. A step is never taken back.
+/// The last step that was taken. Only a pause is ever taken back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Running,
+    Paused,
     Terminated { at: Duration },
     Killed,
 }
@@ -134,17 +155,47 @@ impl Countdown {
     }
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
-    /// certainly still held.
-    pub(crate) fn on_time(&mut self, now: Duration, valid_for: Duration) -> Option<Step> {
+    /// certainly still held. `can_pause` returns whether all processes of the command take signals.
+    pub(crate) fn on_time(
+        &mut self,
+        now: Duration,
+        valid_for: Duration,
+        can_pause: impl FnOnce() -> bool,
+    ) -> Option<Step> {
+        let is_held_too_long = now >= self.schedule.max_hold;
+        match self.stage {
+            Stage::Paused if is_held_too_long => {
+                self.is_held_too_long = true;
+                return self.kill();
+            }
+            Stage::Paused => {
+                // With less, the next pause could come before the next renewal.
+                let is_renewed = valid_for > KILL_MARGIN + self.schedule.lease / RENEWALS_PER_LEASE;
+                return is_renewed.then(|| self.enter(Stage::Running, Step::Continue));
+            }
+            Stage::Running if self.schedule.pauses && !is_held_too_long => {
+                if valid_for <= KILL_MARGIN {
+                    return Some(self.enter(Stage::Paused, Step::Pause));
+                }
+                if !self.until_term(now, valid_for).is_zero() || can_pause() {
+                    return None;
+                }
+            }
+            _ => {}
+        }
         if self.until_kill(now, valid_for).is_zero() {
             return self.kill();
         }
         if self.until_term(now, valid_for).is_zero() && self.stage == Stage::Running {
-            self.is_held_too_long = now >= self.schedule.max_hold;
-            self.stage = Stage::Terminated { at: now };
-            return Some(Step::Terminate);
+            self.is_held_too_long = is_held_too_long;
+            return Some(self.enter(Stage::Terminated { at: now }, Step::Terminate));
         }
         None
+    }
+
+    fn enter(&mut self, stage: Stage, step: Step) -> Step {
+        self.stage = stage;
+        step
     }
 
     /// Time until SIGTERM is due, if no renewal comes.
@@ -157,27 +208,28 @@ impl Countdown {
         let by_lease = valid_for.saturating_sub(KILL_MARGIN);
         match self.stage {
             Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now.saturating_sub(at))),
-            Stage::Running | Stage::Killed => by_lease,
+            Stage::Running | Stage::Paused | Stage::Killed => by_lease,
         }
     }
 
-    /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a
-    /// grace.
+    /// The lock is lost, or a process cannot be paused. The command gets SIGKILL immediately, because
+    /// there is no time for a grace.
     pub(crate) fn on_lost(&mut self) -> Option<Step> {
         self.kill()
     }
 
     fn kill(&mut self) -> Option<Step> {
-        (self.stage != Stage::Killed).then(|| {
-            self.stage = Stage::Killed;
-            Step::Kill
-        })
+        (self.stage != Stage::Killed).then(|| self.enter(Stage::Killed, Step::Kill))
     }
 
     /// Time until the next call of [`Countdown::on_time`].
     pub(crate) fn look_again(&self, now: Duration, valid_for: Duration) -> Duration {
         let next = match self.stage {
+            Stage::Running if self.schedule.pauses && self.until_term(now, valid_for).is_zero() => {
+                self.until_kill(now, valid_for).min(self.schedule.max_hold.saturating_sub(now))
+            }
             Stage::Running => self.until_term(now, valid_for),
+            Stage::Paused => LOOK_PAUSED,
             Stage::Terminated { .. } => self.until_kill(now, valid_for),
             Stage::Killed => LOOK_MAX,
         };
@@ -186,7 +238,17 @@ impl Countdown {
 
     /// Whether a step was taken to end the command because of its lock.
     pub(crate) fn has_begun(&self) -> bool {
-        self.stage != Stage::Running
+        !matches!(self.stage, Stage::Running | Stage::Paused)
+    }
+
+    /// Whether the command waits for a renewal.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.stage == Stage::Paused
+    }
+
+    /// Whether a stopped process of the command may be continued.
+    pub(crate) fn may_run(&self, valid_for: Duration) -> bool {
+        matches!(self.stage, Stage::Running | Stage::Terminated { .. }) && valid_for > KILL_MARGIN
     }
 
     /// Whether the maximum hold was the reason for the first step.
@@ -232,6 +294,9 @@ impl Survivors {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
 
     const fn ms(milliseconds: u64) -> Duration {
@@ -245,15 +310,15 @@ mod tests {
     #[test]
     fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, ms(13_500)), None);
-        assert_eq!(countdown.on_time(now, ms(3251)), None);
+        assert_eq!(countdown.on_time(now, ms(13_500), || true), None);
+        assert_eq!(countdown.on_time(now, ms(3251), || true), None);
         assert_eq!(countdown.look_again(now, ms(3251)), LOOK_MIN);
-        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
-        assert_eq!(countdown.on_time(now, ms(2000)), None, "once");
+        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(2000), || true), None, "once");
         assert_eq!(countdown.look_again(now, ms(1000)), ms(750));
-        assert_eq!(countdown.on_time(now, ms(251)), None);
-        assert_eq!(countdown.on_time(now, ms(250)), Some(Step::Kill));
-        assert_eq!(countdown.on_time(now, ms(0)), None, "once");
+        assert_eq!(countdown.on_time(now, ms(251), || true), None);
+        assert_eq!(countdown.on_time(now, ms(250), || true), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now, ms(0), || true), None, "once");
     }
 
     #[test]
@@ -261,7 +326,7 @@ mod tests {
         let schedule = Schedule::new(ms(15_000), None).expect("long enough");
         let (mut countdown, valid_for) = (Countdown::new(schedule.with_max_hold(Some(ms(500)))), ms(13_000));
         assert_eq!(countdown.look_again(ms(400), valid_for), ms(100));
-        let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for));
+        let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for, || true));
         assert_eq!(steps, [None, Some(Step::Terminate), None, Some(Step::Kill)]);
         assert!(countdown.is_held_too_long());
     }
@@ -269,15 +334,15 @@ mod tests {
     #[test]
     fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, Duration::ZERO), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now, Duration::ZERO, || true), Some(Step::Kill));
         assert!(countdown.has_begun() && countdown.is_over());
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_take_it_back() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, ms(3000)), Some(Step::Terminate));
-        assert_eq!(countdown.on_time(now, ms(13_000)), None);
+        assert_eq!(countdown.on_time(now, ms(3000), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(13_000), || true), None);
         assert!(countdown.has_begun());
         assert_eq!(countdown.on_lost(), Some(Step::Kill));
         assert_eq!(countdown.on_lost(), None);
@@ -286,10 +351,54 @@ mod tests {
     #[test]
     fn a_renewal_after_the_term_does_not_extend_the_grace() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
-        assert_eq!(countdown.on_time(now + ms(2900), ms(13_000)), None);
+        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now + ms(2900), ms(13_000), || true), None);
         assert_eq!(countdown.look_again(now + ms(2900), ms(13_000)), ms(100));
-        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000)), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000), || true), Some(Step::Kill));
+    }
+
+    fn pausing(max_hold: Option<Duration>) -> Countdown {
+        Countdown::new(Schedule::new(ms(15_000), None).expect("long enough").with_pause(true).with_max_hold(max_hold))
+    }
+
+    #[test]
+    fn c14_a_pause_replaces_both_signals_and_ends_with_a_renewal() {
+        let (mut countdown, now) = (pausing(None), ms(7));
+        assert_eq!(countdown.look_again(now, ms(1000)), ms(750));
+        let steps = [3250, 251, 250, 0, 3250, 3251, 0].map(|left| countdown.on_time(now, ms(left), || true));
+        assert_eq!(steps, [None, None, Some(Step::Pause), None, None, Some(Step::Continue), Some(Step::Pause)]);
+        assert!(!countdown.has_begun() && !countdown.may_run(ms(13_000)));
+        assert_eq!(countdown.on_lost(), Some(Step::Kill));
+    }
+
+    #[test]
+    fn a_command_that_cannot_be_paused_ends_as_without_an_outage_grace() {
+        let mut countdown = pausing(None);
+        let steps = [3251, 3250, 250].map(|left| countdown.on_time(ms(7), ms(left), || false));
+        assert_eq!(steps, [None, Some(Step::Terminate), Some(Step::Kill)]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn l22_no_command_runs_near_the_deadline_or_after_a_loss(
+            looks in prop::collection::vec((prop::sample::select(vec![0, 250, 251, 3250, 13_000]), 0..20), 0..30),
+        ) {
+            let (mut countdown, mut runs, mut is_dead) = (pausing(Some(ms(20_000))), true, false);
+            for (second, (left, dice)) in (0..).zip(looks) {
+                let (now, is_lost) = (ms(second * 1000), dice == 0);
+                let step = if is_lost { countdown.on_lost() } else { countdown.on_time(now, ms(left), || dice > 1) };
+                prop_assert!(!is_dead || step.is_none());
+                // SIGTERM comes with SIGCONT.
+                prop_assert!(runs || step != Some(Step::Terminate));
+                runs = step.map_or(runs, |step| matches!(step, Step::Terminate | Step::Continue));
+                is_dead |= step == Some(Step::Kill);
+                prop_assert_eq!(runs, countdown.may_run(ms(left)));
+                prop_assert!(!runs || ms(left) > KILL_MARGIN);
+                prop_assert!(is_dead || !is_lost && (runs || second < 20));
+            }
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Watches over a running command, and ends it before its locks can be lost.
+//! Watches over a running command, and pauses or ends it before its locks can be lost.
 //!
 //! `schedule` decides when the command must end. This module signals its processes, and returns
 //! only when all of them have ended. The caller releases the locks after that.
@@ -7,13 +7,15 @@ use std::ffi::OsString;
 use std::mem::replace;
 use std::time::{Duration, Instant};
 
+use lock_client::Loss;
 use rustix::process::Signal;
 
-use crate::cluster::lock_request::HeldLocks;
-use crate::output::failure::{Failure, exit};
+use crate::cluster::held_locks::HeldLocks;
+use crate::output::failure::{Failure, exit, seconds};
 use crate::output::say;
 use crate::process::signals::{Children, Request, Signals, stop_without_terminal};
 use crate::run::command::RunningCommand;
+use crate::run::ending::Ending;
 use crate::run::schedule::{Countdown, DYING_MAX, KILL_MARGIN, Schedule, Step, SurvivorStep, Survivors};
 use crate::run::terminal::{self, Terminal};
 
@@ -24,6 +26,7 @@ const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they ru
 const SURVIVORS_LEFT: &str = "the lock is lost while processes of the command still run: another client may hold it";
 const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
                            command's input and output";
+const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
 /// Time after which a signal has reached all processes of a group.
 const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 /// Time between two tries to give the terminal to a command that waits for it.
@@ -41,6 +44,7 @@ pub(crate) async fn supervise(
     schedule: Schedule,
     held: &HeldLocks,
     signals: &mut Signals,
+    ending: &mut Ending,
 ) -> Result<(u8, bool), Failure> {
     let children = Children::listen().map_err(|error| Failure::system(format!("no SIGCHLD: {error}")))?;
     let terminal = Terminal::of_this_process();
@@ -55,6 +59,8 @@ pub(crate) async fn supervise(
         countdown: Countdown::new(schedule),
         survivors: Survivors::default(),
         wants_terminal: false,
+        due_resume: Some(Resume::Group),
+        unrenewed_at: None,
         started: Instant::now(),
         killed_at: None,
         reported: Reported::default(),
@@ -62,27 +68,33 @@ pub(crate) async fn supervise(
     if let Some(terminal) = supervisor.terminal.as_ref().filter(|terminal| terminal.is_unshared()) {
         terminal.lend(supervisor.command.group());
     }
-    supervisor.command.resume();
     let has_ended = supervisor.until_first_ends(signals, children).await;
     // If the first process cannot be killed, `lockctl` does not wait for the others either.
     if !matches!(has_ended, Ok(false)) {
         supervisor.end_rest(schedule.grace(), signals).await;
     }
-    let Supervisor { command, countdown, terminal, reported, .. } = supervisor;
+    let Supervisor { command, countdown, terminal, reported, unrenewed_at, .. } = supervisor;
     if let Some(terminal) = terminal {
         terminal.take_back(command.group());
     }
     let exit = command.release();
     has_ended?;
-    if !countdown.has_begun() && !held.valid_for().is_zero() {
+    // If the locks are suspended, only the cluster knows whether they were held until the end of the command.
+    if !countdown.has_begun() && ending.wait(held.confirm(), signals).await == Ok(true) {
         return Ok((exit.unwrap_or(exit::SYSTEM), false));
     }
-    say(match countdown.has_begun() && !reported.other_user {
-        _ if countdown.is_held_too_long() && !held.valid_for().is_zero() => "the command ran longer than --max-hold",
+    let reason = match countdown.has_begun() && !reported.other_user {
+        _ if countdown.is_held_too_long() && !held.is_lost() => "the command ran longer than --max-hold",
         true if held.valid_for() > KILL_MARGIN => "the lease was not renewed in time, so lockctl ended the command",
         true => "the lock was lost, so lockctl ended the command",
         false => "the lease ended before the command did: another client may have held the lock during its last work",
-    });
+    };
+    let is_outage = match held.loss() {
+        _ if countdown.is_held_too_long() => false,
+        Some(Loss::Forced) => false,
+        loss => unrenewed_at.is_some() || loss == Some(Loss::LeaseEnded),
+    };
+    say(&format!("{reason}{}", if is_outage { OUTAGE_REMEDY } else { "" }));
     Ok((exit::LOST, true))
 }
 
@@ -91,7 +103,15 @@ pub(crate) async fn supervise(
 struct Reported {
     other_user: bool,
     suspension: bool,
+    waiting_signal: bool,
     terminal: bool,
+}
+
+/// Which stopped processes to continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Resume {
+    Group,
+    All,
 }
 
 struct Supervisor<'a> {
@@ -102,6 +122,10 @@ struct Supervisor<'a> {
     survivors: Survivors,
     /// The command is stopped until it has the terminal.
     wants_terminal: bool,
+    /// It waits until the command may run.
+    due_resume: Option<Resume>,
+    /// Time at which a missing renewal has paused the command or has begun its end.
+    unrenewed_at: Option<Instant>,
     started: Instant,
     killed_at: Option<Instant>,
     reported: Reported,
@@ -123,12 +147,11 @@ impl Supervisor<'_> {
             if self.gives_up(valid_for) {
                 return Ok(false);
             }
-            if let Some(step) = self.countdown.on_time(self.started.elapsed(), valid_for) {
-                self.take(step);
-            }
+            self.on_time(valid_for);
             if self.wants_terminal {
                 self.offer_terminal();
             }
+            self.resume_if_due();
             let mut pause = self.countdown.look_again(self.started.elapsed(), valid_for);
             if self.wants_terminal {
                 pause = pause.min(TERMINAL_POLL);
@@ -139,22 +162,64 @@ impl Supervisor<'_> {
                     self.on_stopped();
                 }
                 request = signals.next() => self.on_request(request),
-                () = self.held.lost(), if !self.countdown.is_over() => {
-                    if let Some(step) = self.countdown.on_lost() {
-                        self.take(step);
-                    }
-                }
+                () = self.held.lost(), if !self.countdown.is_over() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
+    fn on_time(&mut self, valid_for: Duration) {
+        let step = match self.held.is_lost() {
+            true => self.countdown.on_lost(),
+            false => self.countdown.on_time(self.started.elapsed(), valid_for, || self.command.can_pause()),
+        };
+        match step {
+            Some(step) => self.take(step),
+            None if self.countdown.is_paused() && !self.command.keep_paused() => self.on_pause_failed(),
+            None => {}
+        }
+    }
+
+    fn on_pause_failed(&mut self) {
+        if let Some(step) = self.countdown.on_lost() {
+            self.take(step);
+        }
+        say("a process of the command cannot be paused, for example because it runs as another user");
+    }
+
+    /// Apart from the steps of the countdown, only this function continues the command.
+    fn resume_if_due(&mut self) {
+        match self.due_resume.take_if(|_| self.countdown.may_run(self.held.valid_for())) {
+            Some(Resume::Group) => self.command.resume(),
+            Some(Resume::All) => self.command.resume_all(),
+            None => {}
+        }
+    }
+
+    fn resume_soon(&mut self, which: Resume) {
+        self.due_resume = self.due_resume.max(Some(which));
+    }
+
     fn take(&mut self, step: Step) {
         let (is_ours, report) = match step {
+            Step::Pause => {
+                self.unrenewed_at = Some(Instant::now());
+                if !self.command.pause() {
+                    return self.on_pause_failed();
+                }
+                (true, "the lease is not renewed: paused the command until the cluster confirms its lock")
+            }
+            Step::Continue => {
+                self.command.resume_all();
+                self.due_resume = None;
+                let paused = seconds(self.unrenewed_at.take().map(|at| at.elapsed()).unwrap_or_default());
+                return say(&format!("the cluster has confirmed the lock: continued the command after {paused}"));
+            }
             Step::Terminate if self.countdown.is_held_too_long() => {
                 (self.command.terminate(), "the maximum hold is over: sent SIGTERM to the command")
             }
             Step::Terminate => {
+                self.unrenewed_at = Some(Instant::now());
                 let is_ours = self.command.terminate();
                 (is_ours, "the lease is not renewed: sent SIGTERM to the command before the lock is lost")
             }
@@ -163,6 +228,9 @@ impl Supervisor<'_> {
                 let is_ours = self.command.kill();
                 match self.held.valid_for() > KILL_MARGIN {
                     true => (is_ours, "the grace is over: sent SIGKILL to the command"),
+                    false if self.countdown.is_held_too_long() => {
+                        (is_ours, "the maximum hold is over: sent SIGKILL to the command")
+                    }
                     false => (is_ours, "the lock is lost: sent SIGKILL to the command"),
                 }
             }
@@ -193,8 +261,12 @@ impl Supervisor<'_> {
             Request::End(signal) => {
                 self.command.forward(signal);
                 // A stopped process sees the signal only when it continues.
-                self.command.resume();
+                self.resume_soon(Resume::Group);
+                if self.countdown.is_paused() && !replace(&mut self.reported.waiting_signal, true) {
+                    say("the command is paused: it gets the signal when it continues");
+                }
             }
+            Request::Continue => self.resume_soon(Resume::All),
             Request::Resize => self.command.forward(Signal::WINCH),
             Request::Suspend => {
                 // Waits, because the same signal may still be on its way to the other programs of
@@ -213,7 +285,7 @@ impl Supervisor<'_> {
     fn on_stopped(&mut self) {
         match self.command.stopped() {
             Some(Signal::TSTP) if self.terminal.as_ref().is_some_and(|terminal| terminal.has(self.command.group())) => {
-                self.command.resume();
+                self.resume_soon(Resume::Group);
                 self.report_suspension();
             }
             Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,
@@ -224,7 +296,7 @@ impl Supervisor<'_> {
     fn offer_terminal(&mut self) {
         if self.terminal.as_ref().is_some_and(|terminal| terminal.lend(self.command.group())) {
             self.wants_terminal = false;
-            self.command.resume();
+            self.resume_soon(Resume::Group);
         } else if !replace(&mut self.reported.terminal, true) {
             say(match self.terminal {
                 Some(_) => NO_TERMINAL,
@@ -244,7 +316,11 @@ impl Supervisor<'_> {
         if !self.command.runs() {
             return;
         }
-        self.command.terminate();
+        if self.countdown.may_run(self.held.valid_for()) {
+            self.command.terminate();
+        } else {
+            self.killed_at.get_or_insert_with(Instant::now);
+        }
         let begun = Instant::now();
         while self.command.runs() {
             let valid_for = self.held.valid_for();
@@ -257,6 +333,7 @@ impl Supervisor<'_> {
             if self.gives_up(valid_for) {
                 return;
             }
+            self.resume_if_due();
             let is_dying = self.killed_at.is_none_or(|at| at.elapsed() < DYING_MAX);
             tokio::select! {
                 request = signals.next() => self.on_request(request),

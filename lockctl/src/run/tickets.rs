@@ -9,7 +9,7 @@ use std::path::Path;
 use daemon::files::NewFile;
 use lock_client::{LockName, Ticket, TicketError, TransferError, input};
 
-use crate::cluster::lock_request::HeldLocks;
+use crate::cluster::held_locks::HeldLocks;
 use crate::options::locking::TicketOptions;
 use crate::output::failure::{Failure, exit};
 

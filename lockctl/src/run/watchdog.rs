@@ -3,19 +3,24 @@
 //! Its standard input is a pipe that only `lockctl` has open for writing. When the pipe closes, the
 //! watchdog sends SIGKILL to the command's processes. `lockctl` ends the watchdog before it gives
 //! up the number of their process group.
+//!
+//! A paused command must not run again if `lockctl` dies (L22). But the kernel continues a stopped
+//! process group when it is *orphaned*: when none of its processes has a parent in another group of
+//! the session. So during a pause, the watchdog has a child in each group, an *anchor*. Each line in
+//! the pipe lists the groups that need one.
 
-use std::io::{self, Read, stdin};
+use std::io::{self, Read, Write, stdin};
 use std::process::Child;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, setpgid};
 
 use crate::options::arguments::Watch;
 use crate::output::failure::{Failure, exit};
 use crate::platform;
 use crate::platform::command_processes::CommandProcesses;
-use crate::process::descriptors;
+use crate::process::{descriptors, signals};
 use crate::run::launch;
 
 /// Most attempts to kill the processes outside the group. One may not be enough, because they can
@@ -23,6 +28,8 @@ use crate::run::launch;
 const KILLS_MAX: usize = 500;
 /// Time between two attempts.
 const KILL_PAUSE: Duration = Duration::from_millis(10);
+/// Most anchors, each of which is a process.
+const ANCHORS_MAX: usize = 256;
 
 /// The watchdog, seen from `lockctl`.
 #[derive(Debug)]
@@ -39,6 +46,15 @@ impl Watchdog {
         Pid::from_child(&self.0)
     }
 
+    /// Replaces the anchors with one in each of these groups.
+    pub(crate) fn anchor(&self, groups: &[Pid]) {
+        let groups: Vec<String> = groups.iter().take(ANCHORS_MAX).map(Pid::to_string).collect();
+        if let Some(mut pipe) = self.0.stdin.as_ref() {
+            // It fails only if the watchdog was killed.
+            pipe.write_all((groups.join(" ") + "\n").as_bytes()).ok();
+        }
+    }
+
     /// Ends the watchdog. Call this after the processes have ended and while the number of their
     /// group is still in use.
     pub(crate) fn stop(mut self) {
@@ -51,12 +67,24 @@ impl Watchdog {
 pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is no process group"))?;
     let processes = CommandProcesses { group, mark: options.mark.clone() };
+    if options.anchor {
+        signals::block()?;
+        setpgid(None, Some(group)).map_err(Failure::system)?;
+        stdin().read_to_end(&mut Vec::new()).ok();
+        return Ok(exit::OK);
+    }
     descriptors::leave_caller().ok();
-    stdin().read_to_end(&mut Vec::new()).ok();
+    let mut anchors: Vec<Child> = Vec::new();
+    for groups in stdin().lines().map_while(Result::ok) {
+        for mut anchor in anchors.drain(..) {
+            drop(anchor.kill().and_then(|()| anchor.wait()));
+        }
+        anchors.extend(groups.split_whitespace().filter_map(|group| launch::anchor(group, &options.mark).spawn().ok()));
+    }
     // Only once: after the end of `lockctl`, the kernel can reuse the group's number.
     processes.signal_group(Signal::KILL);
     for _ in 0..KILLS_MAX {
-        platform::signal_others(&processes, Signal::KILL);
+        platform::kill_others(&processes);
         if !platform::is_running(&processes) {
             break;
         }

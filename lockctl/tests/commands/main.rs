@@ -13,6 +13,7 @@ mod nesting;
 mod not_run;
 mod once;
 mod operating;
+mod outages;
 mod program;
 mod run;
 mod semaphores;

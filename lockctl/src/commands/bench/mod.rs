@@ -121,7 +121,7 @@ async fn with_clients<T>(
 ) -> Result<T, Failure> {
     let mut clients = Vec::new();
     for _ in 0..options.clients {
-        clients.push(connect_with(common, LEASE, common.connect_timeout, &settings).await?);
+        clients.push(connect_with(common, LEASE, common.connect_timeout(), &settings).await?);
     }
     let measured = measure(&clients).await;
     join_all(clients.iter().map(close)).await;

@@ -59,27 +59,32 @@ fn contains(command: &CommandProcesses, process: Pid) -> io::Result<bool> {
     if group_of(process) == Some(command.group) {
         return Ok(true);
     }
-    let number = nix::unistd::Pid::from_raw(process.as_raw_pid());
-    if getsid(Some(number)).is_err() || getsid(Some(number)) != getsid(None) {
+    if !is_in_session(process) {
         return Ok(false);
     }
     match fs::read(format!("/proc/{process}/environ")) {
-        Ok(variables) => Ok(has_mark(&variables, &command.mark)),
+        Ok(variables) => Ok(inner_marks(&variables, &command.mark).is_some()),
         // Another user's process. It belongs to the command only if it is in the process group.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
         Err(error) => is_gone(error).map(|()| false),
     }
 }
 
-/// Whether these variables, each of which ends with a zero byte, contain the mark.
-fn has_mark(variables: &[u8], mark: &str) -> bool {
+/// Whether a process is in the session of this one.
+pub(super) fn is_in_session(process: Pid) -> bool {
+    getsid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid()))).is_ok_and(|session| Ok(session) == getsid(None))
+}
+
+/// The marks of nested runs that follow this mark, or `None` if the variables lack it. Each variable ends with a zero
+/// byte.
+pub(super) fn inner_marks<'a>(variables: &'a [u8], mark: &str) -> Option<&'a str> {
     let mut variables = variables.split(|byte| *byte == 0).filter_map(|variable| std::str::from_utf8(variable).ok());
-    let marks = variables.find_map(|variable| variable.strip_prefix(MARK)?.strip_prefix('='));
-    marks.is_some_and(|marks| marks == mark || marks.strip_prefix(mark).is_some_and(|inner| inner.starts_with(',')))
+    let marks = variables.find_map(|variable| variable.strip_prefix(MARK)?.strip_prefix('='))?;
+    marks.strip_prefix(mark).filter(|inner| inner.is_empty() || inner.starts_with(','))
 }
 
 /// All processes. One whose number cannot be read is `None`.
-fn processes() -> io::Result<impl Iterator<Item = Option<Pid>>> {
+pub(super) fn processes() -> io::Result<impl Iterator<Item = Option<Pid>>> {
     let entries = fs::read_dir("/proc")?;
     Ok(entries.filter_map(|entry| match entry {
         Ok(entry) => entry.file_name().to_str()?.parse().ok().and_then(Pid::from_raw).map(Some),
@@ -120,6 +125,8 @@ mod tests {
 
     #[test]
     fn a_mark_is_found_in_the_environment_of_a_run_and_of_the_runs_inside_it() {
+        let has_mark = |variables: &[u8], mark: &str| inner_marks(variables, mark).is_some();
+        assert_eq!(inner_marks(b"LOCKCTL_RUN=7.1,8.2\0", "7.1"), Some(",8.2"));
         assert!(has_mark(b"A=1\0LOCKCTL_RUN=7.1\0B=2\0", "7.1"));
         assert!(has_mark(b"LOCKCTL_RUN=7.1,8.2\0", "7.1") && has_mark(b"LOCKCTL_RUN=7.1,8.2\0", "7.1,8.2"));
         assert!(!has_mark(b"LOCKCTL_RUN=7.1\0", "7.1,8.2"), "the run around it");

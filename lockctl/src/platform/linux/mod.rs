@@ -2,6 +2,7 @@
 
 mod callers;
 mod command_processes;
+mod pause;
 mod signals;
 mod sockets;
 
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 
 pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program_name};
 pub(crate) use self::command_processes::{check_visible, is_running, reap_orphans, signal_others};
+pub(crate) use self::pause::{HAS_PAUSE, can_pause, continue_others, kill_others, pause};
 pub(crate) use self::signals::SignalSource;
 pub(crate) use self::sockets::{bind, connect, socket_names};
 

@@ -1,0 +1,42 @@
+//! The waits for the cluster after the command has ended.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use crate::output::failure::{Failure, exit};
+use crate::output::say;
+use crate::process::signals::{Request, Signals};
+
+/// Time after which a wait is reported, and a signal can end it. So a signal that was meant for the command does not
+/// cancel a request that the cluster is about to answer.
+const SILENT_WAIT: Duration = Duration::from_millis(2500);
+
+/// The state of these waits.
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    is_reported: bool,
+    is_interrupted: bool,
+}
+
+impl Ending {
+    /// Waits for a step that ends by itself when the locks are lost. Fails if a signal has ended this wait or an
+    /// earlier one.
+    pub(super) async fn wait<T>(&mut self, step: impl Future<Output = T>, signals: &mut Signals) -> Result<T, Failure> {
+        let mut step = pin!(step);
+        if let Ok(done) = tokio::time::timeout(SILENT_WAIT, &mut step).await {
+            return Ok(done);
+        }
+        if !std::mem::replace(&mut self.is_reported, true) {
+            say(
+                "the command has ended, but the cluster does not answer: waiting to report that; a signal ends this wait",
+            );
+        }
+        while !self.is_interrupted {
+            tokio::select! {
+                done = &mut step => return Ok(done),
+                request = signals.next() => self.is_interrupted = matches!(request, Request::End(_)),
+            }
+        }
+        Err(Failure::new(exit::UNAVAILABLE, "a signal ended the wait for the cluster"))
+    }
+}

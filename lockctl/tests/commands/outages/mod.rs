@@ -1,0 +1,248 @@
+//! `lockctl run` and `acquire` while the cluster has no primary.
+
+#[cfg(not(plumeria_portable))]
+mod pauses;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use lock_client::RunOutcome;
+use rustix::process::Signal;
+use tempfile::TempDir;
+use test_cluster::signal;
+
+use crate::http::caller::Process;
+use crate::nesting::words;
+use crate::once::latest;
+use crate::program::{Lines, NO_SERVER, exit_of, in_parallel, lockctl, output, runs, until};
+use crate::server::Server;
+
+/// Appends its token to a file until the file `end` exists. It survives the signals of an orphaned process group.
+const WORK: &str = r#"trap '' HUP; trap 'echo terminated; exit 9' TERM
+echo $$; until [ -e end ]; do echo "$LOCK_TOKEN" >> work; sleep 0.02; done"#;
+const PAUSING: &str = "--lease 3s --outage-grace 1m";
+/// A job whose period does not end during a test.
+const JOB: &str = "--once-per 366d job";
+const NO_ANSWER: &str = "the cluster does not answer";
+
+/// A `lockctl run` in a directory of its own.
+struct Run {
+    process: Process,
+    stdout: Lines,
+    stderr: Lines,
+    dir: TempDir,
+}
+
+impl Run {
+    /// `line` has the words between `run` and the work.
+    fn spawn(server: &Server, line: &str) -> Run {
+        Run::spawn_with(server, line, |_, _| {})
+    }
+
+    fn spawn_with(server: &Server, line: &str, prepare: impl FnOnce(&mut Command, &TempDir)) -> Run {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::write(dir.path().join("other-group.sh"), r#"timeout 1m "$@"; exit"#).expect("written");
+        let mut command = lockctl(&server.endpoint, &words(&format!("run {line}")));
+        command.args(["sh", "-c", WORK]).current_dir(&dir).stdout(Stdio::piped()).stderr(Stdio::piped());
+        prepare(&mut command, &dir);
+        let mut process = Process(command.spawn().expect("it starts"));
+        let (stdout, stderr) = (Lines::of(process.0.stdout.take()), Lines::of(process.0.stderr.take()));
+        Run { process, stdout, stderr, dir }
+    }
+
+    /// Waits until the work has begun, and returns its process id.
+    fn started(&self) -> i32 {
+        let pid = self.stdout.next().unwrap_or_else(|| panic!("no start: {:?}", self.stderr.next()));
+        until("it works", || !self.work().is_empty());
+        pid.parse().expect("a process id")
+    }
+
+    /// Waits for a line with this text on standard error.
+    fn says(&self, text: &str) {
+        let mut said = Vec::new();
+        while !said.last().is_some_and(|line: &String| line.contains(text)) {
+            said.push(self.stderr.next().unwrap_or_else(|| panic!("no line has {text:?}: {said:?}")));
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn work(&self) -> String {
+        fs::read_to_string(self.file("work")).unwrap_or_default()
+    }
+
+    fn end_work(&self) {
+        fs::write(self.file("end"), "").expect("written");
+    }
+
+    fn signal(&self, with: Signal) {
+        signal(self.process.0.id(), with);
+    }
+
+    fn exit(&mut self) -> Option<i32> {
+        exit_of(&mut self.process.0)
+    }
+}
+
+fn resume(server: &Server) {
+    signal(server.cluster.pid(1), Signal::CONT);
+}
+
+fn serving() -> Server {
+    Server::serving().0
+}
+
+fn is_free(server: &Server, name: &str) -> bool {
+    output(&server.endpoint, &["run", "--try", name, "--", "true"]).0 == 0
+}
+
+#[test]
+fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
+    let mut server = serving();
+    let ticket = server.cluster.dir.path().join("ticket").display().to_string();
+    server.text(&words(&format!("run --transfer {ticket} --within 10m parked -- true")));
+    server.kill(0);
+    let patient = [
+        format!("--wait 30m {JOB} --"),
+        "--outage-grace 1m --once-per 366d other --".to_owned(),
+        "--outage-grace 1m --try a b --".to_owned(),
+        "--outage-grace 1m --limit 2 a --".to_owned(),
+        format!("--claim {ticket} parked --"),
+    ];
+    let mut patient = patient.map(|line| Run::spawn(&server, &line));
+    let impatient = ["c --", "--connect-timeout 1s --wait 30m c --", "--wait 1s --outage-grace 1m c --"];
+    for mut run in impatient.map(|line| Run::spawn(&server, line)) {
+        assert_eq!(run.exit(), Some(69));
+    }
+    patient.iter().for_each(|run| run.says(NO_ANSWER));
+    server.restart(0);
+    for run in &mut patient {
+        run.started();
+        run.end_work();
+        assert_eq!(run.exit(), Some(0));
+    }
+}
+
+#[test]
+fn c6_a_missing_certificate_ends_a_patient_call() {
+    let cluster = crate::tls::start_with_rules("", None);
+    let (exit, _, stderr) = output(&cluster.endpoints[0].to_string(), &words("run --wait 1m a -- true"));
+    assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT") && !stderr.contains(NO_ANSWER), "{stderr}");
+}
+
+#[test]
+fn the_flag_overrides_the_outage_grace_of_the_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("lockctl.toml");
+    fs::write(&file, "outage-grace = '1m'").expect("written");
+    in_parallel(&[("run a -- true", NO_ANSWER), ("run --outage-grace 0 a -- true", "no primary")], |(line, said)| {
+        let mut run = lockctl(NO_SERVER, &words(line));
+        let mut run = Process(run.env("LOCK_CONFIG", &file).stderr(Stdio::piped()).spawn().expect("it starts"));
+        let first = Lines::of(run.0.stderr.take()).next().expect("a line");
+        assert!(first.contains(said), "{line}: {first}");
+    });
+}
+
+#[test]
+fn a_success_in_an_outage_is_reported_and_its_lock_released_when_the_cluster_is_back() {
+    let mut server = serving();
+    let lines = [
+        format!("--lease 5m --retry-failed {JOB} --"),
+        "--lease 5m long --".to_owned(),
+        format!("{PAUSING} --retry-failed --once-per 366d short --"),
+        format!("{PAUSING} --transfer ticket --within 10m parked --"),
+        format!("{PAUSING} plain --"),
+    ];
+    let mut all = lines.map(|line| Run::spawn(&server, &line));
+    let mut interrupted = Run::spawn(&server, "--lease 5m --retry-failed --once-per 366d interrupted --");
+    let acquire = format!("--pid {} acquired", std::process::id());
+    server.text(&words(&format!("acquire --lease 5m {acquire}")));
+    all.iter().chain([&interrupted]).for_each(|run| _ = run.started());
+    server.kill(0);
+    all.iter().chain([&interrupted]).for_each(Run::end_work);
+    server.text(&words(&format!("release {acquire}")));
+    all.iter().chain([&interrupted]).for_each(|run| run.says(NO_ANSWER));
+    interrupted.signal(Signal::TERM);
+    interrupted.says("it can run again");
+    // It takes another 2.5 s, so the outage outlasts the timeout of each single request.
+    assert_eq!(interrupted.exit(), Some(69));
+    sleep(Duration::from_millis(500));
+    server.restart(0);
+    assert_eq!(all.each_mut().map(Run::exit), [Some(0); 5]);
+    assert_eq!(["job", "short"].map(|name| latest(&server, name).outcome), [RunOutcome::Succeeded; 2]);
+    assert_eq!(["job", "long", "plain", "parked"].map(|name| is_free(&server, name)), [true, true, true, false]);
+    server.text(&["run", "--claim", &all[3].file("ticket").display().to_string(), "parked", "--", "true"]);
+    until("the background process releases its lock", || is_free(&server, "acquired"));
+}
+
+#[test]
+fn a_job_whose_session_opens_late_starts_under_a_fresh_lease() {
+    let server = serving();
+    signal(server.cluster.pid(1), Signal::STOP);
+    let mut run = Run::spawn(&server, &format!("--connect-timeout 1m --lease 5s {JOB} --"));
+    // The lease counts from the first attempt, so SIGTERM would be due at once.
+    sleep(Duration::from_millis(3800));
+    resume(&server);
+    run.started();
+    run.end_work();
+    assert_eq!(run.exit(), Some(0));
+}
+
+#[test]
+fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
+    let cluster = crate::fake::Cluster::start(1);
+    let (_client, guard) = crate::program::held_elsewhere(&cluster, "a");
+    let mut run = lockctl(&crate::program::endpoints(&cluster), &words("run --lease 5s --grace 2s a -- sleep 0.2"));
+    let mut run = Process(run.stderr(Stdio::null()).spawn().expect("it starts"));
+    until("it waits", || cluster.control.waiters("a") == 1);
+    // It finds the grant in its socket when SIGTERM is due, and an answer then takes longer than the start.
+    signal(run.0.id(), Signal::STOP);
+    drop(guard);
+    sleep(Duration::from_millis(2500));
+    cluster.control.way_ms.store(150, std::sync::atomic::Ordering::SeqCst);
+    signal(run.0.id(), Signal::CONT);
+    assert_eq!(exit_of(&mut run.0), Some(0));
+}
+
+/// Puts the time of day 2 s ahead while the file `step` exists.
+const CLOCK: &str = r#"
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME && access("step", F_OK) == 0) time->tv_sec += 2;
+    return result;
+}"#;
+
+#[test]
+fn l9_a_step_of_the_time_of_day_does_not_touch_the_command() {
+    let server = serving();
+    let mut run = Run::spawn_with(&server, "--lease 10s a --", |command, dir| {
+        fs::write(dir.path().join("clock.c"), CLOCK).expect("written");
+        let built = Command::new("cc").args(words("-shared -fPIC -o clock.so clock.c")).current_dir(dir).status();
+        assert!(built.expect("Rust needs cc, too").success());
+        command.env("LD_PRELOAD", dir.path().join("clock.so"));
+    });
+    run.started();
+    fs::write(run.file("step"), "").expect("written");
+    // `lockctl` looks at the clocks at least once a second.
+    sleep(Duration::from_millis(1500));
+    run.end_work();
+    assert_eq!((run.exit(), run.stderr.next()), (Some(0), None));
+}
+
+#[test]
+fn an_outage_that_ends_a_command_names_the_remedies() {
+    let server = serving();
+    let mut both = ["--lease 3s a --", "--lease 3s --outage-grace 1s b --"].map(|line| Run::spawn(&server, line));
+    let work = both.each_ref().map(Run::started);
+    signal(server.cluster.pid(1), Signal::STOP);
+    both.iter().for_each(|run| run.says("raise --outage-grace or --lease"));
+    assert_eq!((both.each_mut().map(Run::exit), work.map(runs)), ([Some(76); 2], [false; 2]));
+}
