@@ -5,16 +5,20 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, Shared, try_join_all};
 use lock_client::{
-    AcquireError, ClaimError, LockClient, LockGuard, LockValue, Mode, Once, OnceError, Period, Permit, PermitError,
-    PermitSize, PublishError, QueryError, Retry, Run, RunOutcome, Ticket, TransferError,
+    AcquireError, ClaimError, LockClient, LockGuard, LockValue, Mode, OnceError, Period, Permit, PermitError,
+    PermitSize, PublishError, QueryError, Retry, Run, RunOutcome, RunRequest, Ticket, TransferError,
 };
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 use super::{NOT_CONNECTED, SessionLink};
 use crate::blockers::values_of;
 use crate::listed::ListedHolder;
 use crate::sessions::{Grant, Item, Refusal, Skipped, Terms, Wanted};
+
+/// Longest time for which a caller waits until the outcome of its run is recorded.
+const OUTCOME_WAIT: Duration = Duration::from_secs(5);
 
 /// A grant of the cluster. The drop of the last clone gives it back.
 #[derive(Clone)]
@@ -24,6 +28,10 @@ struct Granted {
     item: Item,
     terms: Mutex<Terms>,
     guard: Guard,
+    /// See [`SessionLink::reports`].
+    reports: watch::Sender<()>,
+    /// Locked by the task that reports the outcome of its run.
+    reporting: Arc<tokio::sync::Mutex<()>>,
 }
 
 enum Guard {
@@ -38,8 +46,9 @@ enum Guard {
 }
 
 impl Held {
-    fn new(item: Item, terms: &Terms, guard: Guard) -> Self {
-        Held(Arc::new(Granted { item, terms: Mutex::new(terms.clone()), guard }))
+    fn new(item: Item, terms: &Terms, guard: Guard, link: &SessionLink) -> Self {
+        let (terms, reports) = (Mutex::new(terms.clone()), link.reports.clone());
+        Held(Arc::new(Granted { item, terms, guard, reports, reporting: Arc::default() }))
     }
 
     /// Publishes a value with a lock. Returns false if the lock is lost.
@@ -88,8 +97,31 @@ impl Held {
         result.clone().await.unwrap_or(Err(TransferError::Unsent))
     }
 
-    /// Records the outcome of a run. Returns false if its lock is lost.
+    /// Records the outcome of a run. Returns false if its lock is lost. During an outage, a task keeps the lock and
+    /// repeats the report until the lock is lost, even if the caller releases it or leaves.
     pub(crate) async fn end_run(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
+        let reported = async {
+            let turn = Arc::clone(&self.0.reporting).lock_owned().await;
+            let (held, pending) = (self.clone(), self.0.reports.subscribe());
+            let report = async move {
+                let reported = held.report(outcome).await;
+                drop((held, turn, pending));
+                reported
+            };
+            tokio::spawn(report).await
+        };
+        match timeout(OUTCOME_WAIT, reported).await {
+            Ok(Ok(reported)) => reported,
+            // The period is marked already.
+            _ if outcome == RunOutcome::Succeeded && matches!(self.terms(), Terms::Run { retry: false, .. }) => {
+                Ok(true)
+            }
+            _ => Err(Refusal::Unavailable(format!("no primary answered within {OUTCOME_WAIT:?}"))),
+        }
+    }
+
+    /// Like [`Held::end_run`], but the report ends with this future.
+    pub(super) async fn report(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let Guard::Run(run) = &self.0.guard else {
             return Err(Refusal::Conflict(format!("the session holds {} as a plain lock, not for a run", self.0.item)));
         };
@@ -148,7 +180,13 @@ pub(crate) async fn acquire(link: SessionLink, Wanted { items, terms }: Wanted) 
         match acquired {
             // Both lists are ordered by name.
             Ok(guards) => {
-                return Ok(items.into_iter().zip(guards).map(|(it, guard)| Held::new(it, &terms, guard)).collect());
+                // Otherwise a caller could begin its work directly after an outage, with a lease that is nearly over.
+                client.until_lease_is_fresh().await;
+                return Ok(items
+                    .into_iter()
+                    .zip(guards)
+                    .map(|(it, guard)| Held::new(it, &terms, guard, &link))
+                    .collect());
             }
             Err(Failure::Refused(refusal)) => return Err(refusal),
             Err(Failure::SessionLost) => link.on_lost(client.session()),
@@ -193,14 +231,19 @@ async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Guard, Failure> {
 }
 
 async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Guard, Failure> {
-    let skipped = match client.run_once(name, period, if retry { Retry::AfterFailure } else { Retry::Never }).await? {
-        Once::Run(run) => return Ok(Guard::Run(run)),
-        Once::Done(mark) => Skipped::Done { mark },
-        Once::Active(None) => Skipped::Active { holder: None },
-        Once::Active(Some(holder)) => {
-            let value = values_of(&client.operator(), name).await.remove(&holder.token);
-            Skipped::Active { holder: Some(ListedHolder::of_job(holder, value)) }
+    let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
+    let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
+        // A lease that is nearly over must not use up the period.
+        client.until_lease_is_fresh().await;
+        match guard.begin_run(&request).await? {
+            Ok(run) => return Ok(Guard::Run(run)),
+            Err(mark) => Skipped::Done { mark },
         }
+    } else if let Some(holder) = client.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next()) {
+        let value = values_of(&client.operator(), name).await.remove(&holder.token);
+        Skipped::Active { holder: Some(ListedHolder::of_job(holder, value)) }
+    } else {
+        Skipped::Active { holder: None }
     };
     Err(Failure::Refused(Refusal::Skipped(Box::new(skipped))))
 }

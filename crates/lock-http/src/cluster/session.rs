@@ -33,7 +33,8 @@ pub(crate) struct ClusterSession {
 
 impl ClusterSession {
     pub(crate) fn open(cluster: Arc<Cluster>, new: NewSession) -> Self {
-        let (link, (end, ended)) = (SessionLink(watch::Sender::new(not_connected())), oneshot::channel());
+        let link = SessionLink { state: watch::Sender::new(not_connected()), reports: watch::Sender::new(()) };
+        let (end, ended) = oneshot::channel();
         drop(tokio::spawn(keep(cluster, new, link.clone(), ended)));
         ClusterSession { link, end }
     }
@@ -53,16 +54,20 @@ impl ClusterSession {
 
 /// Access to the session.
 #[derive(Clone)]
-pub(crate) struct SessionLink(watch::Sender<State>);
+pub(crate) struct SessionLink {
+    state: watch::Sender<State>,
+    /// Each task that reports the outcome of a run has a receiver. The session ends only after these tasks.
+    pub(super) reports: watch::Sender<()>,
+}
 
 impl SessionLink {
     pub(crate) fn current(&self) -> State {
-        self.0.borrow().clone()
+        self.state.borrow().clone()
     }
 
     /// Waits until the session is open.
     pub(super) async fn client(&self) -> LockClient {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.state.subscribe();
         loop {
             if let Ok(client) = self.current() {
                 return client;
@@ -75,12 +80,12 @@ impl SessionLink {
     /// Asks for a new session instead of this one.
     pub(super) fn on_lost(&self, lost: SessionId) {
         if self.current().is_ok_and(|client| client.session() == lost) {
-            drop(self.0.send_replace(not_connected()));
+            drop(self.state.send_replace(not_connected()));
         }
     }
 
     async fn lost(&self) {
-        self.0.subscribe().wait_for(Result::is_err).await.map(drop).unwrap_or_default();
+        self.state.subscribe().wait_for(Result::is_err).await.map(drop).unwrap_or_default();
     }
 }
 
@@ -125,7 +130,7 @@ async fn keep(
         drop((reader, turn));
         match opened {
             Ok(open) => {
-                drop(link.0.send_replace(Ok(open.client.clone())));
+                drop(link.state.send_replace(Ok(open.client.clone())));
                 tokio::select! {
                     end = &mut ended => break (open, end),
                     () = link.lost() => {}
@@ -135,16 +140,17 @@ async fn keep(
                 // The service's own session has the same identity and is open, so only a limit explains a refusal.
                 let refusal =
                     if matches!(error, ConnectError::Refused(_)) { Refusal::Limit } else { Refusal::Unavailable };
-                drop(link.0.send_replace(Err(refusal(error.to_string()))));
+                drop(link.state.send_replace(Err(refusal(error.to_string()))));
                 sleep(PAUSE).await;
             }
         }
     };
+    link.reports.closed().await;
     // If no primary confirms the end, the session ends with its lease.
     match end {
         Ok((Ending::Expired, grants)) => {
             // This fails at once for a grant that is no run. An outcome that the caller has reported stays.
-            let reports = grants.iter().map(|held| held.end_run(RunOutcome::Lost));
+            let reports = grants.iter().map(|held| held.report(RunOutcome::Lost));
             drop(timeout(REPORT_TIMEOUT, join_all(reports)).await);
             // The first step of the call invalidates the grants, so that their drop releases nothing.
             drop(futures::join!(Box::pin(open.client.abandon_now()), async { drop(grants) }))

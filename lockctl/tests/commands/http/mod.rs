@@ -10,6 +10,7 @@ mod history;
 mod jobs;
 mod operation;
 mod order;
+mod outages;
 mod page;
 mod quotas;
 mod semaphores;
