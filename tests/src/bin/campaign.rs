@@ -55,6 +55,9 @@ struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Fault>,
+    /// The lockctl under which commands run. By default, the one in the folder LOCK_BIN, or none.
+    #[arg(long)]
+    lockctl: Option<PathBuf>,
     /// Run without network namespaces. Members are killed and stopped, but not cut off.
     #[arg(long)]
     loopback: bool,
@@ -178,6 +181,7 @@ impl Common {
             program: std::env::current_exe().map_err(|error| error.to_string())?,
             languages: self.drivers.as_deref().map(Languages::find).unwrap_or_default(),
             porcupine: self.porcupine.clone(),
+            lockctl: None,
             seed: self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000)),
             members: None,
             witness: None,
@@ -236,6 +240,11 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
     if arguments.common.drivers.is_some() && !missing.is_empty() {
         println!("SKIPPED: clients in {} (no driver; tests/scripts/campaign builds them)", missing.join(", "));
     }
+    let lockctl =
+        arguments.lockctl.clone().or_else(|| Some(PathBuf::from(std::env::var_os("LOCK_BIN")?).join("lockctl")));
+    if arguments.common.drivers.is_some() && lockctl.is_none() {
+        println!("SKIPPED: commands under lockctl (pass --lockctl, or set LOCK_BIN)");
+    }
     let ground = match space {
         None => Ground::Loopback,
         Some(space) => Ground::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
@@ -254,6 +263,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
         }
         let settings = RoundSettings {
             seed,
+            lockctl: lockctl.clone(),
             members: arguments.members,
             witness: arguments.witness,
             durability: arguments.durability,

@@ -5,7 +5,8 @@
 //! cut off. The session of a killed client may end at any time after the validity of its last
 //! guard. Until the session ends, the service may grant its open calls.
 //!
-//! The latest validity that a guard reported is also recorded as its promise.
+//! The latest validity that a guard reported is also recorded as its promise. So a guard that is
+//! valid again counts as held throughout its suspension.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +107,7 @@ impl Calls {
                     held.guard.lapsed_at(last_valid, at);
                 }
             }
-            Said::Opened { .. } | Said::Heated { .. } | Said::Trouble(_) | Said::Ended => {}
+            Said::Opened { .. } | Said::Heated { .. } | Said::Confirmed { .. } | Said::Trouble(_) | Said::Ended => {}
         }
     }
 
@@ -186,6 +187,22 @@ mod tests {
         assert_eq!(judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (91, 200), None)]), Ok(()));
         assert!(judged(&[(1, false, 5, (10, 90), None), (2, true, 6, (50, 200), None)]).is_err());
         assert!(judged(&[(1, true, 5, (10, 90), None), (2, false, 6, (50, 200), None)]).is_err());
+    }
+
+    #[test]
+    fn a_guard_that_is_valid_again_after_another_holder_is_found() {
+        let judged = |until| {
+            let mut calls = Calls::default();
+            let options = AcquireOptions { exclusive: true, timeout_ms: None };
+            for (client, token, at) in [(1, 5, 10), (2, 6, 40)] {
+                calls.enter(client, &Said::Called { op: 0, session: client, at, lock: 7, options });
+                calls.enter(client, &Said::Granted { op: 0, at: at + 1, token, until: at + 20 });
+            }
+            calls.enter(1, &Said::Valid { op: 0, until: 0 });
+            calls.enter(1, &Said::Valid { op: 0, until });
+            check(&calls.end(), View::Users).is_ok()
+        };
+        assert_eq!([judged(0), judged(90)], [true, false]);
     }
 
     #[test]

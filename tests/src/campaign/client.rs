@@ -1,6 +1,6 @@
 //! A client process: a session whose users compete for a few locks and change what these locks
 //! protect. Other users take permits of a semaphore, or run jobs once per period. Every second client
-//! also makes further locks hot.
+//! also makes further locks hot. Most uses have an outage grace, and some last until the next renewal.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,15 +15,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
+use super::commands::draw_grace;
 use super::diary::{AcquireOptions, Ask, SEMAPHORE, Said, Store, ToClient, Value};
 use super::driver::Driver;
-use super::library::{Granted, Library, Refused};
+use super::library::{Granted, Library, Patience, Refused};
 use crate::lab::{client_tls, monotonic};
 use crate::linearizability::locks::{HeldPermit, Start};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// Concurrent users of one session.
-const USERS: [User; 6] = [User::Locks, User::Locks, User::Locks, User::Permits, User::Permits, User::Jobs];
+const USERS: [User; 7] =
+    [User::Locks, User::Locks, User::Locks, User::LongLocks, User::Permits, User::Permits, User::Jobs];
 /// Limits and weights of the requests for permits.
 const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
 /// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
@@ -32,6 +34,10 @@ const PERIODS_MS: [u64; 2] = [300, 5000];
 const HOT_USES: u64 = 400;
 /// Locks that can become hot. A client does not cache a lock that others want all the time.
 const HOT_LOCKS: u64 = 8;
+/// Locks that are held until a renewal. There are few enough that a holder often has a rival.
+const LONG_LOCKS: u64 = 6;
+/// The end of a validity moves by more than this at a renewal, in ns. It is half of the shortest interval.
+const RENEWED_NS: u64 = 100_000_000;
 /// Uses after which the user looks whether the client is to finish.
 const HOT_STEP: u64 = 20;
 /// Timeout for finding a primary.
@@ -60,6 +66,8 @@ pub struct ClientSettings {
 #[derive(Clone, Copy)]
 enum User {
     Locks,
+    /// Each outage that outlasts the lease finds its guard in use.
+    LongLocks,
     Permits,
     Jobs,
     HotLock,
@@ -168,8 +176,12 @@ impl Client {
                     let locks = self.settings.locks + if dice.chance(MILLION / 10) { HOT_LOCKS } else { 0 };
                     (self.use_lock(library, op, dice.below(locks), &mut dice).await, (1, 40))
                 }
+                User::LongLocks => {
+                    let lock = self.settings.locks + HOT_LOCKS + dice.below(LONG_LOCKS);
+                    (self.use_lock(library, op, lock, &mut dice).await, (1, 10))
+                }
                 User::HotLock => (self.use_hot_lock(library, op, &mut dice).await, (200, 2000)),
-                User::Permits => (use_permit(library, op, &mut dice).await, (1, 100)),
+                User::Permits => (self.use_permit(library, op, &mut dice).await, (1, 100)),
                 User::Jobs => (run_job(library, op, &mut dice).await, (20, 400)),
             };
             match used {
@@ -202,7 +214,7 @@ impl Client {
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
         let (name, mode) = (format!("campaign/{lock}"), if options.exclusive { Mode::Exclusive } else { Mode::Shared });
         say(&Said::Called { op, session: library.session(), at: now(), lock, options });
-        let granted = library.acquire(op, &name, mode, timeout_ms.map(Duration::from_millis)).await;
+        let granted = library.acquire(op, &name, mode, self.patience(timeout_ms, dice)).await;
         let at = now();
         let Granted { hold, token, .. } =
             granted.inspect_err(|why| say(&Said::NotGranted { op, at, why: why.to_string() }))?;
@@ -211,9 +223,32 @@ impl Client {
         if options.exclusive {
             self.add_one(&held, lock, token, dice).await?;
         } else {
-            held.pause(dice).await?;
+            self.work(&held, lock, dice).await?;
         }
         held.release().await
+    }
+
+    fn patience(&self, timeout_ms: Option<u64>, dice: &mut Dice) -> Patience {
+        Patience { timeout: timeout_ms.map(Duration::from_millis), grace: draw_grace(self.settings.lease, dice) }
+    }
+
+    async fn work(&self, held: &Held<'_, impl Library>, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
+        if lock < self.settings.locks + HOT_LOCKS { held.pause(dice).await } else { self.await_renewal(held).await }
+    }
+
+    /// Waits until the lease is renewed or the guard is lost. Confirms the guard if it is invalid.
+    async fn await_renewal(&self, held: &Held<'_, impl Library>) -> Result<(), Refused> {
+        let first = held.report().await?;
+        let mut until = first;
+        while (1..first + RENEWED_NS).contains(&until) && !self.finishing.get() {
+            sleep(REPORT_EVERY).await;
+            until = held.report().await?;
+        }
+        if until == 0 {
+            say(&Said::Confirmed { has_resumed: held.library.confirm(&held.hold).await? });
+            held.report().await?;
+        }
+        Ok(())
     }
 
     /// Reads, waits and writes. Only the lock prevents other writes in between. The client does not
@@ -228,7 +263,7 @@ impl Client {
         let store = *dice.pick(&[Store::Fenced, Store::Timed, Store::Set]);
         let ask = |until, replace| Ask { op: held.op, lock, token, until, store, replace };
         let Some(read) = self.ask(ask(held.valid_until().await?, None)).await else { return Ok(()) };
-        held.pause(dice).await?;
+        self.work(held, lock, dice).await?;
         self.ask(ask(held.valid_until().await?, Some(read))).await;
         Ok(())
     }
@@ -239,20 +274,23 @@ impl Client {
         say(&Said::Ask(ask));
         answered.await.ok().flatten()
     }
-}
 
-async fn use_permit(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-    let ((limit, weight), timeout) = (*dice.pick(&SIZES), draw_timeout_ms(dice).map(Duration::from_millis));
-    let called = now();
-    let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), timeout).await?;
-    let (returned, held) = (now(), Held { library, hold, op });
-    let (session, until) = (library.session(), held.valid_until().await?);
-    say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });
-    // Long enough that the semaphore is often full.
-    for _ in 0..4 {
-        held.pause(dice).await?;
+    async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+        let ((limit, weight), patience) = (*dice.pick(&SIZES), self.patience(draw_timeout_ms(dice), dice));
+        let called = now();
+        let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), patience).await?;
+        let (returned, held) = (now(), Held { library, hold, op });
+        let (session, until) = (library.session(), held.valid_until().await?);
+        say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });
+        // Long enough that the semaphore is often full.
+        for _ in 0..4 {
+            held.pause(dice).await?;
+        }
+        if dice.chance(MILLION / 10) {
+            self.await_renewal(&held).await?;
+        }
+        held.release().await
     }
-    held.release().await
 }
 
 async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
@@ -292,6 +330,13 @@ impl<L: Library> Held<'_, L> {
         })
     }
 
+    /// Reports and returns the end of the validity.
+    async fn report(&self) -> Result<u64, Refused> {
+        let until = self.valid_until().await?;
+        say(&Said::Valid { op: self.op, until });
+        Ok(until)
+    }
+
     /// Waits for a random time, and reports the validity meanwhile.
     async fn pause(&self, dice: &mut Dice) -> Result<(), Refused> {
         let long = dice.chance(MILLION / 15);
@@ -300,7 +345,7 @@ impl<L: Library> Held<'_, L> {
             let slice = left.min(REPORT_EVERY);
             sleep(slice).await;
             left -= slice;
-            say(&Said::Valid { op: self.op, until: self.valid_until().await? });
+            self.report().await?;
         }
         Ok(())
     }

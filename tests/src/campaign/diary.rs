@@ -88,6 +88,11 @@ pub enum Said {
         /// As in `Granted`.
         until: u64,
     },
+    /// The guard was invalid, and its user has tried to confirm it.
+    Confirmed {
+        /// Whether the guard is valid again.
+        has_resumed: bool,
+    },
     /// The guard is about to be dropped.
     Freed {
         /// Number of the call.

@@ -2,7 +2,7 @@
 //!
 //! `tests/conformance/README.md` describes its arguments, commands and answers.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::client::ClientSettings;
-use super::library::{Granted, Library, Refused};
+use super::library::{Granted, Library, Patience, Refused};
 
 /// Pause after a lost session. A library may report the loss at once until it has a new one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -31,6 +31,8 @@ pub(super) struct Driver {
     /// Open commands by their id.
     open: RefCell<BTreeMap<u64, oneshot::Sender<String>>>,
     session: u64,
+    /// The outage grace that was set last.
+    grace: Cell<Duration>,
 }
 
 impl Driver {
@@ -46,6 +48,7 @@ impl Driver {
             open: RefCell::default(),
             // Above the numbers of real sessions.
             session: 1 << 52 | settings.seed >> 12,
+            grace: Cell::default(),
         });
         let (listener, program) = (Rc::clone(&driver), program.to_owned());
         tokio::task::spawn_local(async move {
@@ -76,6 +79,14 @@ impl Driver {
         self.stdin.take();
         let status = self.child.borrow_mut().wait()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("the driver ended with {status}"))) }
+    }
+
+    /// Sets the grace of all later commands. So a use can get that of another user, which no check depends on.
+    async fn set_grace(&self, id: u64, grace: Duration) -> Result<(), Refused> {
+        if self.grace.replace(grace) != grace {
+            let [] = self.call(id, format!("grace {id} {}", grace.as_millis()), "set").await?;
+        }
+        Ok(())
     }
 
     /// Executes a command. Returns the numbers after the expected word of the answer.
@@ -120,8 +131,9 @@ impl Library for Driver {
         id: u64,
         name: &str,
         mode: Mode,
-        timeout: Option<Duration>,
+        Patience { timeout, grace }: Patience,
     ) -> Result<Granted<u64>, Refused> {
+        self.set_grace(id, grace).await?;
         let mode = if mode == Mode::Exclusive { "exclusive" } else { "shared" };
         let [token] = self.call(id, format!("acquire {id} {name} {mode} {}", timeout_word(timeout)), "granted").await?;
         Ok(Granted { hold: id, token, slot: 0 })
@@ -132,8 +144,9 @@ impl Library for Driver {
         id: u64,
         name: &str,
         (limit, weight): (u32, u32),
-        timeout: Option<Duration>,
+        Patience { timeout, grace }: Patience,
     ) -> Result<Granted<u64>, Refused> {
+        self.set_grace(id, grace).await?;
         let command = format!("permit {id} {name} {limit} {weight} {}", timeout_word(timeout));
         let [token, slot] = self.call(id, command, "granted").await?;
         Ok(Granted { hold: id, token, slot: u32::try_from(slot).unwrap_or(u32::MAX) })
@@ -145,6 +158,13 @@ impl Library for Driver {
 
     async fn valid_for(&self, id: &u64) -> Result<Duration, Refused> {
         self.call(*id, format!("valid {id}"), "valid").await.map(|[ms]| Duration::from_millis(ms))
+    }
+
+    async fn confirm(&self, id: &u64) -> Result<bool, Refused> {
+        match self.call(*id, format!("confirm {id}"), "confirmed").await {
+            Err(Refused::ForNow(_)) => Ok(false),
+            answer => answer.map(|[]| true),
+        }
     }
 
     async fn release(&self, id: u64) -> Result<(), Refused> {

@@ -21,12 +21,18 @@ pub enum Fault {
     Stop,
     /// The primary is stopped.
     StopPrimary,
+    /// All members are stopped for longer than the clients' lease.
+    StopAll,
+    /// No majority runs for longer than the clients' lease. The others are killed, or stopped if that lost their logs.
+    NoMajority,
     /// A client is stopped.
     StopClient,
     /// A client is killed and replaced.
     KillClient,
     /// A client is cut off for longer than its lease.
     CutClient,
+    /// A client can only send or only receive, for longer than its lease.
+    OneWayClient,
     /// A member is cut off.
     Isolate,
     /// The primary is cut off.
@@ -79,6 +85,7 @@ impl Fault {
         matches!(
             self,
             CutClient
+                | OneWayClient
                 | Isolate
                 | IsolatePrimary
                 | Split
@@ -93,6 +100,11 @@ impl Fault {
         )
     }
 
+    /// Whether no member serves during this fault, and all sessions can survive it.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Fault::StopAll | Fault::NoMajority)
+    }
+
     /// Whether the cluster must serve while this fault goes on.
     pub(crate) fn is_lasting(self) -> bool {
         use Fault::*;
@@ -103,7 +115,9 @@ impl Fault {
     pub(crate) fn goes_with(self, other: Fault) -> bool {
         let excludes = |one: Fault, other: Fault| match one {
             // A slow hand-over can time out, and then the member exits with an error.
-            Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks),
+            Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks) || other.is_outage(),
+            // The member list needs a majority, and so does the return of a member without its log.
+            _ if one.is_outage() => other.is_outage() || other.is_of_stores() || other == Fault::KillHost,
             // The last log line of a removed member is the proof that it may end.
             Fault::BlockedOutput if other.is_of_list() => true,
             _ if one.is_of_network() => other.is_of_network(),
@@ -195,6 +209,10 @@ pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice)
             let (mute, clients_too) = (dice.chance(MILLION / 2), dice.chance(MILLION / 2));
             let counts = |node: u8| clients_too || nodes.members.contains(&node);
             nodes.with(cut, |from, to| counts(from) && counts(to) && victim == if mute { from } else { to })
+        }
+        Fault::OneWayClient => {
+            let mute = dice.chance(MILLION / 2);
+            nodes.with(cut, |from, to| victim == if mute { from } else { to })
         }
         Fault::Chain => {
             let first = dice.index(nodes.members.len());

@@ -56,6 +56,8 @@ impl Books {
         usage.locks += u64::from(matches!(said, Said::Granted { .. }));
         usage.permits += u64::from(matches!(said, Said::Permit { .. }));
         usage.starts += u64::from(matches!(said, Said::Started { .. }));
+        usage.resumed += u64::from(*said == Said::Confirmed { has_resumed: true });
+        usage.lost += u64::from(*said == Said::Confirmed { has_resumed: false });
         match said {
             Said::Ask(ask) => {
                 book.calls.enter(client, said);

@@ -20,7 +20,7 @@ pub(super) trait Library {
         id: u64,
         name: &str,
         mode: Mode,
-        timeout: Option<Duration>,
+        patience: Patience,
     ) -> Result<Granted<Self::Hold>, Refused>;
 
     /// Runs `count` exclusive blocks in a row that read no token, so that the lock becomes hot. A library in
@@ -33,15 +33,27 @@ pub(super) trait Library {
         id: u64,
         name: &str,
         size: (u32, u32),
-        timeout: Option<Duration>,
+        patience: Patience,
     ) -> Result<Granted<Self::Hold>, Refused>;
 
     async fn valid_for(&self, hold: &Self::Hold) -> Result<Duration, Refused>;
+
+    /// Waits while the guard is suspended. Returns false if it is lost.
+    async fn confirm(&self, hold: &Self::Hold) -> Result<bool, Refused>;
 
     async fn release(&self, hold: Self::Hold) -> Result<(), Refused>;
 
     /// Runs an empty job. Returns the begin of its period in ms since 1970.
     async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, Refused>;
+}
+
+/// How long a use waits.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    /// Longest wait for the grant.
+    pub(super) timeout: Option<Duration>,
+    /// Outage grace, or zero.
+    pub(super) grace: Duration,
 }
 
 /// A granted lock or permit.
@@ -116,12 +128,13 @@ impl Library for LockClient {
         _: u64,
         name: &str,
         mode: Mode,
-        timeout: Option<Duration>,
+        Patience { timeout, grace }: Patience,
     ) -> Result<Granted<Hold>, Refused> {
-        let guard = match timeout {
+        let mut guard = match timeout {
             None => self.acquire(name, mode).await?,
             Some(timeout) => self.acquire_timeout(name, mode, timeout).await?,
         };
+        guard.set_outage_grace(grace);
         Ok(Granted { token: guard.token().0, slot: 0, hold: Hold::Guard(guard) })
     }
 
@@ -146,13 +159,14 @@ impl Library for LockClient {
         _: u64,
         name: &str,
         (limit, weight): (u32, u32),
-        timeout: Option<Duration>,
+        Patience { timeout, grace }: Patience,
     ) -> Result<Granted<Hold>, Refused> {
         let semaphore = self.semaphore(name, limit)?.with_weight(weight)?;
-        let permit = match timeout {
+        let mut permit = match timeout {
             None => semaphore.acquire().await?,
             Some(timeout) => semaphore.acquire_timeout(timeout).await?,
         };
+        permit.set_outage_grace(grace);
         Ok(Granted { token: permit.token().0, slot: permit.slot(), hold: Hold::Permit(permit) })
     }
 
@@ -160,6 +174,13 @@ impl Library for LockClient {
         Ok(match hold {
             Hold::Guard(guard) => guard.valid_for(),
             Hold::Permit(permit) => permit.valid_for(),
+        })
+    }
+
+    async fn confirm(&self, hold: &Hold) -> Result<bool, Refused> {
+        Ok(match hold {
+            Hold::Guard(guard) => guard.confirm().await.is_ok(),
+            Hold::Permit(permit) => permit.confirm().await.is_ok(),
         })
     }
 

@@ -7,6 +7,9 @@
 //! - Client processes report their calls ([`Said`]) with times of a shared clock. `calls.rs` turns
 //!   the reports into a history, which must be linearizable. No grant may break the promise of an
 //!   earlier guard. Porcupine can check the history a second time (`porcupine.rs`).
+//! - A guard that is valid again after an outage (`outages.rs`) makes a new promise for its old token.
+//!   So each conflicting grant during its suspension breaks that promise.
+//! - Two commands of `lockctl run` never run under one lock at the same time (`commands.rs`).
 //! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
 //! - In rounds with TLS, a crowd of clients never exceeds its quota (`crowd.rs`).
@@ -40,6 +43,7 @@
 
 mod calls;
 mod client;
+mod commands;
 mod crowd;
 mod diary;
 mod driver;
@@ -54,6 +58,7 @@ mod library;
 mod nemesis;
 mod network;
 mod operator;
+mod outages;
 mod porcupine;
 mod probe;
 mod report;
@@ -67,6 +72,6 @@ pub use fault::Fault;
 pub use ground::Ground;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;
-pub use report::{Report, Usage};
+pub use report::{Report, Runs, Usage};
 pub use round::{RoundSettings, Violation, run_round};
 pub use space::{Entered, Space, enter};

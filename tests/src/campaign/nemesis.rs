@@ -67,7 +67,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) verbose: bool,
     pub(crate) began: Instant,
     next_client: u64,
-    stopped: BTreeSet<u64>,
+    pub(super) stopped: BTreeSet<u64>,
     /// Members whose disk was full. They may end by themselves.
     pub(crate) starved: BTreeSet<u64>,
     /// Members whose disk is full and that would lose their log if they end.
@@ -129,10 +129,16 @@ impl<'a> Scene<'a> {
     pub(crate) fn start_client(&mut self, slot: usize) -> Checked<Client> {
         let (number, seed) = (self.next_client, self.dice.number());
         self.next_client += 1;
+        let through = self.client_entrance(slot)?;
+        self.crew.start(number, slot, seed, &through)
+    }
+
+    /// Start of a command line that runs a program on the host of the client in this place.
+    pub(super) fn client_entrance(&mut self, slot: usize) -> Checked<Vec<String>> {
         let mut through = self.ground.client_entrance(slot, &mut self.dice);
         through.extend(self.hosts.entrance(client_node(slot))?);
         through.extend(self.cluster.tls_entrance());
-        self.crew.start(number, slot, seed, &through)
+        Ok(through)
     }
 
     /// Injects one or two of these faults, waits, and ends them.
@@ -172,6 +178,7 @@ impl<'a> Scene<'a> {
             Fault::Stop | Fault::StopPrimary | Fault::StopClient | Fault::CutClient => {
                 self.dice.between((lease_ms, lease_ms * 2))
             }
+            Fault::StopAll | Fault::NoMajority | Fault::OneWayClient => self.outage_ms(),
             fault if fault.is_of_network() || fault.is_lasting() => self.dice.spread((500, 8000)),
             _ => self.dice.spread((1, 4000)),
         }
@@ -250,6 +257,7 @@ impl<'a> Scene<'a> {
                 self.empty(member)?;
                 vec![Undo::Launch(member)]
             }
+            outage if outage.is_outage() => self.black_out(outage).await?,
             list if list.is_of_list() => match self.change_list(list).await? {
                 true => Vec::new(),
                 false => return Ok(Vec::new()),
@@ -268,7 +276,8 @@ impl<'a> Scene<'a> {
         let members: Vec<u8> = self.cluster.listed().iter().copied().chain(running).map(member_node).collect();
         let clients: Vec<u8> = (0..self.clients.len()).map(client_node).collect();
         let nodes = Nodes { members: &members, clients: &clients };
-        let victim = if fault == Fault::CutClient { client_node(slot) } else { member_node(member) };
+        let is_of_client = matches!(fault, Fault::CutClient | Fault::OneWayClient);
+        let victim = if is_of_client { client_node(slot) } else { member_node(member) };
         let shape = shape(fault, nodes, victim, &mut self.dice);
         network.shape(&shape);
         let links: Vec<String> = shape.iter().map(|((from, to), _)| format!("{from}>{to}")).collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Add;
 use std::time::Duration;
 
 use super::fault::Fault;
@@ -17,6 +18,33 @@ pub struct Usage {
     pub permits: u64,
     /// Started jobs.
     pub starts: u64,
+    /// Guards and permits that were suspended, and then valid again.
+    pub resumed: u64,
+    /// Guards and permits that were invalid, and could not be confirmed.
+    pub lost: u64,
+}
+
+/// What happened to the commands of `lockctl run`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Runs {
+    /// Started commands.
+    pub started: u64,
+    /// Commands that were paused and continued, and then succeeded.
+    pub resumed: u64,
+    /// Commands that `lockctl` has ended.
+    pub lost: u64,
+}
+
+impl Add for Runs {
+    type Output = Runs;
+
+    fn add(self, other: Runs) -> Runs {
+        Runs {
+            started: self.started + other.started,
+            resumed: self.resumed + other.resumed,
+            lost: self.lost + other.lost,
+        }
+    }
 }
 
 /// Figures of one round or of all.
@@ -44,6 +72,8 @@ pub struct Report {
     pub grants: u64,
     /// Grants by language.
     pub usage: BTreeMap<&'static str, Usage>,
+    /// Commands of `lockctl run`.
+    pub runs: Runs,
     /// Locks that the probe acquired.
     pub probed: u64,
     /// Passed checks that a new client is served during and after a lasting fault.
@@ -98,7 +128,10 @@ impl Report {
             sum.locks += usage.locks;
             sum.permits += usage.permits;
             sum.starts += usage.starts;
+            sum.resumed += usage.resumed;
+            sum.lost += usage.lost;
         }
+        self.runs = self.runs + other.runs;
         self.operations += other.operations;
         self.with_tls += other.with_tls;
         self.with_threads += other.with_threads;
@@ -162,8 +195,12 @@ impl fmt::Display for Report {
         for (verdict, count) in &self.porcupine {
             write!(f, "; Porcupine: {count} {verdict}")?;
         }
-        for (language, Usage { locks, permits, starts }) in &self.usage {
-            write!(f, "; {language}: {locks} locks, {permits} permits, {starts} jobs")?;
+        for (language, Usage { locks, permits, starts, resumed, lost }) in &self.usage {
+            write!(f, "; {language}: {locks} locks, {permits} permits, {starts} jobs, {resumed} resumed, {lost} lost")?;
+        }
+        let Runs { started, resumed, lost } = self.runs;
+        if started > 0 {
+            write!(f, "; lockctl: {started} commands, {resumed} resumed, {lost} lost")?;
         }
         if self.returns.is_empty() { Ok(()) } else { write!(f, "; {}", summary(&self.returns)) }
     }

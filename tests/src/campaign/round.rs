@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use rsm::Durability;
 use tokio::time::{Instant, sleep};
 
+use super::commands::Commands;
 use super::crowd::{self, Crowd};
 use super::fault::Fault;
 use super::fleet::{Books, Crew, all_are_granted};
@@ -19,7 +20,7 @@ use super::nemesis::Scene;
 use super::network::Network;
 use super::porcupine;
 use super::probe::Probe;
-use super::report::Report;
+use super::report::{Report, Runs};
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
 use crate::simulator::dice::Dice;
 
@@ -40,6 +41,8 @@ pub struct RoundSettings {
     pub languages: Languages,
     /// Program of `tests/porcupine`, which checks the history a second time.
     pub porcupine: Option<PathBuf>,
+    /// `lockctl`, if commands are to run under it.
+    pub lockctl: Option<PathBuf>,
     /// Seed of all random choices.
     pub seed: u64,
     /// Number of members, or `None` for a random one.
@@ -166,6 +169,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         let client = scene.start_client(slot)?;
         scene.clients.push(client);
     }
+    let commands = settings.lockctl.as_deref().map(|lockctl| Commands::start(lockctl, scene)).transpose()?;
     let probe = Probe::start(scene.cluster.client());
     let in_namespaces = scene.ground.network().is_some();
     let all = if settings.only.is_empty() { Fault::value_variants() } else { settings.only.as_slice() };
@@ -176,6 +180,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         None => Vec::new(),
     };
     let until = Instant::now() + settings.time;
+    scene.begin_with_outage(&among).await?;
     while Instant::now() < until && !among.is_empty() {
         scene.step(&among).await?;
         if let Some(violation) = books.open().violation.clone() {
@@ -200,6 +205,10 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         }
     }
     scene.clients.iter().for_each(|client| client.finish());
+    let runs = match commands {
+        Some(commands) => commands.end().await?,
+        None => Runs::default(),
+    };
     for client in std::mem::take(&mut scene.clients) {
         client.ended().await?;
     }
@@ -233,6 +242,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         undecided: undecided.into(),
         porcupine: verdicts,
         usage: book.usage.clone(),
+        runs,
         written: book.stores.written,
         refused: book.stores.refused,
         views: agreed.view,
