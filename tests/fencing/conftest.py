@@ -12,6 +12,7 @@ from adapters import wants_all
 from holders import Holder
 
 collect_ignore = [] if wants_all() else ["test_applications.py"]
+collect_ignore += [] if "OUTAGES" in os.environ else ["test_outages.py"]
 
 
 def pytest_configure():

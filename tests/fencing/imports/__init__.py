@@ -1,0 +1,51 @@
+"""One job in each language and in the shell, for test_outages.py.
+
+Its arguments are NAME LEASE_MS GRACE_MS, and it reads LOCK_ENDPOINTS and DATABASE_URL.
+It prints `calling`, and runs once per period with this lease and outage grace. Each
+line of its input becomes a row of the table `parts`, in a fenced transaction of its
+own. The job succeeds at the end of its input. After a loss, its exit status is 76.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from drivers import java, node, rust
+from holders import ROOT
+from servers import find
+
+HERE = Path(__file__).parent
+LANGUAGES = ("lockctl", "rust", "python", "node", "go", "java")
+DAY = 86_400
+
+
+@functools.cache
+def command(language: str) -> list[str]:
+    """Builds the program, and returns its command."""
+    files = Path(os.environ["FENCING_FILES"])
+    match language:
+        case "lockctl":
+            # No period may end during the test.
+            offset = (int(time.time()) + DAY // 2) % DAY
+            return ["sh", str(HERE / "job.sh"), f"{offset}s"]
+        case "rust":
+            return [*rust.command("sqlx"), "import"]
+        case "python":
+            return [sys.executable, str(HERE / "job.py")]
+        case "node":
+            return [find("node"), shutil.copy(HERE / "job.mjs", node.build())]
+        case "go":
+            program = str(files / "go-import")
+            build = [find("go"), "build", "-o", program, str(HERE / "job.go")]
+            subprocess.run(build, cwd=ROOT / "clients/go/sqltest", check=True)
+            return [program]
+    *jvm, path = java.build()
+    build = [find("javac"), "-proc:none", "-cp", path, "-d", str(files / "java-import")]
+    subprocess.run([*build, HERE / "Job.java"], check=True)
+    return [*jvm, f"{files}/java-import:{path}", "Job"]
