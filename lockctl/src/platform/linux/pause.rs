@@ -58,9 +58,11 @@ pub(crate) fn continue_others(command: &CommandProcesses) {
     }
 }
 
-/// Kills the command's processes outside its group. Watchdogs come last, because they keep paused processes stopped.
+/// Kills the command's processes outside its group. The end of a parent or a watchdog can make the kernel continue a
+/// paused process, so children come first, and watchdogs last.
 pub(crate) fn kill_others(command: &CommandProcesses) {
     let mut members = members(command).unwrap_or_default();
+    members.reverse();
     members.sort_by_key(|(_, role)| *role == Role::Watchdog);
     for (process, _) in members.iter().filter(|(process, _)| process.group != command.group) {
         process.signal(Signal::KILL);

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use lock_client::RunOutcome;
+use lock_client::{Mode, RunOutcome};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use test_cluster::signal;
@@ -195,18 +195,21 @@ fn a_job_whose_session_opens_late_starts_under_a_fresh_lease() {
 
 #[test]
 fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
-    let cluster = crate::fake::Cluster::start(1);
-    let (_client, guard) = crate::program::held_elsewhere(&cluster, "a");
-    let mut run = lockctl(&crate::program::endpoints(&cluster), &words("run --lease 5s --grace 2s a -- sleep 0.2"));
-    let mut run = Process(run.stderr(Stdio::null()).spawn().expect("it starts"));
-    until("it waits", || cluster.control.waiters("a") == 1);
-    // It finds the grant in its socket when SIGTERM is due, and an answer then takes longer than the start.
-    signal(run.0.id(), Signal::STOP);
+    let (server, client) = Server::serving();
+    let guard = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let mut run = Run::spawn(&server, "--lease 8s --grace 3700ms a --");
+    until("it waits", || client.inspect("a").expect("an answer").waiters.len() == 1);
+    // It finds the grant in its socket when SIGTERM would be due, and gets no renewal for a while.
+    run.signal(Signal::STOP);
     drop(guard);
-    sleep(Duration::from_millis(2500));
-    cluster.control.way_ms.store(150, std::sync::atomic::Ordering::SeqCst);
-    signal(run.0.id(), Signal::CONT);
-    assert_eq!(exit_of(&mut run.0), Some(0));
+    sleep(Duration::from_millis(3300));
+    signal(server.cluster.pid(1), Signal::STOP);
+    run.signal(Signal::CONT);
+    sleep(Duration::from_millis(300));
+    resume(&server);
+    run.started();
+    run.end_work();
+    assert_eq!(run.exit(), Some(0));
 }
 
 /// Puts the time of day 2 s ahead while the file `step` exists.

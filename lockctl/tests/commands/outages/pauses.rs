@@ -33,8 +33,12 @@ fn status(pid: i32) -> Vec<String> {
     stat.rsplit(')').next().unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
+/// A shell whose child was stopped before its `exec` waits for it in the kernel, with a pending SIGSTOP.
 fn is_stopped(pid: i32) -> bool {
-    status(pid).first().is_some_and(|state| state == "T")
+    let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let pending = text.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
+    let has_stop = pending.is_some_and(|mask| mask & (1 << (Signal::STOP.as_raw() - 1)) != 0);
+    text.contains("State:\tT") || text.contains("State:\tD") && has_stop
 }
 
 /// The processes whose command line has this text.
