@@ -77,25 +77,26 @@ class Holder:
         self.loss(key, "confirm")
 
 
-def without_session(stage: Stage, **settings: object) -> Driver:
-    """Some drivers connect before their first command, so this client has lost one."""
-    client = stage.client(lease_ms=15_000, **settings)
-    wait_until("a session", lambda: client.ask("use", "x", 1, "blind") == ["used"])
-    stage.cluster.evict(client.process.pid, "--now")
-    return client
+def clients_without_session(stage: Stage, *settings: dict[str, int]) -> list[Driver]:
+    """Some drivers connect before their first command. Their sessions are ended."""
+    clients = [stage.client(lease_ms=15_000, **each) for each in settings]
+    eager = [client for client in clients if client.state()[0] != "idle"]
+    for client in eager:
+        stage.cluster.evict(client.process.pid, "--now")
+    wait_until("the notices of the loss", lambda: all(it.state()[1] for it in eager))
+    return clients
 
 
 def c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) -> None:
-    plain = without_session(stage)
-    graced = without_session(stage, grace_ms=HOUR_MS)
-    hasty = without_session(stage, grace_ms=HOUR_MS, connect_timeout_ms=2000)
+    grace = {"grace_ms": HOUR_MS}
+    plain, graced, hasty = clients_without_session(
+        stage, {}, grace, grace | {"connect_timeout_ms": 2000}
+    )
     connected = stage.client()
     ticket = park(connected)
     ending = connected.send("job", "ending", YEAR_MS)
     connected.expect(ending, "granted")
     connected.expect(connected.send("grace", HOUR_MS), "set")
-    for client in (plain, graced, hasty):
-        wait_until("a notice of the loss", lambda it=client: it.state()[1] >= 1)
 
     stage.cluster.pause()
     connected.send("finish", key=ending)
