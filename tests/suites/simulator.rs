@@ -136,6 +136,15 @@ fn l40_users_pass_locks_under_faults_and_no_ticket_works_twice() {
 }
 
 #[test]
+fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() {
+    let options = Options { workload: Some(Workload::Locks), ..Options::default() };
+    // Every third seed has outage graces.
+    let seeds = (143..).step_by(3).take(short_or_long(2, 30));
+    let runs = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters);
+    assert!(runs.map(|counters| counters.get("suspended guards valid again")).sum::<u64>() > 0);
+}
+
+#[test]
 fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
     let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;

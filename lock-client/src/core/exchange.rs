@@ -313,11 +313,6 @@ impl Exchange {
     ) -> Result<(), Departure> {
         match refusal {
             Refusal::Busy(_) => self.hold_until_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE)),
-            Refusal::SessionGone if mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live() => {
-                let now = Clocks { boot_ns: now_ns, real_ns: now_ns.wrapping_add_signed(locks.session().lead_ns()) };
-                let stamp = locks.session().keep_alive(now, lock_protocol::RequestNumber(0)).stamp;
-                self.on_renewed(locks, now, Renewed { stamp, notices: Vec::new(), more: false });
-            }
             Refusal::SessionGone => locks.end(Stage::Lost),
             refusal => return Err(refusal.into()),
         }

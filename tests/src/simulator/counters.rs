@@ -143,6 +143,8 @@ const MUST_BE_REACHED: &[&str] = &[
     "step-downs",
     "stops in good order",
     "stores that failed",
+    "suspended guards lost",
+    "suspended guards valid again",
     "torn tails",
     "truncations",
     "uncertain tails",

@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    Refusal, RenewedSessions, RenewedWaits, SessionId, SessionNotices, SessionProof, Submission, ViewSummary,
+    Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, SessionProof,
+    Submission, ViewSummary,
 };
 use wire::Endpoint;
 use wire::route::Route;
@@ -295,7 +296,7 @@ impl<L: SharedSession> Clerk<L> {
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
-            if is_live {
+            if is_live || (mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live()) {
                 exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, connection, self.revision));
             } else {
                 locks.end(Stage::Lost);
@@ -345,6 +346,10 @@ impl<L: SharedSession> Clerk<L> {
                     if load.is_crowded {
                         locks.table().on_crowded();
                     }
+                }
+                Err(Refusal::SessionGone) if mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live() => {
+                    let stamp = locks.session().keep_alive(now, RequestNumber(0)).stamp;
+                    exchange.on_renewed(&**locks, now, Renewed { stamp, notices: Vec::new(), more: false });
                 }
                 Err(refusal) => result = result.and(exchange.on_refusal(&**locks, now.boot_ns, refusal)),
             }

@@ -7,8 +7,6 @@ use lock_client::cores::{CacheLimits, CachedLock, Clocks, GuardKey, SimulatedCli
 use lock_protocol::{Command, FencingToken, LockName, Mode, Notice, Request, SessionId, Submission};
 
 use super::{Check, Invariants, Violation};
-use crate::simulator::workload::locks::users::User;
-use crate::simulator::world::World;
 
 /// Time in ns after a revoke arrived first with the answer to a keep-alive. Within this time, a
 /// notice must arrive or the client must attach the session again.
@@ -241,25 +239,4 @@ pub(crate) fn is_paid(
 /// The newest grant of that lock which the client knows to have been ended by force.
 fn forced(session: &SimulatedClient, name: &LockName) -> FencingToken {
     session.look(name, CachedLock::forced).unwrap_or(FencingToken(0))
-}
-
-impl World {
-    /// An invalid guard never becomes valid again. Call this before and after the client reads its
-    /// clock.
-    pub(crate) fn check_dead_guards(&mut self, client: usize) -> Check {
-        let now = self.now;
-        let it = &mut self.locks.clients[client];
-        let clocks = it.clock.read(now);
-        let (users, state) = (&mut it.users, &it.state);
-        let Some(opened) = state.opened() else { return Ok(()) };
-        for (name, grant, is_dead) in users.iter_mut().flat_map(User::guards_mut) {
-            let is_valid = !opened.session.valid_for(name, grant, clocks).is_zero();
-            if *is_dead && is_valid {
-                let detail = format!("client {client}: {grant:?} of {name}");
-                return Err(Violation::new("an invalid guard stays invalid", detail));
-            }
-            *is_dead |= !is_valid;
-        }
-        Ok(())
-    }
 }

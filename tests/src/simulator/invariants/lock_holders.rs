@@ -67,6 +67,7 @@ impl World {
 
     /// Checks that no guard is valid whose session has just ended in the log.
     pub(crate) fn check_ended_sessions(&mut self) -> Check {
+        self.note_ended_grants();
         for session in std::mem::take(&mut self.invariants.locks.ended) {
             self.no_guard_of(session)?;
             self.session_is_history(session);

@@ -38,13 +38,14 @@
 //! - A session lives as long as its lease. A nonce opens one session (L1, L3): `lock_leases`,
 //!   `lock_truth`.
 //! - The client's lease ends before the service could end it (L2, L9): `lock_leases`.
+//! - An invalid guard is valid again only with an outage grace, and only if its grant has never ended (L10, C14):
+//!   `lock_guards`.
 //! - A release, a cancel and a revoke affect only the grant that they name (L12): `lock_grants`.
 //! - A lock taken by force stays blocked until its holder confirms or its lease ends (L23):
 //!   `lock_grants`.
 //! - A client soon releases what others want, and what it holds without knowing (L12, L14):
 //!   `lock_clients`.
-//! - A client flushes before it releases. An invalid guard stays invalid (L10, L16, L17):
-//!   `lock_clients`.
+//! - A client flushes before it releases (L16, L17): `lock_clients`.
 //! - Retained locks become free after recovery and lock delay, or by force (L25): `lock_retained`.
 //! - One living session at a time recovers a dead one (L25): `lock_recovery`.
 //! - A parked lock goes only to the first claim with its secret (L40): `lock_transfers`.
@@ -72,6 +73,7 @@ mod lock_clients;
 mod lock_evictions;
 mod lock_fencing;
 mod lock_grants;
+pub(crate) mod lock_guards;
 mod lock_history;
 mod lock_holders;
 mod lock_leases;

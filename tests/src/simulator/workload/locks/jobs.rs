@@ -178,7 +178,10 @@ impl World {
             let Some(answer) = pending.poll() else { continue };
             is_answered = true;
             job.state = match answer {
-                Ok(Some(permit)) => JobState::Has { name: name.clone(), permit, promised_until: 0 },
+                Ok(Some(mut permit)) => {
+                    permit.set_outage_grace(self.plan.locks.grace(self.now));
+                    JobState::Has { name: name.clone(), permit, promised_until: 0 }
+                }
                 Ok(None) | Err(_) => JobState::Idle,
             };
         }

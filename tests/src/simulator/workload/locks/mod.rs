@@ -18,6 +18,7 @@ mod edge;
 mod faults;
 mod handlers;
 mod jobs;
+mod lapses;
 mod line;
 mod mode_changes;
 mod operators;
@@ -118,6 +119,10 @@ pub(crate) enum LockEvent {
     Close(usize, ClientRun),
     /// A fault of a client.
     Fault,
+    /// The lease of a client runs out early.
+    Lapse(usize),
+    /// The links of a client work again.
+    Heal(usize),
     /// A member's handler runs.
     Handle { line: LineId, member: usize, run: Run, packet: Packet },
     /// An operator acts.
@@ -207,6 +212,8 @@ impl World {
             LockEvent::Sweep(index, run) => self.on_sweep_again(index, run),
             LockEvent::Close(client, run) => return self.on_close_client(client, run),
             LockEvent::Fault => return self.on_client_fault(),
+            LockEvent::Lapse(client) => return self.on_lapse(client),
+            LockEvent::Heal(client) => self.heal_lines(client),
             LockEvent::Handle { line, member, run, packet } => self.handle(line, member, run, packet),
             LockEvent::Administrator => self.on_administrator(),
             LockEvent::Operator => self.on_operator(),
@@ -248,6 +255,8 @@ impl World {
             }
             LockEvent::Start(_)
             | LockEvent::Fault
+            | LockEvent::Lapse(_)
+            | LockEvent::Heal(_)
             | LockEvent::Operator
             | LockEvent::Administrator
             | LockEvent::Stranger(_)

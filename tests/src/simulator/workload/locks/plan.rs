@@ -1,5 +1,7 @@
 //! The parameters of a run of the lock service.
 
+use std::time::Duration;
+
 use lock_client::CacheMode;
 use lock_client::cores::Caching;
 use lock_server::machine::Limits;
@@ -53,6 +55,8 @@ pub(crate) struct LockPlan {
     pub(crate) has_storm: bool,
     /// Whether users and strangers transfer and claim locks.
     pub(crate) has_transfers: bool,
+    /// Whether most users and jobs have an outage grace.
+    pub(crate) has_graces: bool,
     pub(crate) others: OthersPlan,
     pub(crate) features: FeaturePlan,
     pub(crate) watches: WatchPlan,
@@ -121,7 +125,7 @@ impl LockPlan {
     pub(crate) fn draw(dice: &mut Dice, seed: u64) -> LockPlan {
         let has_many_clients = dice.chance(60_000);
         let lease_ms = *dice.pick(&[500, 500, 700, 1_000, 1_000, 2_000, 4_000]);
-        let faults = Self::draw_faults(dice);
+        let (faults, has_graces) = (Self::draw_faults(dice), seed > 130 && seed % 3 == 2);
         // A machine that stands still uses up the margin, so the clocks of such a run have the
         // right rate. See `clock.rs`.
         let right = faults.contains(&ClientFault::StopMachine);
@@ -144,7 +148,8 @@ impl LockPlan {
             late_us: (10_000, dice.spread((20_000, 2_000_000))),
             breaks: if dice.chance(300_000) { dice.spread((100, 10_000)) } else { 0 },
             think_us: (0, dice.spread((1_000, 1_000_000))),
-            hold_us: (0, dice.spread((100, 500_000))),
+            // An outage must meet a holder.
+            hold_us: if has_graces { (10_000, lease_ms * 1_000) } else { (0, dice.spread((100, 500_000))) },
             shared: *dice.pick(&[0, 200_000, 500_000, 900_000]),
             uses_vault: *dice.pick(&[0, 300_000, MILLION]),
             gives_up: *dice.pick(&[0, 100_000, 500_000]),
@@ -160,12 +165,19 @@ impl LockPlan {
             has_storm: false,
             // The list of known bugs relies on the runs of the first seeds.
             has_transfers: seed > 20 && seed % 5 == 4,
+            has_graces,
             others,
             features,
             watches: WatchPlan::draw(seed),
             jobs: JobPlan::draw(seed, clients, teams.is_some()),
             teams,
         }
+    }
+
+    /// The outage grace of a use, from none to many leases. It needs no random number, so other runs keep theirs.
+    pub(super) fn grace(&self, now: u64) -> Duration {
+        let tenths = if self.has_graces { [0, 3, 20, 200, 200][now as usize % 5] } else { 0 };
+        Duration::from_millis(self.lease_ms * tenths / 10)
     }
 
     fn draw_faults(dice: &mut Dice) -> Vec<ClientFault> {

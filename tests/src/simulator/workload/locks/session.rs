@@ -236,6 +236,8 @@ impl World {
                     SessionEvent::Lost => "sessions lost",
                 });
                 if event == SessionEvent::Resumed {
+                    self.check_dead_guards(client)?;
+                    self.check_permits()?;
                     return self.check_guards_of(client);
                 }
             }

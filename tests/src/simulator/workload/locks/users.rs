@@ -10,6 +10,7 @@ use super::pending::Pending;
 use super::vault::Ask;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
+use crate::simulator::invariants::lock_guards::Sight;
 use crate::simulator::world::{Event, World};
 
 /// Pause after an acquire that was refused, µs.
@@ -49,15 +50,15 @@ pub(crate) struct Held {
 #[derive(Debug)]
 pub(super) struct HeldGuard {
     pub(super) guard: LockGuard,
-    /// The guard was seen invalid.
-    pub(super) is_dead: bool,
+    sight: Sight,
     /// True time until which the guard has reported to be valid, µs. 0 if the user has not asked.
     promised_until: u64,
 }
 
 impl Held {
     pub(super) fn new(guards: Vec<LockGuard>, stage: Stage) -> Self {
-        let guards = guards.into_iter().map(|guard| HeldGuard { guard, is_dead: false, promised_until: 0 }).collect();
+        let guards =
+            guards.into_iter().map(|guard| HeldGuard { guard, sight: Sight::default(), promised_until: 0 }).collect();
         Held { guards, read: None, stage }
     }
 
@@ -67,10 +68,10 @@ impl Held {
 }
 
 impl User {
-    /// Its guards, and whether each was seen invalid.
-    pub(crate) fn guards_mut(&mut self) -> impl Iterator<Item = (&LockName, GuardKey, &mut bool)> {
+    /// Its guards, and what the invariants have seen of each.
+    pub(crate) fn guards_mut(&mut self) -> impl Iterator<Item = (&LockGuard, &mut Sight)> {
         let held = if let UserState::Has(held) = &mut self.state { held.guards.as_mut_slice() } else { &mut [] };
-        held.iter_mut().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard), &mut held.is_dead))
+        held.iter_mut().map(|held| (&held.guard, &mut held.sight))
     }
 
     /// Its guards.
@@ -235,7 +236,8 @@ impl World {
         self.client_goes_on(client)
     }
 
-    pub(super) fn user_has(&mut self, client: usize, user: usize, guards: Vec<LockGuard>) -> Check {
+    pub(super) fn user_has(&mut self, client: usize, user: usize, mut guards: Vec<LockGuard>) -> Check {
+        guards.iter_mut().for_each(|guard| guard.set_outage_grace(self.plan.locks.grace(self.now)));
         if guards.len() > 1 {
             self.invariants.counters.hit("sets held");
         }
@@ -243,6 +245,7 @@ impl World {
             guards.iter().map(|guard| (guard.name().clone(), SimulatedClient::key_of(guard))).collect();
         self.locks.clients[client].users[user].state = UserState::Has(Held::new(guards, Stage::Begins));
         self.user_later(client, user, 0);
+        self.plan_lapse(client);
         for (name, grant) in grants {
             if let Some(opened) = self.locks.clients[client].opened_mut() {
                 opened.conduct.served(&name, grant)?;
@@ -309,6 +312,11 @@ impl World {
         let Some(session) = it.session() else { return Ok(()) };
         let UserState::Has(held) = &mut it.users[user].state else { return Ok(()) };
         let is_valid = held.is_valid();
+        // Most suspended users wait for their confirmation.
+        if !is_valid && !attempt.is_multiple_of(4) && !held.guards.iter().any(|held| held.guard.is_lost()) {
+            self.user_later(client, user, self.plan.locks.lease_ms * 100);
+            return Ok(());
+        }
         if let Some(value) = held.read.take().filter(|_| is_valid)
             && let [HeldGuard { guard, .. }] = held.guards.as_slice()
         {

@@ -1,0 +1,64 @@
+//! An invalid guard stays invalid. A guard with an outage grace is valid again only if its grant has never
+//! ended (C14).
+//!
+//! An eviction counts as that end. An operator can end a grant while the answer to a renewal is on its way. So the exact rule is that the
+//! renewal was sent before that end: the guard is valid for less than one lease after it.
+
+use lock_client::cores::SimulatedClient;
+
+use super::{Check, Violation};
+use crate::simulator::workload::locks::users::User;
+use crate::simulator::world::World;
+
+/// What the checks have seen of one guard.
+#[derive(Debug, Default)]
+pub(crate) struct Sight {
+    is_suspended: bool,
+    is_lost: bool,
+    /// True time at which the log has ended the grant, µs.
+    ended_at: Option<u64>,
+}
+
+impl World {
+    /// Notes which grants the ops that have just been committed have ended.
+    pub(super) fn note_ended_grants(&mut self) {
+        for client in self.locks.clients.iter_mut().filter(|_| self.plan.locks.has_graces) {
+            let Some(session) = client.session() else { continue };
+            for (guard, sight) in client.users.iter_mut().flat_map(User::guards_mut) {
+                let own = self.invariants.locks.held_grants.of(session, guard.name());
+                let own = own.filter(|_| !self.invariants.locks.evicted.contains(&session));
+                if !own.is_some_and(|own| own.token == guard.peek_token() && own.withheld_until_us.is_none()) {
+                    sight.ended_at.get_or_insert(self.now);
+                }
+            }
+        }
+    }
+
+    /// Call this before and after the client reads its clock.
+    pub(crate) fn check_dead_guards(&mut self, client: usize) -> Check {
+        let (now, lease_us) = (self.now, self.plan.locks.lease_ms * 1_000);
+        let it = &mut self.locks.clients[client];
+        let clocks = it.clock.read(now);
+        let Some(session) = it.state.opened().map(|opened| &opened.session) else { return Ok(()) };
+        let counters = &mut self.invariants.counters;
+        for (guard, sight) in it.users.iter_mut().flat_map(User::guards_mut) {
+            let (name, key) = (guard.name(), SimulatedClient::key_of(guard));
+            let left = session.valid_for(name, key, clocks);
+            let broken = |rule| Err(Violation::new(rule, format!("client {client}: {key:?} of {name}")));
+            if left.is_zero() {
+                sight.is_lost |= key.grace.is_none() || guard.is_lost();
+                if std::mem::replace(&mut sight.is_suspended, !sight.is_lost) && sight.is_lost {
+                    counters.hit("suspended guards lost");
+                }
+            } else if sight.is_lost {
+                return broken("an invalid guard stays invalid");
+            } else if std::mem::take(&mut sight.is_suspended) {
+                counters.hit("suspended guards valid again");
+                if sight.ended_at.is_some_and(|ended_at| now + left.as_micros() as u64 > ended_at + lease_us) {
+                    return broken("a guard is valid again only if its grant has never ended");
+                }
+            }
+        }
+        Ok(())
+    }
+}
