@@ -1,7 +1,10 @@
 //! Tests that the lines of the scenarios cannot express. They need an empty database.
 
+use std::time::Duration;
+
 use plumeria::sql::{Fenceable, create_table, create_table_in, fenced};
-use plumeria::{Client, Lock, LockSet, Semaphore};
+use plumeria::testing::Cluster;
+use plumeria::{Client, ErrorKind, Lock, LockSet, Semaphore};
 use sqlx::{Executor, PgPool, Row};
 
 use crate::{Failure, kind};
@@ -12,6 +15,7 @@ pub(crate) async fn run(client: Client, pool: PgPool) -> Result<(), Failure> {
     a_nested_call_is_refused(&client, &pool).await?;
     sets_readers_and_permits_have_their_own_rows(&client, &pool).await?;
     a_lock_that_is_lost_during_the_wait_for_its_row_is_refused(&pool).await?;
+    an_outage_delays_a_transaction_and_no_wait_is_inside_it(&pool).await?;
     a_second_table_needs_the_name_of_its_schema(&pool).await
 }
 
@@ -62,6 +66,39 @@ async fn a_lock_that_is_lost_during_the_wait_for_its_row_is_refused(pool: &PgPoo
     });
     assert_eq!(kind(&outcome.expect_err("the lock is lost")), "lost");
     closed
+}
+
+async fn an_outage_delays_a_transaction_and_no_wait_is_inside_it(pool: &PgPool) -> Result<(), Failure> {
+    let cluster = Cluster::start(1)?;
+    let client = cluster.builder().lease(Duration::from_secs(2)).build()?;
+    let guard = client.lock(Lock::new("outage").outage_grace(Duration::from_secs(600))).await?;
+    // Reads of this guard do not count for the other one.
+    let probe = client.lock(Lock::new("probe").outage_grace(Duration::from_secs(600))).await?;
+    let suspend = async || {
+        cluster.stop_member(1)?;
+        while probe.is_valid() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok::<_, Failure>(())
+    };
+    let blocker = pool.begin_with("BEGIN; LOCK plumeria_fences").await?;
+    let work = fenced(pool, &guard, async |_| {
+        guard.check()?;
+        suspend().await?;
+        assert_eq!(guard.confirm().await.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+        Ok::<_, Failure>(())
+    });
+    let (committed, ended) = tokio::join!(work, async {
+        while pool.fetch_optional("SELECT FROM pg_locks WHERE NOT granted").await?.is_none() {}
+        suspend().await?;
+        blocker.rollback().await?;
+        // This waits until the suspended holder has rolled back.
+        pool.execute("BEGIN; LOCK plumeria_fences; COMMIT").await?;
+        Ok::<_, Failure>(cluster.start_member(1)?)
+    });
+    committed.and(ended)?;
+    assert!(pool.fetch_optional("SELECT FROM plumeria_fences WHERE name = 'outage'").await?.is_some());
+    Ok(())
 }
 
 async fn a_second_table_needs_the_name_of_its_schema(pool: &PgPool) -> Result<(), Failure> {
