@@ -28,6 +28,7 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/guides/background-jobs.md", "js", Some(1), "tests/queues/test_guide.py"),
     ("docs/guides/fencing.md", "python", Some(4), "tests/fencing/recipes.py"),
     ("docs/guides/fencing.md", "sql", Some(3), "tests/fencing/test_table.py"),
+    ("docs/guides/outages.md", "python", Some(1), "clients/python/tests/test_guide.py"),
     ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
@@ -61,6 +62,7 @@ const SCRIPTS: &[Script] = &[
         edits: &[],
         prints: &["ran ./report.sh", "ran ./sync.sh"],
     },
+    Script { page: "guides/outages", with: "", edits: &[], prints: &["ran ./import.sh"] },
     // The leader's command is the follower's sample, without the endless watch.
     Script {
         page: "guides/leaders",

@@ -35,6 +35,11 @@ def test_the_sample_takes_a_permit_and_runs_a_job(script):
     assert permit == "encoding on GPU 0" and job.endswith(":00:00+00:00")
 
 
+def test_the_sample_of_the_page_on_outages_loads_each_part(script):
+    sample = example("docs/guides/outages.md", "outage_grace")
+    assert script(CLIENT + "parts, load = 'ab', print\n" + sample).finish() == ["a", "b"]
+
+
 def test_the_sample_passes_a_lock(script):
     text = CLIENT + "ship, order = print, 42\n" + example(GUIDE, "held.transfer")
     assert script(text).finish() == ["42"]

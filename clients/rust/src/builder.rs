@@ -56,7 +56,7 @@ impl Builder {
         self
     }
 
-    /// Longest search for a primary that opens a session. Default: 10 s.
+    /// Longest search for a primary that opens a session. Default: 10 s, or the timeout or outage grace of the call.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.options.connect_timeout_s = Some(timeout.as_secs_f64());
         self

@@ -109,7 +109,8 @@ impl Client {
     /// Takes the lock that [`Guard::transfer`] has parked, ahead of all waiters and with a new token. For a block, a
     /// timeout or a maximum hold, pass a [`Claim`] to [`Client::with_lock`] or [`Client::lock`].
     ///
-    /// After a timeout or a dropped future, the ticket may be spent. The client then releases the lock.
+    /// A client without a session waits for up to an hour for a primary. After a timeout or a dropped future, the
+    /// ticket may be spent. The client then releases the lock.
     ///
     /// # Errors
     /// A ticket works once, see [`Error::is_spent`]. The kind is [`ErrorKind::Invalid`] if the ticket is damaged or

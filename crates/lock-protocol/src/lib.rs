@@ -58,9 +58,9 @@
 //!   revives it. (`lock-server/src/core/machine/sessions.rs`)
 //! - **L8, failover.** A view change does not extend a lease.
 //!   (`lock-server/src/core/machine/sessions.rs`)
-//! - **L9, lease margin.** The client treats a lease as over a margin early, and also when real
-//!   time has run ahead of boot time by more than the margin. (`lock-client/src/core/session.rs`)
-//! - **L10, suspension.** A guard becomes invalid for good when the lease runs out, and a session that
+//! - **L9, lease margin.** The client treats a lease as over a margin early, and counts a forward
+//!   step of real time as elapsed time. (`lock-client/src/core/session.rs`)
+//! - **L10, suspension.** A guard without an outage grace is lost when the lease runs out, and a session that
 //!   requires recovery closes only if it reports its locks as flushed. A running block keeps its grant.
 //!   (`lock-client/src/core/session_events.rs`)
 //! - **L11, checked waits.** The client lists its waits on each new connection and when a renewal reports

@@ -16,6 +16,7 @@ pub(crate) async fn run() -> Result<(), Error> {
     requests(client).await?;
     wait_and_try(client).await?;
     stop_after_a_loss(client).await?;
+    survive_an_outage(client).await?;
     hook().await?;
     transfer(client).await?;
     for _ in 0..2 {
@@ -51,6 +52,19 @@ async fn transfer(client: &Client) -> Result<(), Error> {
         Err(error) if error.is_spent() => println!("the job is a duplicate, or too late"),
         Err(error) => return Err(error),
     }
+    Ok(())
+}
+
+async fn survive_an_outage(client: &Client) -> Result<(), Error> {
+    let parts = [1, 2];
+    let load = async |part| println!("loading part {part}");
+    let guard = client.lock(Lock::new("import").outage_grace(Duration::from_secs(300))).await?;
+    for part in parts {
+        guard.confirm().await?;
+        load(part).await;
+    }
+    guard.confirm().await?;
+    guard.release().await?;
     Ok(())
 }
 
