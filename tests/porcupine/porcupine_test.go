@@ -237,6 +237,9 @@ func TestACampaignWithAKnownBugIsRefused(t *testing.T) {
 		"./internal/campaign-driver"); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
+	// Commands under lockctl would only add load. Setenv restores the variable after the test.
+	t.Setenv("LOCK_BIN", "")
+	check(t, os.Unsetenv("LOCK_BIN"))
 	// The campaign ends at the first round in which the bug shows.
 	output, _ := execute(work, campaign, "--loopback", "--rounds=10", "--round-seconds=5", "--members=1", "--only=stop-client",
 		"--drivers=.", "--evidence=.")
