@@ -16,9 +16,10 @@
 //! pause, which doubles each time up to 1 s. So clients do not overload a service that comes back.
 //!
 //! **Timeouts.** A dead host does not answer a dial. The client waits for it at most a fraction of
-//! the lease, so that it reaches the next server in time. After a round of such timeouts the next
-//! ones are twice as long, so that a client succeeds on a slow network. After a success they are as
-//! long as the last dial needed, if the caller has reported that time. Servers that answer without
+//! the lease, so that it reaches the next server in time. After each round of such timeouts, one
+//! server gets a longer one, which doubles each time. So a client succeeds on a slow network, and
+//! still finds the primary within its lease if a minority stays silent after a long outage. After a
+//! success, timeouts are as long as the last dial needed, if the caller has reported that time. Servers that answer without
 //! being primary do not count as silent. During an election they answer many times in a short time.
 //! If they counted, the timeouts would soon reach the lease, and one dead host could use all of it.
 
@@ -134,7 +135,9 @@ impl Route {
     /// Returns the timeout for a dial to the server that [`Route::next_server`] returned last, for
     /// a session with this lease.
     pub fn dial_timeout(&self, lease: Duration) -> Duration {
-        let silent_rounds = self.silences / self.endpoints.len();
+        // With one more than the number of servers, the long timeout moves from one to the next.
+        let is_long = (self.silences + 1).is_multiple_of(self.endpoints.len() + 1);
+        let silent_rounds = if is_long { self.silences / self.endpoints.len() } else { 0 };
         let dials = u32::try_from(DIALS_IN_LEASE.max(self.endpoints.len() + 2)).unwrap_or(u32::MAX);
         let first = (lease / dials).min(DIAL_TIMEOUT_MAX).max(self.last_dial);
         let longest = (lease / GROWN_DIALS_IN_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
@@ -249,12 +252,23 @@ mod tests {
             route.on_success();
             timeouts
         };
-        assert_eq!(timeouts(1_000, 8), [200, 200, 400, 400, 800, 800, 1_000, 1_000]);
-        assert_eq!(timeouts(15_000, 8), [1_000, 1_000, 2_000, 2_000, 4_000, 4_000, 5_000, 5_000]);
-        assert_eq!(timeouts(3_600_000, 10)[9], 8_000);
+        assert_eq!(timeouts(1_000, 8), [200, 200, 400, 200, 200, 800, 200, 200]);
+        assert_eq!(timeouts(15_000, 9), [1_000, 1_000, 2_000, 1_000, 1_000, 4_000, 1_000, 1_000, 5_000]);
+        assert_eq!(timeouts(3_600_000, 9)[8], 8_000);
         assert_eq!(timeouts(500, 1), [100]);
         let all_dead: u128 = timeouts(600, 2).iter().sum();
         assert!(all_dead < 600, "every server is asked before the lease ends");
+    }
+
+    #[test]
+    fn after_a_long_outage_a_silent_minority_costs_at_most_half_of_the_lease() {
+        let lease = Duration::from_secs(15);
+        for (servers, silences) in [3, 5, 7].into_iter().flat_map(|servers| (0..100).map(move |it| (servers, it))) {
+            let mut route = route(&[1, 2, 3, 4, 5, 6, 7][..servers]);
+            (0..silences).for_each(|_| route.on_silence());
+            let spent: Duration = (0..servers / 2).map(|_| (route.dial_timeout(lease), route.on_silence()).0).sum();
+            assert!(spent <= lease / 2, "{spent:?} for {servers} servers after {silences} timeouts");
+        }
     }
 
     #[test]

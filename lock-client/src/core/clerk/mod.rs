@@ -415,6 +415,8 @@ impl<L: SharedSession> Clerk<L> {
                 locks.table().sweep();
             }
         }
+        // The lease in the cluster runs again from the end of an outage, which may be the start of this pause.
+        let pause = pause.min(self.lease() / 10);
         let pause = Pause::new(pause, if connection.is_some() { spread } else { Duration::ZERO });
         let timeout = self.route.dial_timeout(self.lease()) + self.spread();
         self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer });
