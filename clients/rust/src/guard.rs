@@ -268,8 +268,7 @@ impl Guard {
     ///
     /// # Errors
     /// The lock is lost or not exclusive, the cluster refuses, or no primary answers within the lease or 5 s, whichever
-    /// is longer, plus the outage grace.
-    /// If the error has a [ticket](Error::ticket), the lock may be parked. Otherwise the client releases it.
+    /// is longer. If the error has a [ticket](Error::ticket), the lock may be parked. Otherwise the client releases it.
     pub async fn transfer(self, within: Duration) -> Result<String, Error> {
         self.park(within).await
     }

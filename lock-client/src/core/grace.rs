@@ -35,10 +35,6 @@ impl Grace {
         self == Grace::NONE
     }
 
-    pub(crate) fn duration(self) -> Duration {
-        Duration::from_nanos(self.ns())
-    }
-
     fn ns(self) -> u64 {
         u64::from(self.0) * 1_000_000
     }

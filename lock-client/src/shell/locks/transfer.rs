@@ -22,8 +22,8 @@ impl LockGuard {
     /// Ends the guard, runs the revoke hook, and parks the lock. The lock stays taken until a client passes the
     /// ticket to [`crate::LockClient::claim`], or until `within` has passed.
     ///
-    /// The call waits for at most the lease, or 5 s if that is longer, and then for the guard's outage grace.
-    /// If you drop the future after its request was sent, the lock can stay parked for `within`.
+    /// The call waits for at most the lease, or 5 s if that is longer. If you drop the future after its request
+    /// was sent, the lock can stay parked for `within`.
     ///
     /// # Errors
     /// After [`TransferError::Unknown`], the lock may be parked. After any other error, the client releases it.
@@ -67,8 +67,7 @@ impl LockGuard {
             return Err(TransferError::NotHeld);
         }
         let is_over = || shared.is_over() || shared.outbox.lock().tickets.is_answered(&pending.grant);
-        let limit = shared.lease_length().max(SUBMIT_TIMEOUT) + key.grace.duration();
-        shared.within(limit, until(&context.stepped, is_over)).await;
+        shared.within(shared.lease_length().max(SUBMIT_TIMEOUT), until(&context.stepped, is_over)).await;
         match pending.end() {
             Some(Transfer::Answered(Outcome::Released { .. })) => Ok(ticket),
             Some(Transfer::Answered(Outcome::NotHeld)) => Err(TransferError::NotHeld),
