@@ -277,7 +277,13 @@ impl LockGuard {
         F: Future<Output = Result<T, OnceError>>,
     {
         loop {
-            match ask().await {
+            // Without a grace, the last attempt gets its whole time.
+            let answer = tokio::select! {
+                biased;
+                answer = ask() => answer,
+                () = self.lost(), if self.has_grace() => Err(OnceError::NotHeld),
+            };
+            match answer {
                 Err(OnceError::Query(QueryError::NoPrimary { .. })) if !self.is_lost() => {}
                 answer => return answer,
             }

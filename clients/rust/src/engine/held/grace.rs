@@ -52,8 +52,8 @@ impl Held {
         self.confirm_as(None)
     }
 
-    /// Like [`Held::confirm_step`], after the work of a block has succeeded. The release does not report a later
-    /// suspension.
+    /// Like [`Held::confirm_step`], after the work of a block has succeeded. The release does not report what a
+    /// later outage causes.
     pub fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let is_transferred = self.cause() == Some(Loss::Transferred);
         let confirmed = self.confirm_as(Some(Work::IsDone));
@@ -92,7 +92,7 @@ impl Held {
     /// `cause` is the result of [`Held::cause_in`].
     pub(super) fn check_end_in(&self, state: &State, cause: Option<Loss>) -> Result<(), Error> {
         match (cause.and_then(|_| self.loss_in(state)), state.work) {
-            (Some(Loss::Transferred), _) | (None, Work::IsDone) => Ok(()),
+            (Some(Loss::Transferred), _) | (None | Some(Loss::LeaseEnded | Loss::SessionLost), Work::IsDone) => Ok(()),
             (Some(loss), _) => Err(self.error(loss)),
             (None, Work::MayHaveStopped) => Err(self.unconfirmed()),
             (None, Work::Runs) if cause.is_some() => Err(self.error_with(RELEASED)),

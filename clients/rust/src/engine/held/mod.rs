@@ -215,7 +215,8 @@ impl Held {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         let cause = self.cause_in(&state);
         let checked = self.check_end_in(&state, cause);
-        state.release(cause.filter(|_| checked.is_err()).unwrap_or(Loss::Released));
+        let loss = cause.and_then(|_| self.loss_in(&state));
+        state.release(loss.or(cause.filter(|_| checked.is_err())).unwrap_or(Loss::Released));
         checked
     }
 
