@@ -19,6 +19,7 @@ use std::fs::File;
 use std::io::stdin;
 use std::os::fd::AsFd;
 use std::pin::pin;
+use std::time::Duration;
 
 use lock_client::Endpoint;
 use rustix::process::setsid;
@@ -44,6 +45,9 @@ use crate::process::signals::{self, Signals};
 
 /// The variable that makes this program the background process. Its value is the owner.
 pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
+
+/// Longest wait of a release for a suspended lock. A paused owner can continue just before this process has its renewal.
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 /// What the background process reports to `acquire`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,7 +112,9 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
         close_stderr();
         Failure::quiet(exit::OK)
     };
-    let held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
+    let mut held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
+    // The owner's work goes on after an outage, so the lock must not go back under it.
+    held.keep_through_outages();
     if !is_reported(&held, &mut front).await {
         held.release().await;
         return Ok(exit::OK);
@@ -120,7 +126,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
         () = watched.ended() => None,
         () = signals.termination() => None,
     };
-    let was_held = !held.valid_for().is_zero();
+    let was_held = tokio::time::timeout(RENEWAL_WAIT, held.confirm()).await == Ok(true);
     let mut release = pin!(held.release());
     // The caller does not wait for the end of an outage, because this process goes on without it.
     let is_confirmed = tokio::time::timeout(CLOSE_TIMEOUT, &mut release).await.ok();

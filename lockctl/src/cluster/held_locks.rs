@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all, try_join, try_join_all};
-use lock_client::{LockClient, LockGuard, Loss, Permit, QueryError, Run, Ticket, TransferError};
+use lock_client::{LockClient, LockGuard, Loss, OUTAGE_GRACE_MAX, Permit, QueryError, Run, Ticket, TransferError};
 
 use crate::cluster::session::{CLOSE_TIMEOUT, close_within};
 
@@ -83,6 +83,17 @@ impl HeldLocks {
     /// The slot of the permit.
     pub(crate) fn slot(&self) -> Option<u32> {
         self.permit.as_ref().map(Permit::slot)
+    }
+
+    /// Keeps the locks through any outage in which the session survives. No call waits longer for that.
+    pub(crate) fn keep_through_outages(&mut self) {
+        self.guards.iter_mut().for_each(|guard| guard.set_outage_grace(OUTAGE_GRACE_MAX));
+        self.permit.iter_mut().for_each(|permit| permit.set_outage_grace(OUTAGE_GRACE_MAX));
+    }
+
+    /// Lets [`HeldLocks::release`] give up with the lease.
+    pub(crate) fn forgo_grace(&mut self) {
+        self.has_outage_grace = false;
     }
 
     /// Parks the only lock.

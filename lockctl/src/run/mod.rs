@@ -127,6 +127,9 @@ async fn run_locked(
         ended = Ok((failure.exit, failure.exit == exit::LOST));
     }
     let held_ms = ms(begun.elapsed());
+    if matches!(ended, Ok((_, true))) {
+        held.forgo_grace();
+    }
     let client = held.client.clone();
     if ending.wait(held.release(), &mut signals).await.is_err() {
         client.abandon();

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use test_cluster::signal;
 
 use super::{JOB, PAUSING, Run, is_free, resume, serving};
+use crate::nesting::words;
 use crate::once::latest;
 use crate::program::{in_parallel, runs, until};
 use crate::server::Server;
@@ -119,10 +120,26 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
             _ => {}
         }
         until("the work is dead", || !runs(work));
-        resume(&server);
+        // The exit does not wait for the cluster.
         let exit = (cause != "lockctl killed").then_some(76);
         assert_eq!((run.exit(), run.work(), run.stdout.next()), (exit, before, None), "{cause}");
+        resume(&server);
     });
+}
+
+#[test]
+fn the_lock_of_acquire_is_still_held_when_a_paused_script_continues() {
+    let server = serving();
+    let acquire = format!("--pid {} inner", std::process::id());
+    server.text(&words(&format!("acquire --lease 3s {acquire}")));
+    let run = Run::spawn(&server, &format!("{PAUSING} outer --"));
+    run.pause(&server, run.started());
+    // Both leases end in this time.
+    sleep(Duration::from_secs(3));
+    resume(&server);
+    run.says(CONTINUED);
+    assert!(!is_free(&server, "inner"));
+    server.text(&words(&format!("release {acquire}")));
 }
 
 #[test]
