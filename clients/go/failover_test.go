@@ -78,6 +78,16 @@ func TestADialWithoutAWelcomeIsRepeatedInTheEnd(t *testing.T) {
 	q.at(t, "one:1", 2)
 }
 
+func TestOneSilentServerInARoundGetsTheLongTimeoutAndASessionPausesBriefly(t *testing.T) {
+	client, _ := queuedClient(t, 15*time.Second)
+	for silences, seconds := range []time.Duration{1, 1, 1, 2, 1, 1, 1, 4, 1, 1, 1, 5, 1} {
+		equal(t, client.dialTimeout(3, silences), seconds*time.Second)
+	}
+	client.config.Lease = time.Second
+	equal(t, client.roundPause(100, true), 100*time.Millisecond)
+	equal(t, client.roundPause(100, false), time.Second)
+}
+
 func TestOnlyASingleConfiguredAddressThatNoMemberHasMayBeALoadBalancer(t *testing.T) {
 	r := route{configured: []string{"a:1"}}
 	equal(t, r.mayBeShared("a:1"), true)

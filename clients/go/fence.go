@@ -138,10 +138,11 @@ func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, 
 
 // refusal checks the hold after the fence has refused it. A later holder can exist only if it is invalid.
 func (h *hold) refusal(name string, numbers *FenceError) error {
-	if loss := h.check(); errors.Is(loss, errSuspended) {
-		// Only the cluster can tell a later holder from tokens that have regressed.
-		return loss
-	} else if loss != nil {
+	loss := h.check()
+	if errors.Is(loss, errSuspended) {
+		loss = &Error{Name: h.name, Kind: ErrLost, Reason: "a later holder has passed the fence during its suspension"}
+	}
+	if loss != nil {
 		return &Error{Name: name, Kind: ErrStaleToken, Reason: numbers.Error(), also: loss, inner: numbers}
 	}
 	return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(

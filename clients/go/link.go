@@ -88,7 +88,7 @@ func (s *session) stayConnected(k *link) {
 		if failures++; k.hasServed {
 			failures = 0
 		}
-		pause := roundPause(failures - 1)
+		pause := s.client.roundPause(failures-1, true)
 		if !hasWaited {
 			pause += k.partOf(spread)
 		}

@@ -17,8 +17,6 @@ type Schedule struct {
 	// RetryAfterFailure marks the period only after the job has succeeded. Then another caller runs the
 	// job again after a failure or crash, so it can run more than once.
 	RetryAfterFailure bool
-	// OutageGrace is as in [OutageGrace].
-	OutageGrace time.Duration
 }
 
 // Period is the time from Start up to, but not including, End.
@@ -35,8 +33,6 @@ type Job struct {
 	RetryAfterFailure bool
 	// MaxHold is as in [MaxHold], except that the zero value of this field sets no limit.
 	MaxHold time.Duration
-	// OutageGrace is as in [OutageGrace].
-	OutageGrace time.Duration
 }
 
 // Run is given to a job of [Client.RunOnce].
@@ -87,9 +83,7 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	if err != nil {
 		return Once{}, err
 	}
-	once, err := c.runJob(ctx, Job{
-		Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure, OutageGrace: schedule.OutageGrace,
-	}, job)
+	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job, nil)
 	// Two periods of one schedule are equal or do not overlap.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
@@ -102,7 +96,13 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 // RunJob is like [Client.RunOnce] for a period with any start and end, such as a month or a local day.
 // Its result also names a run that is still active.
 func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context, Run) error) (JobResult, error) {
-	once, err := c.runJob(ctx, job, work)
+	return c.RunJobWith(ctx, job, work)
+}
+
+// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace] or a [MaxHold].
+func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Context, Run) error,
+	given ...Option) (JobResult, error) {
+	once, err := c.runJob(ctx, job, work, given)
 	result := JobResult{Once: once}
 	if err == nil && !once.Ran && once.Done == nil {
 		if state, err := c.Inspect(ctx, job.Name); err == nil && len(state.Holders) > 0 {
@@ -112,12 +112,21 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 	return result, err
 }
 
-func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context, Run) error) (once Once, err error) {
+func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context, Run) error,
+	given []Option) (once Once, err error) {
 	once.Period = job.Period
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0, grace: job.OutageGrace}
+	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	for _, option := range given {
+		switch option.(type) {
+		case OutageGrace, MaxHold:
+			o = option.apply(o)
+		default:
+			return once, invalid("the options of a job are OutageGrace and MaxHold, not %T", option)
+		}
+	}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) {
 		return once, nil
@@ -137,7 +146,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	// This also reports a panic as a failure.
 	defer record.fail()
-	if job.OutageGrace > 0 {
+	if guard.grace > 0 {
 		// After an outage, the answer can arrive before the renewal.
 		if err = guard.confirm(ctx, false); err != nil {
 			return once, err
@@ -216,7 +225,7 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	if r.job.OutageGrace > 0 {
+	if r.guard.grace > 0 {
 		// A cancelled call waits as long as it would without a grace.
 		go func(cancelled <-chan struct{}) {
 			select {

@@ -214,7 +214,7 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 					s.dials.clear()
 					endpoints, tried = c.route.endpoints(), 0
 				}
-				pause := roundPause(tried / len(endpoints))
+				pause := c.roundPause(tried/len(endpoints), s.session != nil)
 				sleep(ctx, pause/2+random(pause/2))
 				round = newCensus(s.session)
 			}
@@ -253,22 +253,30 @@ func hasEnded(ctx context.Context) bool {
 	return ctx.Err() != nil || hasDeadline && !time.Now().Before(deadline)
 }
 
-// roundPause is the pause after this many rounds over all servers.
-func roundPause(rounds int) time.Duration {
+// roundPause is the pause after this many rounds over all servers. A session must find the primary within its lease.
+func (c *Client) roundPause(rounds int, hasSession bool) time.Duration {
 	if rounds <= 0 {
 		return 0
 	}
-	return doubled(25*time.Millisecond, rounds-1, time.Second)
+	limit := time.Second
+	if hasSession {
+		limit = shorter(limit, c.config.Lease/10)
+	}
+	return doubled(25*time.Millisecond, rounds-1, limit)
 }
 
-// dialTimeout is a fraction of the lease, so that dead hosts do not use up the lease. It doubles after
-// each round of timeouts, so that the client succeeds on a slow network.
+// dialTimeout is a fraction of the lease, so that dead hosts do not use up the lease. A slow network needs a
+// timeout that doubles after each round of silences. At most one silent server in a round gets it, each in turn.
 func (c *Client) dialTimeout(servers, silences int) time.Duration {
 	c.route.mu.Lock()
 	defer c.route.mu.Unlock()
 	lease := c.config.Lease
 	first := longer(shorter(lease/longer(5, time.Duration(servers)+2), time.Second), 2*c.route.lastDial)
-	return doubled(first, silences/servers, shorter(longer(lease/3, time.Second), 8*time.Second))
+	doublings := 0
+	if (silences+1)%(servers+1) == 0 {
+		doublings = silences / servers
+	}
+	return doubled(first, doublings, shorter(longer(lease/3, time.Second), 8*time.Second))
 }
 
 // visit returns an open connection if the greeting succeeds on it.

@@ -110,12 +110,17 @@ func (h *hold) Confirm(ctx context.Context) error { return h.confirm(ctx, true) 
 
 // confirm waits while the hold is suspended. isExplicit is false if the library confirms for the program.
 func (h *hold) confirm(ctx context.Context, isExplicit bool) error {
+	return h.awaitValid(ctx, isExplicit, isExplicit)
+}
+
+// awaitValid is like confirm. mayBeFenced says that work of [Database.Fenced] can be the caller with any context.
+func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) error {
 	s := h.session
 	var ended error
 	for hasWaitedALease := false; ; {
 		h.enter()
 		err := h.usability(isExplicit)
-		o, length, isFencing := s.outage, s.lease.length, isExplicit && h.transactions > 0
+		o, length, isFencing := s.outage, s.lease.length, mayBeFenced && h.transactions > 0
 		s.mu.Unlock()
 		switch {
 		case !errors.Is(err, errSuspended) || hasOpen(ctx, anyPool{}) || isFencing && hasWaitedALease:

@@ -96,11 +96,11 @@ func openBlock(ctx context.Context, t *testing.T, client *Client, name string, o
 }
 
 func openJob(ctx context.Context, t *testing.T, client *Client, name string, grace OutageGrace, retries bool) *openWork {
-	schedule := Schedule{Period: periodMax, RetryAfterFailure: retries, OutageGrace: time.Duration(grace)}
+	job := Job{Name: name, Period: must(Schedule{Period: periodMax}.PeriodAt(time.Now()))(t), RetryAfterFailure: retries}
 	return beginWork(t, func(work workOf) error {
-		return errorOf(client.RunOnce(ctx, name, schedule, func(ctx context.Context, run Run) error {
+		return errorOf(client.RunJobWith(ctx, job, func(ctx context.Context, run Run) error {
 			return work(ctx, run.Guard.hold)
-		}))
+		}, grace))
 	})
 }
 
@@ -314,14 +314,48 @@ func TestC14AConfirmationBesideARunningTransactionWaitsForOneLease(t *testing.T)
 	defer setLease(time.Hour)
 	began := time.Now()
 	expect(t, guard.Confirm(limited(t)), ErrUnavailable, "suspended")
-	equal(t, time.Since(began) >= quietTime, true)
+	expect(t, guard.Publish(limited(t), "value"), ErrUnavailable, "suspended")
+	equal(t, time.Since(began) >= 2*quietTime, true)
 }
+
+func TestC14OnlyAPublicationOutsideATransactionWaitsForItsAnswerWhileSuspended(t *testing.T) {
+	one, ctx := commonCluster(t).connectForCut(t, Config{}), limited(t)
+	guard := must(one.Acquire(ctx, t.Name(), longGrace))(t)
+	one.cut(t)
+	inside := calling(func() error { return guard.Publish(context.WithValue(ctx, anyPool{}, ctx), "inside") })
+	outside := calling(func() error { return guard.Publish(ctx, "outside") })
+	until(t, "both requests", one.Client, func(s *session) bool { return s.writes == 2 })
+	one.suspend(t)
+	expect(t, errorOf(inside.get()), ErrUnavailable, "suspended")
+	outside.isPendingFor(t, quietTime)
+	one.resume(t)
+	must(outside.get())(t)
+	check(t, guard.Release())
+}
+
+func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGrace(t *testing.T) {
+	one := commonCluster(t).connectForCut(t, Config{})
+	job := openJob(limited(t), t, one.Client, t.Name(), OutageGrace(time.Minute), false)
+	var ofWork *context.CancelFunc
+	until(t, "", one.Client, func(*session) bool { ofWork = job.cancels[0]; return true })
+	one.cut(t)
+	call := job.end(nil)
+	until(t, "the report", one.Client, func(*session) bool { return len(job.cancels) == 1 && job.cancels[0] != ofWork })
+	one.suspend(t)
+	expect(t, job.Confirm(limited(t)), ErrLost, "within its outage grace")
+	must(call.get())(t)
+}
+
+// Programs can write these types without field names, so a further field would break them.
+var _, _ = Schedule{0, 0, false}, Job{"", Period{}, false, 0}
 
 func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
+	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}}
+	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "options of a job")
 	for _, grace := range []time.Duration{-1, outageGraceMax + 1} {
 		expect(t, errorOf(client.Acquire(ctx, name, OutageGrace(grace))), ErrInvalid, "OutageGrace")
 		expect(t, errorOf(client.Semaphore(name, 1).WithOutageGrace(grace).Acquire(ctx)), ErrInvalid, "OutageGrace")
-		expect(t, errorOf(client.RunOnce(ctx, name, Schedule{Period: time.Hour, OutageGrace: grace}, nil)), ErrInvalid, "OutageGrace")
+		expect(t, errorOf(client.RunJobWith(ctx, job, nil, OutageGrace(grace))), ErrInvalid, "OutageGrace")
 	}
 }

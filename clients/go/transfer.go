@@ -38,9 +38,9 @@ type transfer struct {
 // Transfer first waits while the guard is suspended. If work of [Database.Fenced] runs with the guard, it fails
 // with [ErrUnavailable] instead, and the guard stays suspended.
 //
-// Then it waits for at most a lease or 5 s, whichever is longer, plus its outage grace. If its request has
-// no answer by then, it returns the ticket together with [ErrTransferUnknown]. The request can still arrive later,
-// so claim that ticket with this client, which keeps the order. After any other error, the lock is not parked.
+// Then it waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
+// returns the ticket together with [ErrTransferUnknown]. The request can still arrive later, so claim that ticket
+// with this client, which keeps the order. After any other error, the lock is not parked.
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
 	s, l := g.session, g.locks[0]
@@ -65,7 +65,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	g.invalidate(errTransferred)
 	g.release()
 	s.settle()
-	if s.awaitTransfer(t, g.grace); s.transfers[l] == t {
+	if s.awaitTransfer(t); s.transfers[l] == t {
 		// The grant goes back by a plain release.
 		delete(s.transfers, l)
 	}
@@ -100,8 +100,8 @@ func (h *hold) checkTransfer(within time.Duration) error {
 }
 
 // awaitTransfer unlocks the session while it waits.
-func (s *session) awaitTransfer(t *transfer, grace time.Duration) {
-	timer := time.NewTimer(longer(s.lease.length, s.timeout(answerWait)) + grace)
+func (s *session) awaitTransfer(t *transfer) {
+	timer := time.NewTimer(longer(s.lease.length, s.timeout(answerWait)))
 	defer timer.Stop()
 	s.waiting++
 	s.mu.Unlock()

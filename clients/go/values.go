@@ -12,6 +12,7 @@ const valueMaxBytes = 1024
 // Publish shows a text of at most 1024 bytes to all who inspect or watch the lock, for example the
 // address of a leader. The value ends with the grant, so the client does not cache this lock (L27).
 // The guard of a lock set cannot publish. Publish waits while the guard is suspended, like [Guard.Confirm].
+// Inside [Database.Fenced], a suspension also ends the wait for the answer. The value may then be published.
 func (g *Guard) Publish(ctx context.Context, value string) error {
 	switch {
 	case len(g.locks) > 1:
@@ -21,18 +22,42 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 	case !utf8.ValidString(value):
 		return invalid("the value is not UTF-8")
 	}
-	if err := g.confirm(ctx, false); err != nil {
+	if err := g.awaitValid(ctx, false, true); err != nil {
 		return err
 	}
 	write, err := g.beginWrite()
 	if err != nil {
 		return err
 	}
-	answer, err := ask(ctx, g.hold, wire.Publish(write, value))
+	answer, err := g.askForProgram(ctx, wire.Publish(write, value))
 	if err != nil {
 		return err
 	}
 	return g.writeError(answer)
+}
+
+// askForProgram is like ask, but stops when a confirmation fails. So it does not keep a fenced transaction open.
+func (g *Guard) askForProgram(ctx context.Context, c wire.Call[wire.Written]) (wire.Written, error) {
+	if g.grace == 0 {
+		return ask(ctx, g.hold, c)
+	}
+	asking, stop := context.WithCancel(ctx)
+	defer stop()
+	refusal := make(chan error, 1)
+	go func() {
+		defer stop()
+		var err error
+		for err == nil && asking.Err() == nil {
+			sleep(asking, callPause)
+			err = g.awaitValid(asking, false, true)
+		}
+		refusal <- err
+	}()
+	answer, err := ask(asking, g.hold, c)
+	if err != nil && asking.Err() != nil && ctx.Err() == nil {
+		err = <-refusal
+	}
+	return answer, err
 }
 
 // beginWrite numbers a value or mark. The grant is released after its last use.

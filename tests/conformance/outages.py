@@ -97,8 +97,11 @@ def c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) -> None
     ending = connected.send("job", "ending", YEAR_MS)
     connected.expect(ending, "granted")
     connected.expect(connected.send("grace", HOUR_MS), "set")
+    sender = stage.client(lease_ms=8000, **grace)
+    passed = sender.acquire("passed")[0]
 
     stage.cluster.pause()
+    sender.send("transfer", HOUR_MS, key=passed)
     connected.send("finish", key=ending)
     patient = [
         (plain, plain.send("acquire", "timed", "exclusive", HOUR_MS)),
@@ -118,6 +121,8 @@ def c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) -> None
     ]
     for client, key in impatient:
         assert "unavailable" in kinds(client.answer(key))
+    # A grace does not lengthen this wait, which can be inside a fenced transaction.
+    sender.expect(passed, "unknown")
     # The default connect timeout is over, and so is most of a first lease.
     time.sleep(1)
     stage.cluster.resume()
@@ -231,6 +236,7 @@ def c14_work_that_ends_in_an_outage_succeeds_unless_it_saw_it(stage: Stage) -> N
     for name in ("job", "starting"):
         assert client.ask("job", name, YEAR_MS) == ["skipped"]
         wait_until(name, lambda it=name: stage.cluster.outcome(it) == "succeeded")
+    wait_until("a lost run", lambda: stage.cluster.outcome("half-job") == "lost")
     holder.take("job", "half-job", YEAR_MS)
 
 

@@ -124,6 +124,14 @@ func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(T
 		s.Fatal("transactions: ", begun)
 	}
 
+	// The fence refuses a suspended guard, and the call does not wait for the cluster.
+	s.exec("UPDATE plumeria_fences SET seen = seen + 1")
+	err := observed(database, client.suspend, func() {}).Fenced(s.ctx, guard, work)
+	s.expect(err, plumeria.ErrLost)
+	s.expect(err, plumeria.ErrStaleToken)
+	s.exec("UPDATE plumeria_fences SET seen = seen - 1")
+	client.reconnect()
+
 	// The next holder passes after the rollback, and the call makes no write.
 	s.expect(observed(database, client.suspend, func() {
 		client.reconnect()

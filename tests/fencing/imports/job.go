@@ -46,6 +46,7 @@ func main() {
 	defer cancel()
 	client := must(plumeria.Connect(connecting, plumeria.Config{Lease: lease}))
 	defer client.Close()
-	schedule := plumeria.Schedule{Period: 366 * 24 * time.Hour, RetryAfterFailure: true, OutageGrace: grace}
-	must(client.RunOnce(context.Background(), name, schedule, load))
+	year := must(plumeria.Schedule{Period: 366 * 24 * time.Hour}.PeriodAt(time.Now()))
+	job := plumeria.Job{Name: name, Period: year, RetryAfterFailure: true}
+	must(client.RunJobWith(context.Background(), job, load, plumeria.OutageGrace(grace)))
 }

@@ -114,8 +114,8 @@ func (d *driver) enter(id string, arguments []string) error {
 func (d *driver) job(id, name string, period time.Duration) (string, error) {
 	block := newOpenBlock(true)
 	defer close(block.left)
-	schedule := plumeria.Schedule{Period: period, RetryAfterFailure: true, OutageGrace: d.grace()}
-	_, block.err = d.client.RunOnce(context.Background(), name, schedule, func(_ context.Context, run plumeria.Run) error {
+	schedule := plumeria.Schedule{Period: period, RetryAfterFailure: true}
+	_, block.err = d.run(name, schedule, func(_ context.Context, run plumeria.Run) error {
 		return d.work(id, block, run.Guard)
 	})
 	if block.Guard != nil {

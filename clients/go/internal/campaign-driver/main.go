@@ -261,10 +261,23 @@ func (d *driver) acquirePermit(id string, semaphore plumeria.Semaphore, timeout 
 	return fmt.Sprint("granted ", permit.Token(), " ", permit.Slot()), nil
 }
 
+func (d *driver) run(name string, schedule plumeria.Schedule, work func(context.Context, plumeria.Run) error) (plumeria.Once, error) {
+	grace := d.grace()
+	if grace == 0 {
+		return d.client.RunOnce(context.Background(), name, schedule, work)
+	}
+	period, err := schedule.PeriodAt(time.Now())
+	if err != nil {
+		return plumeria.Once{}, err
+	}
+	job := plumeria.Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}
+	result, err := d.client.RunJobWith(context.Background(), job, work, plumeria.OutageGrace(grace))
+	return result.Once, err
+}
+
 func (d *driver) runOnce(name string, period time.Duration) (string, error) {
 	job := func(context.Context, plumeria.Run) error { return nil }
-	schedule := plumeria.Schedule{Period: period, OutageGrace: d.grace()}
-	once, err := d.client.RunOnce(context.Background(), name, schedule, job)
+	once, err := d.run(name, plumeria.Schedule{Period: period}, job)
 	if once.Ran {
 		return fmt.Sprint("started ", once.Period.Start.UnixMilli()), nil
 	}

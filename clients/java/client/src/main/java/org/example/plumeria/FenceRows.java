@@ -53,7 +53,7 @@ final class FenceRows {
             }
         }
         // A later holder can have passed the fence in a transaction that rolled back.
-        claims.forEach(claim -> check(claim.hold(), ""));
+        claims.forEach(claim -> check(claim.hold()));
         return mark;
     }
 
@@ -100,7 +100,7 @@ final class FenceRows {
         // The token comes first, so that a valid hold has read it before the release.
         long token = hold.token();
         return hold.state.clerk.get(() -> {
-            check(hold, "");
+            check(hold);
             if (token == 0) {
                 throw new LockLostException(hold.name(), Loss.RELEASED, "; the token 0 belongs to no grant");
             } else if (hold instanceof Permit permit) {
@@ -113,10 +113,10 @@ final class FenceRows {
     }
 
     /** Confirms the hold without a wait, because the transaction is open. */
-    private static void check(Hold hold, String detail) {
+    private static void check(Hold hold) {
         HoldState state = hold.state;
         boolean isValid = state.isValid();
-        state.checkNotLost(detail);
+        state.checkNotLost("");
         if (state.outage != null && state.outage.wasSeenInvalid) {
             throw state.outage.incomplete();
         } else if (!isValid) {
@@ -129,7 +129,13 @@ final class FenceRows {
         long greatest = row.getLong(claim.isReader() ? 3 : 2);
         if (greatest > claim.token()) {
             // A lock that is valid after the refusal was valid at the refusal.
-            check(claim.hold(), "; the fence has token " + greatest + ", and this lock had token " + claim.token());
+            HoldState state = claim.hold().state;
+            if (!state.isValid()) {
+                String detail = "; the fence has token " + greatest + ", and this lock had token " + claim.token();
+                state.checkNotLost(detail);
+                throw LockLostException.inOutage(
+                        state.name, "a later holder has passed the fence during its suspension" + detail);
+            }
             throw new FenceException(
                     claim.name(),
                     "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()

@@ -196,12 +196,7 @@ public final class Job {
                     turn.failed();
                     throw e;
                 }
-                try {
-                    turn.succeeded();
-                } catch (LockLostException e) {
-                    turn.failed(); // The work may be incomplete.
-                    throw e;
-                }
+                turn.succeeded();
             }
             return turn;
         }

@@ -54,10 +54,13 @@ final class Keeper {
     private @Nullable Endpoint left;
 
     private Optional<Endpoint> hint = Optional.empty();
-    /** Numbers of rounds since a primary has served: all, and those in which a member was silent. */
+    /** Number of rounds since a primary has served. */
     private int rounds;
+    /** Number of visits that have timed out since the last success. */
+    private int silences;
+    /** Whether the client had a session at the end of the last round. */
+    private boolean hasSession;
 
-    private int silentRounds;
     private boolean hasWarned;
     /** Whether a member had less than its timeout in this round. It may belong to the client's cluster. */
     private boolean wasCutShort;
@@ -76,7 +79,7 @@ final class Keeper {
     void run() {
         AddressCache.warning(settings).ifPresent(text -> clerk.log(Level.WARNING, text, null));
         while (stopped.getCount() > 0) {
-            long pause = rounds == 0 ? 0 : Pace.doubled(25 * Clerk.MS, rounds - 1, Clerk.SECOND);
+            long pause = route.roundPause(rounds, hasSession);
             sleep(pause / 2 + random(pause / 2));
             rounds++;
             try {
@@ -99,21 +102,19 @@ final class Keeper {
         List<Endpoint> endpoints = route.endpointsAfter(left);
         welcomes.clear();
         wasCutShort = false;
-        boolean wasSilent = false;
         for (int next = 0, hints = 0;
                 (next < endpoints.size() || (hint.isPresent() && hints < HINTS_MAX)) && stopped.getCount() > 0; ) {
             boolean follows = hint.isPresent() && hints < HINTS_MAX;
             hints = follows ? hints + 1 : 0;
             Endpoint endpoint = follows ? hint.get() : endpoints.get(next++);
             try {
-                serve(endpoint, visit(endpoint));
+                serve(endpoint, visit(endpoint, endpoints.size()));
                 return;
             } catch (IOException e) {
-                wasSilent |= e instanceof SocketTimeoutException;
+                silences += e instanceof SocketTimeoutException && !(e instanceof Dials.Overtaken) ? 1 : 0;
                 onFailure(endpoint, e);
             }
         }
-        silentRounds += wasSilent ? 1 : 0;
         clerk.step(this::onFailedRound);
     }
 
@@ -140,6 +141,7 @@ final class Keeper {
     }
 
     private void onFailedRound() {
+        hasSession = clerk.session != null;
         if (!hasWarned && !clerk.isClosing) {
             hasWarned = true;
             clerk.log(Level.WARNING, "no primary answers: " + route.failures(), null);
@@ -170,8 +172,8 @@ final class Keeper {
     }
 
     /** Returns the link if this member is the primary and has the session. */
-    private Link visit(Endpoint endpoint) throws IOException {
-        long timeout = route.dialTimeout(silentRounds) + clerk.get(() -> clerk.pace.spread);
+    private Link visit(Endpoint endpoint, int members) throws IOException {
+        long timeout = route.dialTimeout(members, silences) + clerk.get(() -> clerk.pace.spread);
         Connection connection = route.dials.take(endpoint, timeout, () -> stopped.getCount() > 0);
         return route.within(connection, timeout + ELECTION_WAIT, () -> greet(connection));
     }
@@ -269,13 +271,14 @@ final class Keeper {
         route.onSuccess();
         route.dials.clear();
         hasWarned = false;
-        silentRounds = 0;
+        silences = 0;
         IOException why = link.read();
         left = endpoint;
         onFailure(endpoint, why);
         long pause = clerk.get(() -> {
             // The pause also grows if members accept the session and then fail at once.
             rounds = link.hasServed ? 0 : rounds;
+            hasSession = clerk.session != null;
             if (clerk.session != null) {
                 clerk.log(
                         Level.INFO,

@@ -36,7 +36,7 @@ final class OutageGrace {
 
     private final HoldState hold;
     private final Clerk clerk;
-    final long length;
+    private final long length;
     /** Completes when the hold is valid again or lost. Null unless it is suspended. */
     private volatile @Nullable Promise<Boolean> suspension;
     /** End of the grace, by the monotonic clock and by the time of day. The earlier one counts. */

@@ -136,11 +136,21 @@ final class Route {
         return failure instanceof SSLException && !(failure.getCause() instanceof IOException);
     }
 
-    /** A fraction of the lease, so that dead hosts do not use it up. It doubles after each round of silence. */
-    long dialTimeout(int rounds) {
+    /** The pause after this many rounds over all members. A session must find the primary within its lease. */
+    long roundPause(int rounds, boolean hasSession) {
+        long limit = hasSession ? Math.min(settings.lease().toNanos() / 10, Clerk.SECOND) : Clerk.SECOND;
+        return rounds == 0 ? 0 : Pace.doubled(25 * Clerk.MS, rounds - 1, limit);
+    }
+
+    /**
+     * A fraction of the lease, so that dead hosts do not use it up. A slow network needs a timeout that doubles after
+     * each round of silences. At most one silent member in a round gets it, each in turn.
+     */
+    long dialTimeout(int members, int silences) {
+        int doublings = (silences + 1) % (members + 1) == 0 ? silences / members : 0;
         long lease = settings.lease().toNanos();
         long first = Math.max(Math.min(lease / Math.max(5, endpoints().size() + 2), Clerk.SECOND), 2 * lastDial);
-        return Pace.doubled(first, rounds, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND));
+        return Pace.doubled(first, doublings, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND));
     }
 
     /** The only configured address may lead to another member each time, like that of a load balancer. */

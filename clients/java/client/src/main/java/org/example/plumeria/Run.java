@@ -51,7 +51,12 @@ final class Run {
     void succeed() throws InterruptedException {
         HoldState state = guard.state;
         if (state.outage != null && !hasSucceeded) {
-            state.confirm();
+            try {
+                state.confirm();
+            } catch (LockLostException e) {
+                isOpen.set(false); // A run without an outcome counts as lost.
+                throw e;
+            }
         }
         boolean wasValid = state.outage != null || state.isValid();
         if (!marksOnSuccess) {

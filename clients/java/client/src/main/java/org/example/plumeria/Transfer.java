@@ -42,7 +42,7 @@ final class Transfer {
         Session session = clerk.get(this::begin);
         String ticket = new Ticket(session.cluster, secret, lock.name).text();
         long limit = Math.max(session.lease.length(), clerk.get(clerk::answerTimeout));
-        clerk.await(limit + (guard.state.outage == null ? 0 : guard.state.outage.length), () -> outcome != null || clerk.session != session);
+        clerk.await(limit, () -> outcome != null || clerk.session != session);
         clerk.step(() -> end(session, ticket));
         return ticket;
     }

@@ -89,7 +89,7 @@ final class ViewCheck {
         if (others.isEmpty()) {
             return Optional.empty();
         }
-        long timeout = route.dialTimeout(failures / others.size()) + spread;
+        long timeout = route.dialTimeout(others.size(), failures) + spread;
         try {
             Connection other = take(others.get((answers / QUESTIONS_EACH + failures) % others.size()), timeout);
             Status status = route.within(other, timeout, () -> other.ask(Call.status()));

@@ -32,6 +32,23 @@ class DialsTest {
     }
 
     @Test
+    void oneSilentMemberInARoundGetsTheLongTimeoutAndASessionPausesBriefly() throws Exception {
+        try (ServerSocket silent = listen();
+                Plumeria client = Plumeria.builder()
+                        .endpoints(address(silent))
+                        .lease(Duration.ofSeconds(5))
+                        .build()) {
+            Route route = client.clerk.keeper.route;
+            for (int silences = 0; silences < 9; silences++) {
+                long expected = silences == 3 || silences == 7 ? 5 * Clerk.SECOND / 3 : Clerk.SECOND;
+                assertEquals(expected, route.dialTimeout(3, silences));
+            }
+            assertEquals(Clerk.SECOND / 2, route.roundPause(100, true));
+            assertEquals(Clerk.SECOND, route.roundPause(100, false));
+        }
+    }
+
+    @Test
     void aClientKeepsItsPlaceAtASlowMemberWhileItTriesOthers() throws Exception {
         try (ServerSocket slow = listen();
                 ServerSocket hanging = listen();

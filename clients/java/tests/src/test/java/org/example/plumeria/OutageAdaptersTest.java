@@ -125,6 +125,24 @@ class OutageAdaptersTest {
     }
 
     @Test
+    void aSuspendedGuardThatTheFenceRefusesFailsAsLostAtOnce(@TempDir Path dir) throws Exception {
+        try (Outage outage = new Outage(cluster)) {
+            Database db = new Database(dir.resolve("db"), outage::begin);
+            Guard guard = outage.request("refused").acquire();
+            Fence.run(db, guard, connection -> {
+                try (var laterHolder = connection.createStatement()) {
+                    laterHolder.execute("UPDATE plumeria_fences SET seen = seen + 1");
+                }
+            });
+            db.isArmed.set(true);
+            get(inThread(() -> {
+                assertLost("a later holder", () -> Fence.run(db, guard, connection -> {}));
+                return true;
+            }));
+        }
+    }
+
+    @Test
     void aSuspensionInANestedFenceDoesNotRepeatTheOuterWork(@TempDir Path dir) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             Database outer = new Database(dir.resolve("outer"), () -> {});

@@ -30,6 +30,8 @@ import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 @ExtendWith(LongTimeouts.class)
 class OutageTest {
@@ -217,7 +219,7 @@ class OutageTest {
                 assertTrue(inner.isValid());
             });
             assertLost(INCOMPLETE, () -> job.runOnce(guard -> assertLost(INCOMPLETE, () -> half.run(guard))));
-            assertTrue(outcomeOf("half/job").contains("\"failed\""));
+            waitUntil(() -> outcomeOf("half/job").contains("\"lost\""));
             assertEquals(Turn.Status.RUNS, job.runOnce(guard -> {}).status());
 
             assertLost(INCOMPLETE, () -> bare.transfer(GRACE));
@@ -279,12 +281,14 @@ class OutageTest {
         }
     }
 
-    @Test
-    void aSuccessWithoutAGraceIsReportedUntilTheLossAndStaysASuccess() throws Exception {
+    @ParameterizedTest
+    @ValueSource(ints = {0, 200})
+    void aSuccessIsReportedUntilTheLossAndStaysASuccess(int graceMs) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             CompletableFuture<Guard> running = new CompletableFuture<>();
             Future<Turn> run = outage.client
-                    .job("reported", YEAR, Duration.ZERO)
+                    .job("reported/" + graceMs, YEAR, Duration.ZERO)
+                    .outageGrace(Duration.ofMillis(graceMs))
                     .runOnceAsync(guard -> {
                         outage.stopMember();
                         outage.step(guard.validFor().minusSeconds(2));
