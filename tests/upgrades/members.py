@@ -38,6 +38,10 @@ class Version:
         """Whether `lockctl run` has this flag, and so whether the server has the feature behind it."""
         return flag in self._help
 
+    def knows_all_ops(self) -> bool:
+        """The latest ops came together with this flag."""
+        return self.has("--transfer")
+
 
 class Cluster:
     def __init__(self, folder: Path, operator: Version, witness: int | None) -> None:

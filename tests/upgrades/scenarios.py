@@ -135,7 +135,7 @@ def rollbacks(old: Version, new: Version, witness: int | None = None) -> None:
         upgrade.cluster.ask("upgrade", "--yes")
         upgrade.holdings.use_features(new, "enabled/new")
         upgrade.holdings.use_features(old, "enabled/old")
-        upgrade.roll_back("the operator has enabled all features", is_possible=False)
+        upgrade.roll_back("the operator has enabled all features", is_possible=old.knows_all_ops())
 
 
 def rollbacks_with_witness(old: Version, new: Version) -> None:
@@ -144,7 +144,7 @@ def rollbacks_with_witness(old: Version, new: Version) -> None:
 
 def new_cluster(old: Version, new: Version) -> None:
     with under_load(old, new, new, witness=3) as upgrade:
-        upgrade.roll_back("the new version has created the cluster", is_possible=False)
+        upgrade.roll_back("the new version has created the cluster", is_possible=old.knows_all_ops())
 
 
 def snapshots(old: Version, new: Version) -> None:
@@ -161,6 +161,8 @@ def snapshots(old: Version, new: Version) -> None:
 
 def counter_tokens(old: Version, new: Version) -> None:
     """A changed schedule fails until the operator upgrades the cluster, which keeps its small tokens."""
+    if old.knows_all_ops():
+        return say("  the clusters of this version need no such upgrade")
     with under_load(old, new, old, witness=None) as upgrade:
         cluster = upgrade.cluster
         cluster.stop(ALL)

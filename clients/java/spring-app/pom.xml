@@ -15,7 +15,7 @@
     <dependency>
       <groupId>org.example.plumeria</groupId>
       <artifactId>plumeria-spring-boot-starter</artifactId>
-      <version>0.1.4</version>
+      <version>0.1.5</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.integration</groupId>
