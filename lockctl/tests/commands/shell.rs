@@ -228,11 +228,13 @@ fn an_acquire_warns_of_a_script_that_comes_through_a_pipe_and_does_not_consume_i
 fn make_holds_a_lock_from_one_line_of_a_recipe_to_another() {
     let (cluster, dir) = (Cluster::start(1), directory());
     let recipe =
-        "all:\n\tlockctl acquire l > token\n\tsleep 0.2; lockctl inspect l > state\n\tlockctl release l; true\n";
+        "all:\n\tlockctl acquire l > token\n\tsleep 0.2; lockctl --json inspect l > state\n\tlockctl release l; true\n";
     fs::write(dir.path().join("Makefile"), recipe).expect("written");
     let (exit, text) = said(script(&cluster, &dir, "make"));
     let state = fs::read_to_string(dir.path().join("state")).expect("text");
-    assert!(exit == Some(0) && !state.contains("l is free"), "{text}{state}");
+    let token = fs::read_to_string(dir.path().join("token")).expect("text");
+    let state: serde_json::Value = serde_json::from_str(&state).expect("JSON");
+    assert_eq!((exit, state["holders"][0]["token"].to_string().as_str()), (Some(0), token.trim()), "{text}{state}");
     assert_eq!(cluster.control.holders("l"), 0, "{text}");
 }
 

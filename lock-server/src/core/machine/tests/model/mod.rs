@@ -61,14 +61,14 @@ fn the_machine_does_the_same_as_the_model_over_random_ops() {
 }
 
 #[test]
-fn random_bytes_are_answered_and_do_not_change_the_state() {
+fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
     let mut run = Run::new(1);
     let mut random = Random(2);
     for _ in 0..200 {
         run.step();
     }
     let mut number = run.model.op;
-    for _ in 0..50_000 {
+    for round in 0..50_000 {
         let mut bytes = run.any_op().encode();
         for _ in 0..1 + random.below(4) {
             let at = random.below(bytes.len() as u64) as usize;
@@ -76,7 +76,13 @@ fn random_bytes_are_answered_and_do_not_change_the_state() {
         }
         bytes.truncate(bytes.len() - random.below(3).min(bytes.len() as u64) as usize);
         number += 1;
+        let before = (round % 100 == 0).then(|| (run.primary.snapshot(), run.primary.applied, run.primary.hash));
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
+        if let Some((snapshot, applied, hash)) = before.filter(|_| reply == Reply::Malformed) {
+            // Each op changes these two.
+            (run.primary.applied, run.primary.hash) = (applied, hash);
+            assert!(run.primary.snapshot() == snapshot, "{bytes:?} has changed the state");
+        }
         assert_eq!(
             reply == Reply::Malformed,
             Op::decode(&bytes).is_err() && crate::machine::AddedOp::decode(&bytes).is_err()
