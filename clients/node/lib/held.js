@@ -3,6 +3,7 @@
 
 const { inspect } = require('node:util');
 const { RULES, check, checkOptions } = require('./arguments.js');
+const { mustBeAwaited } = require('./awaited.js');
 const { LockLostError, lostError, typed } = require('./errors.js');
 const { openCalls } = require('./transactions.js');
 const { keepAlive, wait } = require('./waiting.js');
@@ -157,9 +158,12 @@ class Held {
   }
 
   /** @param {{ signal?: AbortSignal }} options */
-  async confirm(options = {}) {
-    checkOptions(options, { signal: RULES.signal });
-    await this.#confirm(BY_PROGRAM, options.signal);
+  confirm(options = {}) {
+    const confirmed = (async () => {
+      checkOptions(options, { signal: RULES.signal });
+      await this.#confirm(BY_PROGRAM, options.signal);
+    })();
+    return this.#hasGrace ? mustBeAwaited(confirmed, 'confirm()') : confirmed;
   }
 
   /**
