@@ -55,6 +55,8 @@ type options struct {
 	maxHold, grace time.Duration
 	// Monotonic time until which a try waits for an answer, if that is later than its usual limit.
 	triesUntil time.Duration
+	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
+	periodLeft time.Duration
 	mode       Mode
 	caching    Caching
 	isTry      bool

@@ -119,6 +119,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 		return once, err
 	}
 	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	o.periodLeft = job.Period.End.Sub(time.Unix(0, int64(c.config.clock().wall)))
 	for _, option := range given {
 		switch option.(type) {
 		case OutageGrace, MaxHold:

@@ -26,7 +26,11 @@ func untilDeadline(ctx context.Context, otherwise time.Duration) time.Duration {
 // beginTry notes the end of a try's grace, which counts from the start of the call.
 func (o *options) beginTry(c *Client) {
 	if o.isTry && o.grace > 0 {
-		o.triesUntil = c.config.clock().mono + o.grace
+		wait := o.grace
+		if o.periodLeft > 0 {
+			wait = shorter(wait, o.periodLeft)
+		}
+		o.triesUntil = c.config.clock().mono + wait
 	}
 }
 

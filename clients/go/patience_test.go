@@ -36,8 +36,8 @@ func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
 	expect(t, errorOf(client.Acquire(endless, name)), ErrUnavailable, "")
 	expect(t, errorOf(client.TryAcquire(ctx, name)), ErrUnavailable, "")
 	began := time.Now()
-	expect(t, errorOf(client.Acquire(endless, name, OutageGrace(2*shortConnectTimeout))), ErrUnavailable, "")
-	equal(t, time.Since(began) >= 2*shortConnectTimeout, true)
+	expect(t, errorOf(client.Acquire(endless, name, OutageGrace(time.Second))), ErrUnavailable, "")
+	equal(t, time.Since(began) >= time.Second, true)
 	expect(t, errorOf(client.Acquire(within(t, time.Millisecond), name, longGrace)), context.DeadlineExceeded, "")
 	explicit := config
 	explicit.isPatient = false
@@ -71,8 +71,8 @@ func TestC6ATryWithAGraceWaitsForAnAnswerUntilTheGraceIsOver(t *testing.T) {
 	taken := calling(func() error { return errorOf(one.TryAcquire(ctx, name+"/taken", longGrace)) })
 	permit := calling(func() error { return errorOf(one.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(ctx)) })
 	began := time.Now()
-	expect(t, errorOf(one.TryAcquire(ctx, name+"/brief", OutageGrace(3*quietTime))), ErrUnavailable, "")
-	equal(t, time.Since(began) >= 3*quietTime, true)
+	expect(t, errorOf(one.TryAcquire(ctx, name+"/brief", OutageGrace(time.Second))), ErrUnavailable, "")
+	equal(t, time.Since(began) >= time.Second, true)
 	until(t, "", one.Client, func(s *session) bool { s.config.extraTimeout = deadline; return true })
 	one.reconnect()
 	must(free.get())(t)

@@ -18,7 +18,7 @@ import (
 // OutageGrace is an [Option] that lets a use wait for the end of an outage, for at most this time after the end
 // of the lease. The guard is then suspended: Err fails and ValidFor is 0, but its contexts do not end. It is
 // valid again, with the same token, if the cluster confirms that the lock was never free. Zero means no grace,
-// and the maximum is 24 h.
+// and any other value is from 1 s to 24 h.
 //
 // A client that is cut off cannot tell that another holder has begun. So call [Guard.Confirm] before each step
 // of the work, or use [Database.Fenced].
@@ -34,8 +34,8 @@ func (g OutageGrace) apply(o options) options {
 const outageGraceMax = 24 * time.Hour
 
 func checkOutageGrace(grace time.Duration) error {
-	if grace < 0 || grace > outageGraceMax {
-		return invalid("OutageGrace must be between 0 and %v, not %v", outageGraceMax, grace)
+	if grace != 0 && (grace < time.Second || grace > outageGraceMax) {
+		return invalid("OutageGrace must be 0, or between 1s and %v, not %v", outageGraceMax, grace)
 	}
 	return nil
 }

@@ -353,7 +353,7 @@ func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
 	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}}
 	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "options of a job")
-	for _, grace := range []time.Duration{-1, outageGraceMax + 1} {
+	for _, grace := range []time.Duration{-1, 300, outageGraceMax + 1} {
 		expect(t, errorOf(client.Acquire(ctx, name, OutageGrace(grace))), ErrInvalid, "OutageGrace")
 		expect(t, errorOf(client.Semaphore(name, 1).WithOutageGrace(grace).Acquire(ctx)), ErrInvalid, "OutageGrace")
 		expect(t, errorOf(client.RunJobWith(ctx, job, nil, OutageGrace(grace))), ErrInvalid, "OutageGrace")

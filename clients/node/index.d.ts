@@ -178,7 +178,7 @@ export interface WaitOptions {
   /** Time after which the grant becomes invalid and goes back, even if the event loop hangs. Default: no limit. */
   maxHold?: number;
   /**
-   * Time for which the grant is only suspended after its lease has run out, at most 24 hours. {@link Held.confirm} and
+   * Time for which the grant is only suspended after its lease has run out: 1 s to 24 hours. {@link Held.confirm} and
    * the end of a successful callback then wait for the cluster. Another client may have the lock meanwhile, so confirm it
    * before each step, or use a fence. Default: 0.
    */

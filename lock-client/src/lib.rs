@@ -190,7 +190,7 @@ pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::compat::*;
 pub use crate::core::cache::uses::CacheMode;
-pub use crate::core::grace::OUTAGE_GRACE_MAX;
+pub use crate::core::grace::{OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN};
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};

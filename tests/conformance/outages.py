@@ -118,6 +118,7 @@ def c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) -> None
         (hasty, send_claim(hasty, ticket)),
         (graced, graced.send("acquire", "d", "exclusive", 1000)),
         (plain, plain.send("acquire", "e", "exclusive", -1)),
+        (graced, graced.send("job", "stale", 2000)),
     ]
     for client, key in impatient:
         assert "unavailable" in kinds(client.answer(key))
@@ -332,7 +333,7 @@ def c14_shared_users_with_and_without_a_grace_have_own_fates(stage: Stage) -> No
     wait_until("the lock is not cached", lambda: not stage.cluster.holders("a"))
 
 
-def c14_a_grace_of_more_than_a_day_is_an_error(stage: Stage) -> None:
+def c14_a_grace_below_a_second_or_above_a_day_is_an_error(stage: Stage) -> None:
     client = stage.client(grace_ms=24 * HOUR_MS)
     ticket = park(client)
     client.expect(client.send("grace", 24 * HOUR_MS + 1), "set")
@@ -346,5 +347,7 @@ def c14_a_grace_of_more_than_a_day_is_an_error(stage: Stage) -> None:
     ]:
         answer = client.ask(*command)
         assert answer[0] == "error" and "grace" in " ".join(answer).lower(), answer
+    client.expect(client.send("grace", 300), "set")
+    assert client.ask("acquire", "b", "exclusive", -1)[0] == "error"
     client.expect(client.send("grace", 0), "set")
     client.expect(send_claim(client, ticket), "granted")

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lock_binding::v2::{Error, Options, Settings, between, duration, every};
-use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, Period};
+use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, Period};
 use napi_derive::napi;
 
 /// The options, after JavaScript has checked their types. Times are in ms.
@@ -60,7 +60,7 @@ impl Schedule {
 
 /// Checks the option `outageGrace`.
 pub(crate) fn outage_grace(ms: Option<f64>) -> Result<Duration, Error> {
-    Ok(seconds_within("outageGrace", ms, Duration::ZERO, OUTAGE_GRACE_MAX)?
+    Ok(seconds_within("outageGrace", ms.filter(|ms| *ms != 0.0), OUTAGE_GRACE_MIN, OUTAGE_GRACE_MAX)?
         .map_or(Duration::ZERO, Duration::from_secs_f64))
 }
 

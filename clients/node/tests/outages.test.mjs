@@ -78,6 +78,21 @@ test('confirm and the end of a callback keep the process alive until the outage 
 });
 
 test('a grace out of range is refused in ms', async ({ locks, name }) => {
+  await assert.rejects(locks.request(name, { outageGrace: 300 }, never), InvalidArgumentError);
   await assert.rejects(locks.request(name, { outageGrace: -1 }, never), InvalidArgumentError);
   await assert.rejects(locks.request(name, { outageGrace: Infinity }, never), /outageGrace .* 86400000 ms/);
+});
+
+test('a confirmation that is not awaited causes a warning', async ({ name, program }) => {
+  const warning = program(`const locks = await connect();
+    process.removeAllListeners('warning').on('warning', ({ message }) => console.log(message));
+    await locks.request('${name}', { outageGrace: 3_600_000 }, async (lock) => {
+      await lock.confirm();
+      await new Promise((resolve) => setTimeout(resolve, 20));
+      console.log('awaited');
+      lock.confirm();
+    });`);
+  assert.equal(await warning.line(), 'awaited');
+  assert.match(await warning.line(), /confirm\(\) was not awaited/);
+  await warning.finish();
 });

@@ -54,7 +54,7 @@ class Client(BaseClient):
             max_hold: Seconds after which the lock becomes invalid and goes back, even
                 if the program hangs. Default: no limit.
             outage_grace: Seconds for which the lock is only suspended after its lease
-                has run out, at most 24 hours. `Held.confirm` and the end of a block
+                has run out: 1 s to 24 hours. `Held.confirm` and the end of a block
                 then wait for the cluster. Another client may have the lock meanwhile,
                 so confirm it before each step, or use a fence. Default: none.
         """

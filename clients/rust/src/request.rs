@@ -62,9 +62,9 @@ macro_rules! options_of_a_use {
             self
         }
 
-        /// Longest outage that the use survives, from the end of the lease and up to 24 hours. The guard is invalid
-        /// in that time, and [`Guard::confirm`] waits. A client that is cut off cannot tell that another holder has
-        /// begun, so confirm or fence each step of the work. Default: none.
+        /// Longest outage that the use survives, after the end of the lease, from 1 s to 24 hours. The guard is
+        /// invalid in that time, and [`Guard::confirm`] waits. A client that is cut off cannot tell that another holder
+        /// has begun, so confirm or fence each step of the work. Default: none.
         #[must_use]
         pub fn outage_grace(mut self, grace: Duration) -> Self {
             self.terms.grace = grace;

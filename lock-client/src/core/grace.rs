@@ -13,6 +13,8 @@
 
 use std::time::Duration;
 
+/// Shortest outage grace that the libraries and `lockctl` accept, apart from none.
+pub const OUTAGE_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Longest outage grace.
 pub const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
 

@@ -10,7 +10,7 @@
 //! A request waits through an outage for its [patience](LockRequest::patience). It returns its grants
 //! only under a fresh lease, so that a command never starts with a lease that is nearly over.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, select_all};
 use lock_client::{
@@ -56,6 +56,8 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) lease: Duration,
     pub(crate) outage_grace: Duration,
     pub(crate) limit: WaitLimit,
+    /// End of the job's period. A call that waited longer for a primary could keep the next period from its run.
+    pub(crate) period_end: Option<SystemTime>,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
     /// If set, the only lock is claimed with this ticket.
@@ -81,6 +83,7 @@ impl<'a> LockRequest<'a> {
                 (false, Some(limit)) => WaitLimit::For(limit),
                 (false, None) => WaitLimit::None,
             },
+            period_end: None,
             value: how.value.as_ref(),
             ticket: None,
             is_quiet: false,
@@ -89,13 +92,14 @@ impl<'a> LockRequest<'a> {
 
     /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
     fn patience(&self, waited: Duration) -> Duration {
-        match self.limit {
+        let patience = match self.limit {
             _ if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
             WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
             WaitLimit::For(_) | WaitLimit::Try => self.outage_grace.saturating_sub(waited),
             // Its wait for other holders does not count.
             WaitLimit::None => self.outage_grace,
-        }
+        };
+        self.period_end.map_or(patience, |end| patience.min(end.duration_since(SystemTime::now()).unwrap_or_default()))
     }
 }
 
@@ -190,7 +194,7 @@ pub(super) async fn in_session<T>(
         let client = match session.take() {
             Some(client) => client,
             None => tokio::select! {
-                client = connect_patiently(common, request.lease, patience, || waiting.show_outage()) => client,
+                client = connect_patiently(common, request.lease, patience, |cause| waiting.show_outage(cause)) => client,
                 failure = interrupted() => Err(failure),
             }
             .inspect_err(|_| waiting.clear())?,
@@ -205,7 +209,7 @@ pub(super) async fn in_session<T>(
             Err(NotAcquired::SessionLost) => client.abandon(),
             Err(NotAcquired::Again) => session = Some(client),
             Err(NotAcquired::Unanswered(_)) if !request.patience(waiting.elapsed()).is_zero() => {
-                waiting.show_outage();
+                waiting.show_outage("");
                 session = Some(client);
             }
             Err(NotAcquired::Unanswered(failure) | NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {

@@ -3,7 +3,7 @@
 //! A run holds the exclusive lock of the job's name, so two runs never overlap. Only the holder
 //! checks and sets the mark, so two runs never both find a period free.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
@@ -85,6 +85,8 @@ pub(crate) async fn begin(
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<Result<(HeldLocks, Option<Mark>), Skip>, Failure> {
+    let period_end = UNIX_EPOCH.checked_add(Duration::from_millis(once.period.until_ms()));
+    let request = &LockRequest { period_end, ..*request };
     let attempt =
         async |client: &LockClient, waiting: &mut Waiting<'_>| match nesting::enter(client, request, common).await {
             Ok(()) => begin_in(client, once, *request, waiting).await,

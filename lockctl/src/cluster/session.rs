@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lock_client::{Builder, ConnectError, LockClient, Operator};
 use nix::unistd::{User, getuid};
 
-use crate::cluster::unreachable::{lacks_certificate, no_cluster};
+use crate::cluster::unreachable::{by_reason, lacks_certificate, no_cluster};
 use crate::options::arguments::Common;
 use crate::output::failure::Failure;
 
@@ -33,12 +33,12 @@ pub(crate) async fn connect_with(
 }
 
 /// Opens a session. During an outage, it repeats the search until `patience` is over, unless the user has set a connect
-/// timeout. It calls `on_outage` before each further search.
+/// timeout. Before each further search, it calls `on_outage` with the members' answers.
 pub(crate) async fn connect_patiently(
     common: &Common,
     lease: Duration,
     patience: Duration,
-    mut on_outage: impl FnMut(),
+    mut on_outage: impl FnMut(&str),
 ) -> Result<LockClient, Failure> {
     let patience = if common.given_connect_timeout.is_some() { Duration::ZERO } else { patience };
     let (began, mut limit) = (Instant::now(), common.connect_timeout());
@@ -51,7 +51,8 @@ pub(crate) async fn connect_patiently(
             return explained(Err(ConnectError::NoPrimary { waited: began.elapsed(), tried }), NO_SESSION, common)
                 .await;
         }
-        on_outage();
+        let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
+        on_outage(&by_reason(&tried).join("; "));
         limit = left.clamp(SEARCH_MIN, common.connect_timeout());
     }
 }

@@ -83,7 +83,7 @@ impl<'a> Waiting<'a> {
                 // The request ends as well, and reports the reason.
                 (Err(QueryError::Closed), _) => {}
                 (Err(error), Some(_)) => return self.unanswered(&error.to_string()),
-                (Err(_), None) => self.show_outage(),
+                (Err(_), None) => self.show_outage(""),
             }
         }
     }
@@ -145,9 +145,9 @@ impl<'a> Waiting<'a> {
         Ok(all)
     }
 
-    /// Reports that the request waits for a primary.
-    pub(crate) fn show_outage(&mut self) {
-        self.show("the cluster does not answer");
+    /// Reports that the request waits for a primary. `cause` can be empty.
+    pub(crate) fn show_outage(&mut self, cause: &str) {
+        self.show(&format!("the cluster does not answer{}{cause}", if cause.is_empty() { "" } else { ": " }));
     }
 
     fn show(&mut self, state: &str) {

@@ -154,6 +154,7 @@ mod tests {
             ("tls-key = \"\"", "it is empty"),
             ("tls_cert = \"b\"", "set twice"),
             ("outage-grace = \"25h\"", "at most 24h"),
+            ("outage-grace = \"10ms\"", "at least 1s"),
         ] {
             let (number, problem) = parsed(&format!("{PLAIN}{line}\n")).expect_err(line);
             assert!(number == 3 && problem.contains(expected), "{line}: {number}: {problem}");

@@ -23,7 +23,7 @@ pub(crate) struct LockOptions {
     /// [default: no limit]
     #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// Do not wait: exit with status 75 if the lock is in use
+    /// Do not wait for other holders: exit with status 75 if the lock is in use
     #[arg(long = "try", conflicts_with = "wait")]
     pub(crate) try_only: bool,
     /// How long the cluster keeps the lock if it does not hear from this client

@@ -3,7 +3,9 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, PERIOD_MAX, TRANSFER_MAX};
+use lock_client::{
+    Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PERIOD_MAX, TRANSFER_MAX,
+};
 use rustix::process::Pid;
 
 use crate::platform::processes;
@@ -104,8 +106,9 @@ pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn outage_grace(text: &str) -> Result<Duration, String> {
-    let grace = Some(duration(text)?).filter(|grace| *grace <= OUTAGE_GRACE_MAX);
-    grace.ok_or_else(|| "an outage grace has at most 24h".to_owned())
+    let grace =
+        Some(duration(text)?).filter(|grace| grace.is_zero() || (OUTAGE_GRACE_MIN..=OUTAGE_GRACE_MAX).contains(grace));
+    grace.ok_or_else(|| "an outage grace is 0, or at least 1s and at most 24h".to_owned())
 }
 
 /// The length of a period. All periods are equally long, so months and years are refused.

@@ -60,7 +60,7 @@ pub(crate) struct Schedule {
      two renewals; take a longer --lease{}",
     hundredths(*lease), hundredths(lease_margin(*lease)), hundredths(*grace), hundredths(KILL_MARGIN),
     hundredths(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
-    if *grace > *lease / 5 { " or a shorter --grace" } else { "" }
+    if *grace > *lease / 5 { " or a shorter --grace; to survive an outage, use --outage-grace" } else { "" }
 )]
 pub(crate) struct TooShort {
     lease: Duration,
@@ -90,6 +90,10 @@ impl Schedule {
     /// Lets an outage pause the command.
     pub(crate) fn with_pause(self, pauses: bool) -> Self {
         Schedule { pauses, ..self }
+    }
+
+    pub(crate) fn pauses(&self) -> bool {
+        self.pauses
     }
 
     /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`

@@ -92,6 +92,8 @@ pub(crate) async fn supervise(
     let is_outage = match held.loss() {
         _ if countdown.is_held_too_long() => false,
         Some(Loss::Forced) => false,
+        // The cluster has served without this client, so no grace would have helped.
+        Some(Loss::SessionLost) if schedule.pauses() => false,
         loss => unrenewed_at.is_some() || loss == Some(Loss::LeaseEnded),
     };
     say(&format!("{reason}{}", if is_outage { OUTAGE_REMEDY } else { "" }));

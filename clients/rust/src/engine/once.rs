@@ -1,7 +1,7 @@
 //! Jobs that run once per period.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
@@ -63,10 +63,15 @@ impl Sessions {
             };
             Ok((session, once))
         };
+        // A call that waited beyond its period could keep the call of the next period from its run.
+        let end = UNIX_EPOCH + Duration::from_millis(job.period.until_ms());
+        let patience = end.duration_since(SystemTime::now()).map_or(grace, |left| grace.min(left));
         // Only the try is repeated in a new session. A later step may have marked the period, and its
         // repetition would report a run that never began.
-        let (session, once) =
-            self.call_within(Patience::new(Wait::Try, grace), attempt).await.map_err(|error| error.about(&job.name))?;
+        let (session, once) = self
+            .call_within(Patience::new(Wait::Try, patience), attempt)
+            .await
+            .map_err(|error| error.about(&job.name))?;
         Ok(match once.map_err(|error| Error::from(error).about(&job.name))? {
             Once::Run(run) => {
                 let held = self.hold(Guard::Run(Box::new(run)), &session, job.max_hold, grace)?;

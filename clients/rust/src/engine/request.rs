@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, PermitError};
+use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PermitError};
 
 use super::settings::DURATION_MAX;
 use super::{Error, ErrorKind};
@@ -83,10 +83,12 @@ impl Patience {
 /// Checks the range of an outage grace.
 ///
 /// # Errors
-/// It is above 24 hours.
+/// It is above 24 hours, or below 1 s but not zero. The usual cause is a wrong unit.
 pub fn outage_grace(grace: Duration) -> Result<Duration, Error> {
-    let refusal = || Error::invalid(format!("the outage grace must be at most 24 hours, not {grace:?}"));
-    Some(grace).filter(|grace| *grace <= OUTAGE_GRACE_MAX).ok_or_else(refusal)
+    let refusal = || Error::invalid(format!("the outage grace must be 0, or from 1 s to 24 hours, not {grace:?}"));
+    Some(grace)
+        .filter(|grace| grace.is_zero() || (OUTAGE_GRACE_MIN..=OUTAGE_GRACE_MAX).contains(grace))
+        .ok_or_else(refusal)
 }
 
 impl Wait {

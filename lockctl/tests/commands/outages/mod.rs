@@ -115,11 +115,16 @@ fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
         format!("--claim {ticket} parked --"),
     ];
     let mut patient = patient.map(|line| Run::spawn(&server, &line));
-    let impatient = ["c --", "--connect-timeout 1s --wait 30m c --", "--wait 1s --outage-grace 1m c --"];
+    let impatient = [
+        "c --",
+        "--connect-timeout 1s --wait 30m c --",
+        "--wait 1s --outage-grace 1m c --",
+        "--outage-grace 1h --once-per 2s c --",
+    ];
     for mut run in impatient.map(|line| Run::spawn(&server, line)) {
         assert_eq!(run.exit(), Some(69));
     }
-    patient.iter().for_each(|run| run.says(NO_ANSWER));
+    patient.iter().for_each(|run| run.says(&format!("{NO_ANSWER}: {}", server.endpoint)));
     server.restart(0);
     for run in &mut patient {
         run.started();

@@ -123,7 +123,7 @@ public final class Job {
      * Lets a run wait for the end of an outage, like {@link LockRequest#outageGrace}. That includes its start and the
      * report of its success.
      *
-     * @param grace the longest suspension, up to 24 h; zero means none
+     * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new job
      */
     public Job outageGrace(Duration grace) {
@@ -214,7 +214,7 @@ public final class Job {
     }
 
     private Turn begin(Use use) throws InterruptedException {
-        Guard guard = lock.attempt(use);
+        Guard guard = lock.within(Duration.between(Instant.now(), end)).attempt(use);
         if (guard == null) {
             return new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }

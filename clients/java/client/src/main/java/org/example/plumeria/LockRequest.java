@@ -91,11 +91,20 @@ public final class LockRequest extends Request<Guard> {
      * <p>A client that is cut off cannot tell that another holder has begun. So work that continues without
      * {@link Hold#confirm()} or a {@link Fence} can overlap that holder for as long as the grace.
      *
-     * @param grace the longest suspension, up to 24 h; zero means none
+     * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new request
      */
     public LockRequest outageGrace(Duration grace) {
         return new LockRequest(clerk, locks, caching, maxHold, OutageGrace.checked(grace), ticket);
+    }
+
+    /** A job that waited for a primary beyond its period could keep the next period from its run. */
+    LockRequest within(Duration periodLeft) {
+        LockRequest request = new LockRequest(clerk, locks, caching, maxHold, outageGrace, ticket);
+        if (!periodLeft.isNegative() && periodLeft.compareTo(Duration.ofNanos(outageGrace)) < 0) {
+            request.outageWait = periodLeft.toNanos();
+        }
+        return request;
     }
 
     @Override

@@ -52,7 +52,8 @@ final class OutageGrace {
     }
 
     static long checked(Duration grace) {
-        return Builder.within("the outage grace", grace, Duration.ZERO, MAX).toNanos();
+        Duration least = grace.isZero() ? Duration.ZERO : Duration.ofSeconds(1);
+        return Builder.within("the outage grace", grace, least, MAX).toNanos();
     }
 
     boolean isSuspended() {

@@ -39,10 +39,13 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     final Clerk clerk;
     /** In ns, or 0 for none. */
     final long outageGrace;
+    /** Longest wait for a primary without a timeout, in ns. It changes only before the first use. */
+    long outageWait;
 
     Request(Clerk clerk, long outageGrace) {
         this.clerk = clerk;
         this.outageGrace = outageGrace;
+        outageWait = outageGrace;
     }
 
     abstract Waiter<T> waiter();
@@ -338,6 +341,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Waiter<T> waiter = waiter();
         waiter.use = use;
         waiter.outageGrace = outageGrace;
+        waiter.outageWait = outageWait;
         waiter.runner = use.runner();
         return waiter;
     }

@@ -44,7 +44,7 @@ public final class Semaphore extends Request<Permit> {
     /**
      * Lets the use wait for the end of an outage, like {@link LockRequest#outageGrace}.
      *
-     * @param grace the longest suspension, up to 24 h; zero means none
+     * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new request
      */
     public Semaphore outageGrace(Duration grace) {

@@ -98,7 +98,7 @@ public final class ThreadLock implements Lock {
     /**
      * Lets the holds that begin through the result wait for the end of an outage, like {@link LockRequest#outageGrace}.
      *
-     * @param grace the longest suspension, up to 24 h; zero means none
+     * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new view, which has the same owner
      */
     public ThreadLock outageGrace(Duration grace) {

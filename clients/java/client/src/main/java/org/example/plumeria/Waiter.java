@@ -29,6 +29,9 @@ abstract class Waiter<T extends Hold> {
     /** In ns, or 0 for none. */
     long outageGrace;
 
+    /** Longest wait for a primary without a timeout, in ns. */
+    long outageWait;
+
     boolean isTry;
     /** Whether the caller has set a timeout. That of a try is zero. */
     boolean hasTimeout;
@@ -87,7 +90,7 @@ abstract class Waiter<T extends Hold> {
 
     /** Time for which the caller agrees to wait for a session (C6). A timeout has a timer of its own. */
     long patience() {
-        return hasTimeout && !isTry ? Long.MAX_VALUE : outageGrace;
+        return hasTimeout && !isTry ? Long.MAX_VALUE : outageWait;
     }
 
     /** The primary has queued the request, or the lock is busy in this client. */
@@ -113,8 +116,8 @@ abstract class Waiter<T extends Hold> {
         }
         if ((isKnownInUse && clerk.isServed()) || clerk.blocks.excludes(this)) {
             fail(new InUseException(name));
-        } else if (isTry && clerk.now - began < outageGrace) {
-            expireAfter(Math.min(TRY_WAIT, began + outageGrace - clerk.now));
+        } else if (isTry && clerk.now - began < outageWait) {
+            expireAfter(Math.min(TRY_WAIT, began + outageWait - clerk.now));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
             expireAfter(Math.min(OUTAGE_CHECK, began + FIRST_ANSWER_WAIT - clerk.now));

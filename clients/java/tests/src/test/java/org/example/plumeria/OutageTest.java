@@ -150,7 +150,7 @@ class OutageTest {
             guard.confirm();
             Guard brief = outage.client
                     .request("brief")
-                    .outageGrace(Duration.ofMillis(500))
+                    .outageGrace(Duration.ofSeconds(1))
                     .acquire();
             CompletableFuture<Loss> signal = brief.lost().toCompletableFuture();
             outage.stopMember();
@@ -282,7 +282,7 @@ class OutageTest {
     }
 
     @ParameterizedTest
-    @ValueSource(ints = {0, 200})
+    @ValueSource(ints = {0, 1000})
     void aSuccessIsReportedUntilTheLossAndStaysASuccess(int graceMs) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             CompletableFuture<Guard> running = new CompletableFuture<>();

@@ -45,7 +45,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
      *
      * @param client the client
      * @param prefix text before each name, which keeps the jobs of applications apart; it can be empty
-     * @param outageGrace up to 24 h; zero means none
+     * @param outageGrace from 1 s to 24 h; zero means none
      */
     public PlumeriaLockProvider(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;

@@ -28,7 +28,7 @@ public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
      *
      * @param client the client
      * @param prefix text before each key, which keeps the locks of applications apart; it can be empty
-     * @param outageGrace up to 24 h; zero means none
+     * @param outageGrace from 1 s to 24 h; zero means none
      */
     public PlumeriaLockRegistry(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;
