@@ -23,7 +23,7 @@
 //!
 //! [`primary`] contains the decisions of ticker, revoker and retryer, without clock and threads.
 //! After a failover, the new primary derives all revokes from the replicated state, and the
-//! clients ask again for the locks that they wait for.
+//! clients repeat only those waits that it does not list (L11).
 //!
 //! # Limits
 //!
