@@ -13,6 +13,7 @@
 mod acquire;
 mod client;
 mod confirm;
+mod confirm_request;
 mod doorbell;
 mod errors;
 mod events;
@@ -34,7 +35,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         client::Client,
-        confirm::Ending,
+        confirm_request::Ending,
         doorbell::Doorbell,
         held::Held,
         lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest},

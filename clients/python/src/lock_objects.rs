@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 
 use crate::acquire::{self, Periods};
 use crate::client::Client;
-use crate::confirm::{self, Ending};
+use crate::confirm_request::{self, Ending};
 use crate::errors::{exception, invalid};
 use crate::held::Held;
 use crate::holds::{Caller, Kind};
@@ -136,7 +136,7 @@ impl Request {
 
     /// Like `Held._confirm`, for all locks of a set.
     fn _confirm(this: &Bound<'_, Self>, caller: Caller) -> PyResult<Option<Operation>> {
-        confirm::of_set(this, caller)
+        confirm_request::of_set(this, caller)
     }
 
     /// Asks for the turn of the job with this name. The result is the status and the client of another run.
