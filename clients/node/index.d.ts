@@ -87,13 +87,13 @@ export interface Client extends AsyncDisposable {
    * @throws {LockTimeoutError} The `timeout` has passed.
    * @throws {UnavailableError} No primary answered.
    */
-  request<T>(name: string, callback: Callback<Confirmable<Lock>, T>): Promise<T>;
-  request<T>(name: string, options: LockOptions & Waits, callback: Callback<Confirmable<Lock>, T>): Promise<T>;
-  request<T>(name: string, options: LockOptions, callback: Callback<Confirmable<Lock> | null, T>): Promise<T>;
+  request<T>(name: string, callback: Callback<Lock, T>): Promise<T>;
+  request<T>(name: string, options: LockOptions & Waits, callback: Callback<Lock, T>): Promise<T>;
+  request<T>(name: string, options: LockOptions, callback: Callback<Lock | null, T>): Promise<T>;
 
   /** Like `request`, but the lock is held until its `release`, or the end of a `using` declaration. */
-  acquire(name: string, options?: LockOptions & Waits): Promise<Confirmable<Lock>>;
-  acquire(name: string, options: LockOptions): Promise<Confirmable<Lock> | null>;
+  acquire(name: string, options?: LockOptions & Waits): Promise<Lock>;
+  acquire(name: string, options: LockOptions): Promise<Lock | null>;
 
   /**
    * Like `request`, for several exclusive locks that are acquired in one step. The client holds none of them while it
@@ -118,10 +118,10 @@ export interface Client extends AsyncDisposable {
    * @throws {TicketSpentError} The ticket was used or has expired.
    * @throws {InvalidArgumentError} The ticket is damaged, or belongs to another cluster.
    */
-  claim<T>(ticket: string, callback: Callback<Confirmable<Lock>, T>): Promise<T>;
-  claim<T>(ticket: string, options: WaitOptions, callback: Callback<Confirmable<Lock>, T>): Promise<T>;
+  claim<T>(ticket: string, callback: Callback<Lock, T>): Promise<T>;
+  claim<T>(ticket: string, options: WaitOptions, callback: Callback<Lock, T>): Promise<T>;
   /** Without a callback, the lock is held until its `release`, as with `acquire`. */
-  claim(ticket: string, options?: WaitOptions): Promise<Confirmable<Lock>>;
+  claim(ticket: string, options?: WaitOptions): Promise<Lock>;
 
   /**
    * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
@@ -136,11 +136,7 @@ export interface Client extends AsyncDisposable {
    * @throws {LockLostError} The job's lock was lost.
    * @throws {UnavailableError} No primary answered. The period may count as done.
    */
-  runOnce<T>(
-    name: string,
-    options: OnceOptions | OnceBetweenOptions,
-    job: Callback<Confirmable<Run>, T>,
-  ): Promise<OnceResult<T>>;
+  runOnce<T>(name: string, options: OnceOptions | OnceBetweenOptions, job: Callback<Run, T>): Promise<OnceResult<T>>;
 
   /** Returns the holders and waiters of a lock, with the published values. */
   inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
@@ -197,9 +193,9 @@ export interface LockOptions extends WaitOptions {
 }
 
 /** The locks of a set by name. `N` has the names of the request. */
-export interface LockSet<N extends string = string> extends Map<string, Confirmable<Lock>> {
-  get(name: Known<N>): Confirmable<Lock>;
-  get(name: string): Confirmable<Lock> | undefined;
+export interface LockSet<N extends string = string> extends Map<string, Lock> {
+  get(name: Known<N>): Lock;
+  get(name: string): Lock | undefined;
 }
 
 /** The names that the compiler knows. */
@@ -238,6 +234,16 @@ export interface Held extends Disposable {
   readonly signal: AbortSignal;
   /** Throws `LockLostError` unless it is valid. */
   check(): void;
+  /**
+   * Waits while it is suspended, and keeps the process alive; see {@link WaitOptions.outageGrace}. If it is valid, the
+   * call sends no request. `signal` ends only this wait.
+   *
+   * Each use from a client has this method, so write `lock.confirm!()`. It is optional so that test doubles can omit it.
+   *
+   * @throws {LockLostError} It is lost.
+   * @throws {UnavailableError} The call would wait inside a fenced transaction.
+   */
+  confirm?(options?: { signal?: AbortSignal }): Promise<void>;
   /** Resolves when it is lost or released. All calls share one promise, which keeps the process alive. */
   lost(): Promise<void>;
   /**
@@ -247,18 +253,6 @@ export interface Held extends Disposable {
    */
   release(): void;
 }
-
-/** A use as the client returns it. */
-export type Confirmable<H extends Held = Held> = H & {
-  /**
-   * Waits while it is suspended, and keeps the process alive; see {@link WaitOptions.outageGrace}. If it is valid, the
-   * call sends no request. `signal` ends only this wait.
-   *
-   * @throws {LockLostError} It is lost.
-   * @throws {UnavailableError} The call would wait inside a fenced transaction.
-   */
-  confirm(options?: { signal?: AbortSignal }): Promise<void>;
-};
 
 export interface Lock extends Held {
   readonly mode: LockMode;
@@ -288,11 +282,11 @@ export interface TransferOptions {
 export interface Semaphore {
   readonly name: string;
   readonly limit: number;
-  request<T>(callback: Callback<Confirmable<Permit>, T>): Promise<T>;
-  request<T>(options: PermitOptions & Waits, callback: Callback<Confirmable<Permit>, T>): Promise<T>;
-  request<T>(options: PermitOptions, callback: Callback<Confirmable<Permit> | null, T>): Promise<T>;
-  acquire(options?: PermitOptions & Waits): Promise<Confirmable<Permit>>;
-  acquire(options: PermitOptions): Promise<Confirmable<Permit> | null>;
+  request<T>(callback: Callback<Permit, T>): Promise<T>;
+  request<T>(options: PermitOptions & Waits, callback: Callback<Permit, T>): Promise<T>;
+  request<T>(options: PermitOptions, callback: Callback<Permit | null, T>): Promise<T>;
+  acquire(options?: PermitOptions & Waits): Promise<Permit>;
+  acquire(options: PermitOptions): Promise<Permit | null>;
 }
 
 export interface PermitOptions extends WaitOptions {
@@ -322,7 +316,7 @@ export interface OnceOptions {
   retry?: boolean;
   /** See {@link WaitOptions.maxHold}. */
   maxHold?: number;
-  /** See {@link WaitOptions.outageGrace}. The call also waits this long for a primary. */
+  /** See {@link WaitOptions.outageGrace}. The call also waits this long for a primary, or until its period ends. */
   outageGrace?: number;
 }
 

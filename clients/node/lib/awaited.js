@@ -1,14 +1,17 @@
 // Notices a promise that the program has forgotten to await.
 'use strict';
 
-let hasWarned = false;
+/** Number of watched promises that the program has not awaited. */
+let unawaited = 0;
+/** Whether a check is due or has warned. A loop that never yields must not queue a check for each promise. */
+let isChecked = false;
 
 /**
  * `await` calls the method `then` of a subclass, but not that of a plain promise.
  * @extends {Promise<void>}
  */
 class Watched extends Promise {
-  isAwaited = false;
+  #isAwaited = false;
 
   static get [Symbol.species]() {
     return Promise;
@@ -16,7 +19,8 @@ class Watched extends Promise {
 
   /** @type {Promise<void>['then']} */
   then(onFulfilled, onRejected) {
-    this.isAwaited = true;
+    if (!this.#isAwaited) unawaited--;
+    this.#isAwaited = true;
     return super.then(onFulfilled, onRejected);
   }
 }
@@ -28,14 +32,16 @@ class Watched extends Promise {
  * @returns {Promise<void>}
  */
 function mustBeAwaited(promise, call) {
-  if (hasWarned) return promise;
-  const watched = new Watched((resolve) => resolve(promise));
-  setImmediate(() => {
-    if (watched.isAwaited || hasWarned) return;
-    hasWarned = true;
-    process.emitWarning(`${call} was not awaited, so the work goes on without its lock in an outage`, 'PlumeriaWarning');
-  });
-  return watched;
+  unawaited++;
+  if (!isChecked) {
+    isChecked = true;
+    setImmediate(() => {
+      isChecked = unawaited > 0;
+      const message = `${call} was not awaited, so the work goes on without its lock in an outage`;
+      if (isChecked) process.emitWarning(message, 'PlumeriaWarning');
+    });
+  }
+  return new Watched((resolve) => resolve(promise));
 }
 
 module.exports = { mustBeAwaited };

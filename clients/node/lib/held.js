@@ -16,7 +16,7 @@ const [BY_PROGRAM, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
 /** sql.js can belong to a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
 
-/** @implements {Omit<api.Confirmable, 'token'>} */
+/** @implements {Omit<api.Held, 'token'>} */
 class Held {
   /**
    * `token` is an own property, so that a copy of the object has it. It is a getter, because a read ends the grant after
