@@ -99,7 +99,8 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 	return c.RunJobWith(ctx, job, work)
 }
 
-// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace] or a [MaxHold].
+// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace] or a [MaxHold]. With a grace, the call
+// waits for a primary at most until the period ends, unless that period has ended before the call.
 func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Context, Run) error,
 	given ...Option) (JobResult, error) {
 	once, err := c.runJob(ctx, job, work, given)

@@ -60,7 +60,8 @@ impl Job {
         Job { max_hold: Some(max_hold), ..self }
     }
 
-    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary.
+    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary, or
+    /// until its period ends.
     pub fn outage_grace(self, grace: Duration) -> Self {
         Job { grace, ..self }
     }

@@ -46,8 +46,9 @@ use crate::process::signals::{self, Signals};
 /// The variable that makes this program the background process. Its value is the owner.
 pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
 
-/// Longest wait of a release for a suspended lock. A paused owner can continue just before this process has its renewal.
-const RENEWAL_WAIT: Duration = Duration::from_secs(1);
+/// Longest wait of a release for a suspended lock. A paused owner can continue one search for the primary before this
+/// process has its renewal. Together with the close, it is shorter than the caller's wait for the answer.
+const RENEWAL_WAIT: Duration = Duration::from_secs(7);
 
 /// What the background process reports to `acquire`.
 #[derive(Debug, Serialize, Deserialize)]

@@ -176,6 +176,10 @@ fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
 /// Reports the outcome, while the lock is held. It waits through an outage until the lock is lost.
 pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
     let Some(run) = &held.run else { return Ok(()) };
+    if outcome == RunOutcome::Lost {
+        // A run without an outcome counts as lost, too, so this report needs no outage grace.
+        return Ok(tokio::time::timeout(held.valid_for(), run.end(outcome)).await.unwrap_or(Ok(()))?);
+    }
     Ok(run.end(outcome).await?)
 }
 

@@ -65,7 +65,8 @@ impl Sessions {
         };
         // A call that waited beyond its period could keep the call of the next period from its run.
         let end = UNIX_EPOCH + Duration::from_millis(job.period.until_ms());
-        let patience = end.duration_since(SystemTime::now()).map_or(grace, |left| grace.min(left));
+        let after_end = if is_regular { Duration::ZERO } else { grace };
+        let patience = end.duration_since(SystemTime::now()).map_or(after_end, |left| grace.min(left));
         // Only the try is repeated in a new session. A later step may have marked the period, and its
         // repetition would report a run that never began.
         let (session, once) = self

@@ -246,6 +246,15 @@ fn l9_a_step_of_the_time_of_day_does_not_touch_the_command() {
 }
 
 #[test]
+fn a_job_that_exceeds_its_maximum_hold_early_in_an_outage_does_not_wait_for_its_grace() {
+    let server = serving();
+    let mut run = Run::spawn(&server, &format!("--lease 6s --outage-grace 1h --max-hold 2s {JOB} --"));
+    run.started();
+    signal(server.cluster.pid(1), Signal::STOP);
+    assert_eq!(run.exit(), Some(76));
+}
+
+#[test]
 fn an_outage_that_ends_a_command_names_the_remedies() {
     let server = serving();
     let mut both = ["--lease 3s a --", "--lease 3s --outage-grace 1s b --"].map(|line| Run::spawn(&server, line));

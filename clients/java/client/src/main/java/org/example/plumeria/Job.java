@@ -121,7 +121,7 @@ public final class Job {
 
     /**
      * Lets a run wait for the end of an outage, like {@link LockRequest#outageGrace}. That includes its start and the
-     * report of its success.
+     * report of its success. The start waits at most until the period ends.
      *
      * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new job
@@ -214,7 +214,10 @@ public final class Job {
     }
 
     private Turn begin(Use use) throws InterruptedException {
-        Guard guard = lock.within(Duration.between(Instant.now(), end)).attempt(use);
+        Duration left = Duration.between(Instant.now(), end);
+        // A program can choose a past period on purpose.
+        LockRequest request = left.isNegative() && !isRegular ? lock : lock.within(left);
+        Guard guard = request.attempt(use);
         if (guard == null) {
             return new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }

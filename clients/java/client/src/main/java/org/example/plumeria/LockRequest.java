@@ -101,8 +101,8 @@ public final class LockRequest extends Request<Guard> {
     /** A job that waited for a primary beyond its period could keep the next period from its run. */
     LockRequest within(Duration periodLeft) {
         LockRequest request = new LockRequest(clerk, locks, caching, maxHold, outageGrace, ticket);
-        if (!periodLeft.isNegative() && periodLeft.compareTo(Duration.ofNanos(outageGrace)) < 0) {
-            request.outageWait = periodLeft.toNanos();
+        if (periodLeft.compareTo(Duration.ofNanos(outageGrace)) < 0) {
+            request.outageWait = periodLeft.isNegative() ? 0 : periodLeft.toNanos();
         }
         return request;
     }
