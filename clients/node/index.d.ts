@@ -316,7 +316,10 @@ export interface OnceOptions {
   retry?: boolean;
   /** See {@link WaitOptions.maxHold}. */
   maxHold?: number;
-  /** See {@link WaitOptions.outageGrace}. The call also waits this long for a primary, or until its period ends. */
+  /**
+   * See {@link WaitOptions.outageGrace}. The call also waits this long for a primary. A period that ends meanwhile
+   * ends the wait.
+   */
   outageGrace?: number;
 }
 

@@ -173,8 +173,8 @@ class Client(BaseClient):
             retry: With False, a period has at most one start. With True, a later call
                 starts the job again until it has succeeded, so it can run twice.
             max_hold: See `lock`.
-            outage_grace: See `lock`. The call also waits this long for a primary,
-                or until its period ends.
+            outage_grace: See `lock`. The call also waits this long for a primary.
+                A period that ends meanwhile ends the wait.
 
         Raises:
             LockLost: The job's lock was lost.

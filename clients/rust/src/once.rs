@@ -60,8 +60,8 @@ impl Job {
         Job { max_hold: Some(max_hold), ..self }
     }
 
-    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary, or
-    /// until its period ends.
+    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary. A
+    /// period that ends meanwhile ends the wait.
     pub fn outage_grace(self, grace: Duration) -> Self {
         Job { grace, ..self }
     }

@@ -121,7 +121,7 @@ public final class Job {
 
     /**
      * Lets a run wait for the end of an outage, like {@link LockRequest#outageGrace}. That includes its start and the
-     * report of its success. The start waits at most until the period ends.
+     * report of its success. The start waits at most until the period ends, unless it has ended before the call.
      *
      * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new job
