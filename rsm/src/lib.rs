@@ -80,7 +80,7 @@
 //!   (`replica/execution.rs`)
 //! - **S10.** A member that has lost part of its store repairs it completely or starts as a new
 //!   incarnation. A cluster is created only if all configured members agree.
-//!   (`replica/bootstrap.rs`, `repair.rs`)
+//!   (`replica/bootstrap.rs`, `repair/mod.rs`)
 //! - **S11.** One ballot carries one value. A proposal that seems to have failed may still be
 //!   decided. (`paxos`, `replica/views.rs`)
 //! - **S12.** A view adds or removes at most one member, or makes one learner a voter. The number

@@ -8,7 +8,7 @@
 //! # A slow or full bucket
 //!
 //! No accepted change depends on the bucket. If an upload fails, or holds up other work, its record is diverted to
-//! the members (see `pending.rs`), and `tidying.rs` moves the data later. Only writes that need a new extent wait for
+//! the members (see `pending/`), and `tidying.rs` moves the data later. Only writes that need a new extent wait for
 //! the bucket or fail, and they do so before they change anything.
 
 use std::convert::Infallible;
