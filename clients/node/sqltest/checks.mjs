@@ -139,7 +139,7 @@ test('a transaction never waits for an outage while it is open', async (t) => {
       await cluster.stopMember(1);
       await witness.lost();
       const calls = [lock.confirm?.(), lock.transfer({ within: 9000 }), lock.publish('')];
-      await Promise.all(calls.map((call) => assert.rejects(call, UnavailableError)));
+      await Promise.all(calls.map((call) => assert.rejects(async () => call, UnavailableError)));
     });
     await untilThereAre("state = 'idle in transaction' AND query LIKE 'UPDATE orders%'", 1);
     const beforeBlock = Promise.all([

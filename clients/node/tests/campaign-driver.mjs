@@ -121,7 +121,7 @@ const COMMANDS = {
 
   signal: async (id) => `signal ${use(id).signal.aborted}`,
 
-  confirm: async (id) => await use(id).confirm?.().then(() => 'confirmed'),
+  confirm: async (id) => (await use(id).confirm?.().then(() => 'confirmed')) ?? 'unsupported',
 
   async grace(_id, ms) {
     outageGrace = Number(ms) || undefined;

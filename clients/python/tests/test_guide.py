@@ -37,7 +37,8 @@ def test_the_sample_takes_a_permit_and_runs_a_job(script):
 
 def test_the_sample_of_the_page_on_outages_loads_each_part(script):
     sample = example("docs/guides/outages.md", "outage_grace")
-    assert script(CLIENT + "parts, load = 'ab', print\n" + sample).finish() == ["a", "b"]
+    setup = CLIENT + "parts, load = 'ab', print\n"
+    assert script(setup + sample).finish() == ["a", "b"]
 
 
 def test_the_sample_passes_a_lock(script):
