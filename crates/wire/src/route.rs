@@ -19,9 +19,11 @@
 //! the lease, so that it reaches the next server in time. After each round of such timeouts, one
 //! server gets a longer one, which doubles each time. So a client succeeds on a slow network, and
 //! still finds the primary within its lease if a minority stays silent after a long outage. After a
-//! success, timeouts are as long as the last dial needed, if the caller has reported that time. Servers that answer without
-//! being primary do not count as silent. During an election they answer many times in a short time.
-//! If they counted, the timeouts would soon reach the lease, and one dead host could use all of it.
+//! success, timeouts are as long as the last dial needed, if the caller has reported that time.
+//!
+//! Servers that answer without being primary do not count as silent. During an election they answer
+//! many times in a short time. If they counted, the timeouts would soon reach the lease, and one dead
+//! host could use all of it.
 
 use std::fmt;
 use std::time::Duration;

@@ -348,8 +348,10 @@ async fn with_fresh_lease(client: LockClient) -> LockClient {
 }
 
 impl LockClient {
-    /// Waits until three fifths of the lease are left, or the session has ended. Directly after an outage, a grant can
-    /// arrive before the renewal. A slow cluster never leaves that much, so a lease that lasts for its length counts, too.
+    /// Waits until three fifths of the lease are left, or the session has ended.
+    ///
+    /// Directly after an outage, a grant can arrive before the renewal. A slow cluster never leaves
+    /// three fifths, so the wait also ends when the lease has been in force for its whole length.
     #[doc(hidden)]
     pub async fn until_lease_is_fresh(&self) {
         let (shared, mut in_force_for) = (self.shared(), Duration::ZERO);

@@ -1,8 +1,9 @@
 //! An invalid guard stays invalid. A guard with an outage grace is valid again only if its grant has never
 //! ended (C14).
 //!
-//! An eviction counts as that end. An operator can end a grant while the answer to a renewal is on its way. So the exact rule is that the
-//! renewal was sent before that end: the guard is valid for less than one lease after it.
+//! An eviction counts as that end. An operator can end a grant while the answer to a renewal is on its
+//! way. So the exact rule is that the renewal was sent before that end. The guard is then valid for
+//! less than one lease after the end.
 
 use lock_client::cores::SimulatedClient;
 
