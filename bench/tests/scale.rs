@@ -36,17 +36,28 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
 #[ignore = "slow, so .ci/full runs it"]
 fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
-    command.args(["--case=clients,tls,shared,limit", "--clients=200", "--kills=1"]);
+    command.args(["--case=clients,shared,limit", "--clients=200", "--kills=1"]);
     command.args(["--watch-seconds=1", "--pause-seconds=1"]);
     let table = expect_success(&mut command);
     let row = |what: &str| table.lines().find(|line| line.contains(what)).unwrap_or_else(|| panic!("{what}: {table}"));
-    for case in
-        ["200 clients", "200 clients with TLS", "200 sessions on 1 connections", "200 clients with a limit of 100"]
-    {
+    for case in ["200 clients", "200 sessions on 1 connections", "200 clients with a limit of 100"] {
         assert!(row(&format!("{case}, start")).ends_with("| yes |"), "{table}");
         for signal in ["SIGKILL", "SIGSTOP"] {
             assert!(!row(&format!("{case}, {signal}")).contains("failed"), "{table}");
         }
         assert!(row(&format!("{case}, at the end")).ends_with("| yes |"), "{table}");
     }
+}
+
+/// Spare connections begin at 1,000 clients.
+#[test]
+#[ignore = "slow, so .ci/full runs it"]
+fn a_crowd_with_tls_keeps_its_locks_in_failovers_a_restart_and_a_rush() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
+    command.args(["--case=tls,cold,rush", "--clients=1200", "--kills=1", "--watch-seconds=1"]);
+    let table = expect_success(&mut command);
+    for what in ["at the end", "two failovers", "restart of all members", "800 new ones at once"] {
+        assert!(table.lines().any(|line| line.contains(what) && line.ends_with("| yes |")), "{what}: {table}");
+    }
+    assert!(!table.contains("failed"), "{table}");
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_bench::scale_bench::{
-    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
-    run_one_client, run_scale, run_teams, table,
+    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_cold, run_crowd_process,
+    run_many_clients, run_one_client, run_rush, run_scale, run_teams, run_tls, table,
 };
 use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
@@ -24,14 +24,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Arguments {
     #[command(subcommand)]
     role: Option<Role>,
-    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to four.
+    /// Cases to run. By default, all. The cases `tls` and `locks` take up to 15 minutes, and each other one up to four.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
     /// Another number of clients or sessions for all cases but `one`, `locks` and `teams`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
-    /// Implementation of the clients. Go and Java run only the cases `clients`, `tls`, `limit` and `thousand`, and
-    /// do not change the page.
+    /// Implementation of the clients. Go and Java do not run the cases `shared`, `one`, `locks` and `teams`,
+    /// and do not change the page.
     #[arg(long, value_enum, default_value = "rust")]
     library: Library,
     /// The many clients acquire nothing while the primary fails, and each failure lasts a lease. Their table in the
@@ -81,8 +81,12 @@ struct Arguments {
 enum Case {
     /// 15,000 clients with a connection each. The primary is killed and stopped.
     Clients,
-    /// The same with 5,000 clients and TLS.
+    /// The same with TLS and access rules, and with clients that have the priority of the members.
     Tls,
+    /// The clients of `tls` with an outage grace. Two primaries are killed within 5 s, and later all members.
+    Cold,
+    /// 5,000 clients of `tls` hold locks while 10,000 others connect at once.
+    Rush,
     /// 100,000 sessions on 100 connections. The primary is idle, killed and stopped.
     Shared,
     /// 10,000 clients, of which the members accept half.
@@ -128,7 +132,6 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     let clients = |default| arguments.clients.unwrap_or(default);
     let many = [
         (Case::Clients, ManyClients::own_connections(clients(15_000))),
-        (Case::Tls, ManyClients::with_tls(clients(5000))),
         (Case::Shared, ManyClients::shared_connections(clients(100_000))),
         (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
         (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
@@ -136,6 +139,16 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
         let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
         runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
+    }
+    let (library, count) = (arguments.library, clients(15_000));
+    if arguments.includes(Case::Tls) {
+        runtime.block_on(run_tls(&scale, library, count, &mut report)).map_err(explained)?;
+    }
+    if arguments.includes(Case::Cold) {
+        runtime.block_on(run_cold(&scale, library, count, &mut report)).map_err(explained)?;
+    }
+    if arguments.includes(Case::Rush) {
+        runtime.block_on(run_rush(&scale, library, count, &mut report)).map_err(explained)?;
     }
     if !outcomes.is_empty() {
         let page = arguments
@@ -170,7 +183,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
 
 impl Arguments {
     fn includes(&self, case: Case) -> bool {
-        let suits_all = matches!(case, Case::Clients | Case::Tls | Case::Limit | Case::Thousand);
+        let suits_all = !matches!(case, Case::Shared | Case::One | Case::Locks | Case::Teams);
         (suits_all || self.library == Library::Rust) && (self.cases.is_empty() || self.cases.contains(&case))
     }
 

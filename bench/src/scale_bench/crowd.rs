@@ -12,7 +12,7 @@ use super::sessions::GIVES_WAY;
 use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 use plumeria_tests::program;
 
-/// Connections of one process. A client needs two descriptors while it asks another member, and a
+/// Connections of one process. A client needs up to three descriptors while it looks for the primary, and a
 /// process may have 20,000 on small systems.
 const CONNECTIONS_EACH: u64 = 5000;
 
@@ -27,14 +27,70 @@ pub enum Library {
     Java,
 }
 
-impl Library {
-    /// New connections per second, of all processes together.
-    fn connects_per_s(self) -> u64 {
-        match self {
-            Library::Rust => 1500,
-            Library::Go => 1000,
-            Library::Java => 200,
+/// The clients of a crowd. Each session has one lock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clients {
+    pub(super) library: Library,
+    pub(super) connections: u64,
+    pub(super) sessions_each: u64,
+    pub(super) lease: Duration,
+    /// Outage grace of each session's first lock, or zero.
+    pub(super) grace: Duration,
+    /// Whether the processes have a low priority, because real clients run on other machines.
+    pub(super) gives_way: bool,
+    /// Whether all clients connect at the same moment.
+    pub(super) is_sudden: bool,
+}
+
+impl Clients {
+    /// Clients with a connection each and the priority of the members. They connect one after the other.
+    pub(super) fn new(library: Library, connections: u64, lease: Duration) -> Clients {
+        let grace = Duration::ZERO;
+        Clients { library, connections, sessions_each: 1, lease, grace, gives_way: false, is_sudden: false }
+    }
+
+    /// Time between two new connections, of all processes together.
+    fn spacing_us(&self) -> u64 {
+        match self.library {
+            _ if self.is_sudden => 0,
+            Library::Java => 10_000,
+            _ if self.gives_way => 1000,
+            _ => 2500,
         }
+    }
+
+    fn command(&self, cluster: &Cluster, connections: u64, spacing_us: u64) -> Checked<Command> {
+        let mut command = Command::new("nice");
+        command.arg(format!("-n{}", if self.gives_way { GIVES_WAY } else { 0 }));
+        let (lease_ms, grace_ms) = (self.lease.as_millis(), self.grace.as_millis());
+        let name = match self.library {
+            Library::Go => "crowd-go",
+            Library::Java => "crowd-java",
+            Library::Rust => {
+                command.arg(std::env::current_exe()?).arg("crowd").args([
+                    format!("--endpoints={}", cluster.endpoints().join(",")),
+                    format!("--connections={connections}"),
+                    format!("--sessions-each={}", self.sessions_each),
+                    format!("--lease-ms={lease_ms}"),
+                    format!("--spacing-us={spacing_us}"),
+                    format!("--grace-ms={grace_ms}"),
+                ]);
+                command.args(cluster.certificates().map(|dir| format!("--certificates={}", dir.display())));
+                return Ok(command);
+            }
+        };
+        let Ok(path) = program::beside(name) else {
+            return wrong(format!("{name} is missing: bench/run scale builds it"));
+        };
+        command.arg(path).args([connections.into(), lease_ms, spacing_us.into(), grace_ms].map(|it| it.to_string()));
+        command.env("LOCK_ENDPOINTS", cluster.endpoints().join(",")).env_remove("LOCK_TLS_CLUSTER");
+        for (variable, file) in [("LOCK_TLS_CERT", "lab.crt"), ("LOCK_TLS_KEY", "lab.key"), ("LOCK_TLS_CA", "ca.crt")] {
+            match cluster.certificates() {
+                Some(dir) => command.env(variable, dir.join(file)),
+                None => command.env_remove(variable),
+            };
+        }
+        Ok(command)
     }
 }
 
@@ -51,23 +107,12 @@ struct Process {
 
 impl Crowd {
     /// Opens the sessions, each with one lock. The running program must have the subcommand `crowd`.
-    pub(super) async fn open(
-        cluster: &Cluster,
-        library: Library,
-        connections: u64,
-        sessions_each: u64,
-        lease: Duration,
-    ) -> Checked<(Crowd, Tally)> {
-        let count = connections.div_ceil(CONNECTIONS_EACH);
-        let spacing_us = 1_000_000 * count / library.connects_per_s();
+    pub(super) async fn open(cluster: &Cluster, clients: Clients) -> Checked<(Crowd, Tally)> {
+        let count = clients.connections.div_ceil(CONNECTIONS_EACH);
         let mut crowd = Crowd(Vec::new());
         for number in 0..count {
-            let part = Part { connections: (connections + number) / count, lease, spacing_us };
-            let mut command = match library {
-                Library::Rust => part.in_rust(cluster, sessions_each)?,
-                Library::Go => part.in_program(cluster, "crowd-go")?,
-                Library::Java => part.in_program(cluster, "crowd-java")?,
-            };
+            let connections = (clients.connections + number) / count;
+            let mut command = clients.command(cluster, connections, count * clients.spacing_us())?;
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
             let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
                 return wrong("a process without pipes");
@@ -95,45 +140,5 @@ impl Crowd {
             sum = sum.add(serde_json::from_str(&line).map_err(|error| Failure::Wrong(format!("'{line}': {error}")))?);
         }
         Ok(sum)
-    }
-}
-
-/// The clients of one process.
-struct Part {
-    connections: u64,
-    lease: Duration,
-    /// Time between the starts of two connections.
-    spacing_us: u64,
-}
-
-impl Part {
-    fn in_rust(&self, cluster: &Cluster, sessions_each: u64) -> Checked<Command> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("crowd").args([
-            format!("--endpoints={}", cluster.endpoints().join(",")),
-            format!("--connections={}", self.connections),
-            format!("--sessions-each={sessions_each}"),
-            format!("--lease-ms={}", self.lease.as_millis()),
-            format!("--spacing-us={}", self.spacing_us),
-        ]);
-        command.args(cluster.certificates().map(|dir| format!("--certificates={}", dir.display())));
-        Ok(command)
-    }
-
-    fn in_program(&self, cluster: &Cluster, name: &str) -> Checked<Command> {
-        let Ok(path) = program::beside(name) else {
-            return wrong(format!("{name} is missing: bench/run scale builds it"));
-        };
-        let mut command = Command::new("nice");
-        command.arg(format!("-n{GIVES_WAY}")).arg(path);
-        command.args([self.connections.to_string(), self.lease.as_millis().to_string(), self.spacing_us.to_string()]);
-        command.env("LOCK_ENDPOINTS", cluster.endpoints().join(",")).env_remove("LOCK_TLS_CLUSTER");
-        for (variable, file) in [("LOCK_TLS_CERT", "lab.crt"), ("LOCK_TLS_KEY", "lab.key"), ("LOCK_TLS_CA", "ca.crt")] {
-            match cluster.certificates() {
-                Some(dir) => command.env(variable, dir.join(file)),
-                None => command.env_remove(variable),
-            };
-        }
-        Ok(command)
     }
 }

@@ -12,16 +12,14 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use lock_client::cores::{ClerkThread, on_thread};
 use lock_client::{Builder, LockClient, LockGuard, Mode};
-use rustix::process::setpriority_process;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::sessions::GIVES_WAY;
 use plumeria_tests::lab::client_tls;
 use plumeria_tests::program;
 
 /// Timeout of a connect and of an acquire.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// Sessions that are opened at a time on one connection.
 const OPENING: usize = 8;
 
@@ -40,6 +38,9 @@ pub struct CrowdFlags {
     /// Time between the starts of two connections.
     #[arg(long)]
     spacing_us: u64,
+    /// Outage grace of each session's first lock, or 0.
+    #[arg(long)]
+    grace_ms: u64,
     /// Directory with the files for TLS.
     #[arg(long)]
     certificates: Option<PathBuf>,
@@ -50,7 +51,7 @@ pub struct CrowdFlags {
 pub(super) enum Order {
     /// Acquire a new lock.
     Acquire,
-    /// Check the guard of the first lock. An invalid guard stays invalid.
+    /// Confirm the guard of the first lock. A lost guard stays lost.
     CheckGuard,
 }
 
@@ -99,15 +100,11 @@ struct Holder {
     guard: LockGuard,
 }
 
-/// The work of the process. Its threads have a low priority, because real clients run on other
-/// machines. For the same reason, one thread runs the clerks of all connections.
+/// The work of the process. One thread runs the clerks of all connections.
 ///
 /// # Errors
 /// The system refuses a runtime, or the input is not an order.
 pub fn run_crowd_process(flags: &CrowdFlags) -> Result<(), String> {
-    if let Err(error) = setpriority_process(None, GIVES_WAY) {
-        eprintln!("the sessions' threads do not give way: {error}");
-    }
     let runtime = program::runtime()?;
     let clerks = ClerkThread::start().map_err(|error| error.to_string())?;
     let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), &clerks);
@@ -137,10 +134,10 @@ fn print(tallies: Vec<Tally>) -> Result<(), String> {
 /// Opens the sessions of one connection.
 async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> Vec<(Option<Holder>, Tally)> {
     sleep(Duration::from_micros(flags.spacing_us) * number).await;
-    let first = Holder::open(builder.clone()).await;
+    let first = Holder::open(flags, builder.clone()).await;
     let mut opened = Vec::new();
     if let Some(Holder { client, .. }) = &first.0 {
-        let others = (1..flags.sessions_each).map(|_| Holder::open(builder.clone().share_connection(client)));
+        let others = (1..flags.sessions_each).map(|_| Holder::open(flags, builder.clone().share_connection(client)));
         opened = stream::iter(others).buffer_unordered(OPENING).collect().await;
     }
     opened.push(first);
@@ -148,11 +145,12 @@ async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> 
 }
 
 impl Holder {
-    async fn open(builder: Builder) -> (Option<Holder>, Tally) {
+    async fn open(flags: &CrowdFlags, builder: Builder) -> (Option<Holder>, Tally) {
         let began = Instant::now();
         let opened = async {
             let client = builder.connect().await.map_err(|error| error.to_string())?;
-            let guard = acquire(&client, "held").await?;
+            let mut guard = acquire(&client, "held").await?;
+            guard.set_outage_grace(Duration::from_millis(flags.grace_ms));
             Ok(Holder { client, guard })
         };
         let opened = opened.await;
@@ -164,8 +162,7 @@ impl Holder {
         let began = Instant::now();
         let result = match order {
             Order::Acquire => acquire(&self.client, &format!("round-{round}")).await.map(drop),
-            Order::CheckGuard if self.guard.is_valid() => Ok(()),
-            Order::CheckGuard => Err("the guard is invalid".to_owned()),
+            Order::CheckGuard => self.guard.confirm().await.map_err(|loss| format!("the guard is lost: {loss:?}")),
         };
         Tally::of(&result, began.elapsed())
     }

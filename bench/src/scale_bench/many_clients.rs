@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::crowd::{Crowd, Library};
+use super::crowd::{Clients, Crowd, Library};
 use super::crowd_process::{Order, Tally};
 use super::outage::{Change, anywhere};
 use super::probe::{Latencies, ms};
@@ -37,7 +37,6 @@ pub struct ManyClients {
     sessions_each: u64,
     /// Value of the members' `--max-connections`.
     limit: Option<u64>,
-    has_tls: bool,
     failures: &'static [Change],
     /// Number of times for each kind of failure.
     times: u64,
@@ -53,16 +52,10 @@ impl ManyClients {
             connections: clients,
             sessions_each: 1,
             limit: None,
-            has_tls: false,
             failures: &[Change::Kill, Change::Hang],
             times: 5,
             served_within: Duration::from_secs(5),
         }
-    }
-
-    /// The same with TLS. Its handshakes take more time than the rest of a reconnect.
-    pub fn with_tls(clients: u64) -> ManyClients {
-        ManyClients { has_tls: true, ..ManyClients::own_connections(clients) }
     }
 
     /// The same failures with a thousand sessions on each connection.
@@ -107,7 +100,6 @@ impl ManyClients {
     fn title(&self) -> String {
         let size = match self.limit {
             Some(limit) => format!("{} clients with a limit of {limit}", self.connections),
-            None if self.has_tls => format!("{} clients with TLS", self.connections),
             None if self.sessions_each == 1 => format!("{} clients", self.connections),
             None => format!("{} sessions on {} connections", self.sessions(), self.connections),
         };
@@ -122,12 +114,13 @@ impl ManyClients {
 pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut impl FnMut(Outcome)) -> Checked<()> {
     let mut cluster = start(&scale.server, scale.log_mib, |cluster| {
         case.limit.into_iter().for_each(|limit| cluster.add_flag(&format!("--max-connections={limit}")));
-        if case.has_tls { cluster.secure() } else { Ok(()) }
+        Ok(())
     })?;
     cluster.agree(&anywhere()).await?;
     let began = Instant::now();
-    let (mut crowd, opened) =
-        Crowd::open(&cluster, case.library, case.connections, case.sessions_each, scale.lease).await?;
+    let clients = Clients::new(case.library, case.connections, scale.lease);
+    let clients = Clients { sessions_each: case.sessions_each, gives_way: true, ..clients };
+    let (mut crowd, opened) = Crowd::open(&cluster, clients).await?;
     report(admission(case, &opened, began.elapsed()));
     let mut disturbed = Instant::now();
     if case.sessions_each > 1 {
@@ -180,7 +173,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
 }
 
 /// Latest view that one of these members knows.
-async fn view(cluster: &Cluster, members: &[u64]) -> u64 {
+pub(super) async fn view(cluster: &Cluster, members: &[u64]) -> u64 {
     let statuses = futures::future::join_all(members.iter().map(|id| cluster.status(*id))).await;
     statuses.into_iter().filter_map(|status| Some(status?.view?.id)).max().unwrap_or_default()
 }
@@ -216,6 +209,6 @@ async fn idle(scale: &Scale, case: &ManyClients, cluster: &Cluster) -> Checked<O
     ))
 }
 
-fn failures(tally: &Tally) -> String {
+pub(super) fn failures(tally: &Tally) -> String {
     tally.example.as_ref().map(|why| format!("; {} failed, for example: {why}", tally.failed)).unwrap_or_default()
 }

@@ -1,8 +1,8 @@
 //! Measures a cluster of three with many clients, and with many locks.
 //!
-//! **Many clients.** Each case of `many_clients.rs` has goals. Its load is the client that ships, in
-//! several processes (`crowd.rs`, `crowd_process.rs`). `one_client.rs` checks that a single client
-//! is as fast as in an earlier release.
+//! **Many clients.** Each case of `many_clients.rs` and `tls_crowds.rs` has goals. Its load is the
+//! client that ships, in several processes (`crowd.rs`, `crowd_process.rs`). `one_client.rs` checks
+//! that a single client is as fast as in an earlier version.
 //!
 //! **Many locks.** The cluster is filled by many sessions (`sessions.rs`). The benchmark reads the memory of
 //! the members and the CPU time of idle sessions from the system (`usage.rs`). Then one client
@@ -32,6 +32,7 @@ mod run;
 mod sessions;
 mod table;
 mod teams;
+mod tls_crowds;
 mod usage;
 
 pub use crowd::Library;
@@ -41,3 +42,4 @@ pub use one_client::run_one_client;
 pub use run::{Scale, run_scale};
 pub use table::{Outcome, Row, goal_table, page_with, table};
 pub use teams::run_teams;
+pub use tls_crowds::{run_cold, run_rush, run_tls};

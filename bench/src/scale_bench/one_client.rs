@@ -61,11 +61,11 @@ pub async fn run_one_client(scale: &Scale, former: &Path, new: &Path) -> Checked
         format!("{ratio:.2} ×; {now:.0} /s (former release: {before:.0} /s)"),
         ratio >= 1.0 - TOLERANCE,
     );
-    let (before, now, _) = medians(|figures| figures.fail_over_gap_ms);
+    let (before, now, ratio) = medians(|figures| figures.fail_over_gap_ms);
     let fail_over = Outcome::new(
         "one client, SIGKILL of the primary",
         format!("served within {GAP_MAX_MS} ms"),
-        format!("{now:.0} ms (former release: {before:.0} ms)"),
+        format!("{ratio:.2} ×; {now:.0} ms (former release: {before:.0} ms)"),
         now <= GAP_MAX_MS,
     );
     Ok(vec![latency, hand_overs, fail_over])

@@ -51,7 +51,7 @@ pub(super) async fn memory_bytes(cluster: &Cluster, id: u64) -> Checked<u64> {
 }
 
 /// User and system time of a member.
-fn cpu_time(cluster: &Cluster, id: u64) -> Checked<Duration> {
+pub(super) fn cpu_time(cluster: &Cluster, id: u64) -> Checked<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid(cluster, id)?))?;
     // After the process name, which may contain anything, fields 12 and 13 are utime and stime in
     // ticks.
@@ -61,6 +61,15 @@ fn cpu_time(cluster: &Cluster, id: u64) -> Checked<Duration> {
         (Some(user), Some(system)) => Ok(Duration::from_millis((user + system) * TICK_MS)),
         _ => Err(Failure::Wrong(format!("the system's account of a process is not understood: {stat}"))),
     }
+}
+
+/// TCP connections that this network namespace has accepted so far. Each TLS handshake needs one.
+pub(super) fn accepted_connections() -> Checked<u64> {
+    let counters = std::fs::read_to_string("/proc/net/snmp")?;
+    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let mut columns = lines.next().into_iter().flatten().zip(lines.next().into_iter().flatten());
+    let count = columns.find(|(name, _)| *name == "PassiveOpens").and_then(|(_, count)| count.parse().ok());
+    count.ok_or_else(|| Failure::Wrong("the system does not count accepted connections".into()))
 }
 
 fn pid(cluster: &Cluster, id: u64) -> Checked<u32> {

@@ -1,7 +1,7 @@
 // Command crowd runs many clients with one lock each, for bench/run scale.
 // bench/src/scale_bench/crowd_process.rs describes its input and output.
 //
-// Usage: crowd CLIENTS LEASE_MS SPACING_US
+// Usage: crowd CLIENTS LEASE_MS SPACING_US GRACE_MS
 //
 // The addresses and the files for TLS come from the variables of lockctl.
 package main
@@ -21,7 +21,7 @@ import (
 )
 
 // Timeout of a connect and of an acquire.
-const answerMax = 30 * time.Second
+const answerMax = 120 * time.Second
 
 type holder struct {
 	number int
@@ -39,9 +39,9 @@ type tally struct {
 }
 
 func main() {
-	var clients, leaseMs, spacingUs int
-	if _, err := fmt.Sscan(strings.Join(os.Args[1:], " "), &clients, &leaseMs, &spacingUs); err != nil {
-		log.Fatal("usage: crowd CLIENTS LEASE_MS SPACING_US")
+	var clients, leaseMs, spacingUs, graceMs int
+	if _, err := fmt.Sscan(strings.Join(os.Args[1:], " "), &clients, &leaseMs, &spacingUs, &graceMs); err != nil {
+		log.Fatal("usage: crowd CLIENTS LEASE_MS SPACING_US GRACE_MS")
 	}
 	config := plumeria.Config{
 		Lease: time.Duration(leaseMs) * time.Millisecond, ConnectTimeout: answerMax, Logf: func(string, ...any) {},
@@ -52,7 +52,7 @@ func main() {
 	}
 	execute(all, time.Duration(spacingUs)*time.Microsecond, func(h *holder) (err error) {
 		if h.client, err = plumeria.Connect(context.Background(), config); err == nil {
-			h.guard, err = h.acquire("held")
+			h.guard, err = h.acquire("held", plumeria.OutageGrace(time.Duration(graceMs)*time.Millisecond))
 		}
 		return err
 	})
@@ -70,17 +70,17 @@ func main() {
 				return err
 			})
 		case `"CheckGuard"`:
-			execute(holders, 0, func(h *holder) error { return h.guard.Err() })
+			execute(holders, 0, func(h *holder) error { return h.guard.Confirm(context.Background()) })
 		default:
 			log.Fatalf("'%s' is not an order", lines.Text())
 		}
 	}
 }
 
-func (h *holder) acquire(prefix string) (*plumeria.Guard, error) {
+func (h *holder) acquire(prefix string, options ...plumeria.Option) (*plumeria.Guard, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), answerMax)
 	defer cancel()
-	return h.client.Acquire(ctx, fmt.Sprintf("%s/%d-%d", prefix, os.Getpid(), h.number))
+	return h.client.Acquire(ctx, fmt.Sprintf("%s/%d-%d", prefix, os.Getpid(), h.number), options...)
 }
 
 // execute starts the work of one holder per spacing, and prints the tally when all have finished.

@@ -24,7 +24,7 @@ import org.example.plumeria.Plumeria;
  */
 public final class Crowd {
     /** Timeout of a connect and of an acquire. */
-    private static final Duration ANSWER_MAX = Duration.ofSeconds(30);
+    private static final Duration ANSWER_MAX = Duration.ofSeconds(120);
 
     private static final AtomicLong NAMES = new AtomicLong();
 
@@ -32,21 +32,22 @@ public final class Crowd {
 
     private Crowd() {}
 
-    /** Takes the number of clients, their lease in ms, and the time between two connects in microseconds. */
+    /** Takes the number of clients, their lease, the time between two connects, and the outage grace. */
     public static void main(String[] arguments) throws IOException, InterruptedException {
-        if (arguments.length != 3) {
-            throw new IllegalArgumentException("usage: Crowd CLIENTS LEASE_MS SPACING_US");
+        if (arguments.length != 4) {
+            throw new IllegalArgumentException("usage: Crowd CLIENTS LEASE_MS SPACING_US GRACE_MS");
         }
         Builder builder = Plumeria.builder()
                 .name("crowd")
                 .lease(Duration.ofMillis(Long.parseLong(arguments[1])))
                 .connectTimeout(ANSWER_MAX);
+        Duration grace = Duration.ofMillis(Long.parseLong(arguments[3]));
         Queue<Holder> holders = new ConcurrentLinkedQueue<>();
         Tally opened = new Tally();
         for (int left = Integer.parseInt(arguments[0]); left > 0; left--) {
             opened.add(builder.connectAsync()
-                    .thenCompose(
-                            client -> acquire(client).thenAccept(guard -> holders.add(new Holder(client, guard)))));
+                    .thenCompose(client ->
+                            acquire(client, grace).thenAccept(guard -> holders.add(new Holder(client, guard)))));
             TimeUnit.MICROSECONDS.sleep(Long.parseLong(arguments[2]));
         }
         opened.print();
@@ -64,15 +65,24 @@ public final class Crowd {
 
     private static CompletableFuture<?> execute(String order, Holder holder) {
         return switch (order) {
-            case "\"Acquire\"" -> acquire(holder.client());
+            case "\"Acquire\"" -> acquire(holder.client(), Duration.ZERO);
             case "\"CheckGuard\"" ->
-                CompletableFuture.completedFuture(holder.guard()).thenAccept(Guard::check);
+                CompletableFuture.completedFuture(holder.guard()).thenAccept(Crowd::confirm);
             default -> throw new IllegalArgumentException("'" + order + "' is not an order");
         };
     }
 
-    private static CompletableFuture<Guard> acquire(Plumeria client) {
+    private static void confirm(Guard guard) {
+        try {
+            guard.confirm();
+        } catch (InterruptedException e) {
+            throw new IllegalStateException(e);
+        }
+    }
+
+    private static CompletableFuture<Guard> acquire(Plumeria client, Duration grace) {
         return client.request(ProcessHandle.current().pid() + "/" + NAMES.incrementAndGet())
+                .outageGrace(grace)
                 .acquireAsync(ANSWER_MAX);
     }
 

@@ -1,0 +1,198 @@
+//! Many clients with TLS and access rules. Each has a connection and a lock, and the priority of the members.
+//!
+//! After each disturbance, each client acquires a new lock. The benchmark counts all accepted connections until the
+//! next disturbance, which is an upper bound for the handshakes.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tempfile::NamedTempFile;
+use tokio::time::sleep;
+
+use super::crowd::{Clients, Crowd, Library};
+use super::crowd_process::Order;
+use super::many_clients::{failures, view};
+use super::outage::{Change, anywhere};
+use super::probe::Latencies;
+use super::run::{REPLICAS, Scale, start};
+use super::table::Outcome;
+use super::usage::{Idle, accepted_connections, cpu_time, memory_bytes};
+use plumeria_tests::lab::{Blow, Checked, Cluster};
+
+const RULES: &str = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']";
+/// The pause between two failures grows by this time for each client, so that all open their spare connection.
+const PAUSE_EACH: Duration = Duration::from_micros(4500);
+/// Longest CPU measurement. With the default lease, each session is renewed twice in this time.
+const WATCH_MAX: Duration = Duration::from_secs(6);
+const HANDSHAKES_MAX: f64 = 1.1;
+const GRACE: Duration = Duration::from_secs(600);
+/// Time between two failovers in quick succession.
+const SECOND_FAILURE: Duration = Duration::from_secs(5);
+
+/// A cluster and the clients that hold locks in it.
+struct Stage {
+    cluster: Cluster,
+    crowd: Crowd,
+    holders: u64,
+    title: String,
+    /// Memory of the first primary without clients.
+    empty_bytes: u64,
+    _rules: NamedTempFile,
+}
+
+impl Stage {
+    async fn open(scale: &Scale, clients: Clients, report: &mut impl FnMut(Outcome)) -> Checked<Stage> {
+        let rules = NamedTempFile::new()?;
+        std::fs::write(rules.path(), RULES)?;
+        let cluster = start(&scale.server, scale.log_mib, |cluster| {
+            cluster.add_flag(&format!("--access-rules={}", rules.path().display()));
+            cluster.secure()
+        })?;
+        let empty_bytes = memory_bytes(&cluster, cluster.agree(&anywhere()).await?.primary).await?;
+        let (crowd, opened) = Crowd::open(&cluster, clients).await?;
+        let title = format!("{} clients with TLS in {:?}", clients.connections, clients.library);
+        let figure = format!("{} hold a lock{}", opened.succeeded, failures(&opened));
+        report(Outcome::new(format!("{title}, start"), "all get a lock", figure, opened.failed == 0));
+        Ok(Stage { cluster, crowd, holders: opened.succeeded.max(1), title, empty_bytes, _rules: rules })
+    }
+
+    /// Waits until all members serve and all clients have their spare connection. Returns the primary.
+    async fn settle(&self, scale: &Scale) -> Checked<u64> {
+        self.cluster.agree(&anywhere()).await?;
+        sleep(scale.pause + PAUSE_EACH.mul_f64(self.holders as f64)).await;
+        Ok(self.cluster.agree(&anywhere()).await?.primary)
+    }
+
+    fn each(&self, total: f64) -> f64 {
+        total / self.holders as f64
+    }
+
+    async fn idle(&self, scale: &Scale, primary: u64) -> Checked<Outcome> {
+        let kib = async |id| {
+            let bytes = memory_bytes(&self.cluster, id).await?.saturating_sub(self.empty_bytes);
+            Checked::Ok(self.each(bytes as f64 / 1024.0))
+        };
+        let share = Idle::watch(&self.cluster, primary, scale.watch.min(WATCH_MAX)).await?.share;
+        let figure = format!(
+            "for each client {:.0} µs of CPU time per second and {:.0} KiB; the successor has {:.0} KiB",
+            self.each(share * 1e6),
+            kib(primary).await?,
+            kib(primary % REPLICAS + 1).await?
+        );
+        Ok(Outcome::new(format!("{}, idle primary", self.title), "less than a core", figure, share < 1.0))
+    }
+
+    async fn fail_over(&mut self, scale: &Scale, change: Change, times: u64) -> Checked<Outcome> {
+        let (mut took, mut cpu_times, mut dials, mut views, mut failed) = (Vec::new(), Vec::new(), 0, 0, String::new());
+        for _ in 0..times {
+            let before = self.cluster.agree(&anywhere()).await?;
+            let others: Vec<u64> = (1..=REPLICAS).filter(|id| *id != before.primary).collect();
+            let cpu_before = others.iter().map(|id| cpu_time(&self.cluster, *id)).collect::<Checked<Vec<_>>>()?;
+            let (began, accepted) = (Instant::now(), accepted_connections()?);
+            self.cluster.signal(before.primary, if change == Change::Kill { Signal::KILL } else { Signal::STOP })?;
+            failed += &failures(&self.crowd.execute(Order::Acquire).await?);
+            took.push(began.elapsed());
+            let used = others.iter().zip(cpu_before).map(|(id, before)| Ok(cpu_time(&self.cluster, *id)? - before));
+            cpu_times.extend(used.collect::<Checked<Vec<_>>>()?.into_iter().max());
+            views = views.max(view(&self.cluster, &others).await.saturating_sub(before.view));
+            if change == Change::Kill {
+                self.cluster.ended(before.primary).await?;
+                self.cluster.launch(before.primary)?;
+            } else {
+                self.cluster.signal(before.primary, Signal::CONT)?;
+            }
+            self.settle(scale).await?;
+            let accepted = accepted_connections()? - accepted;
+            eprintln!("{}: served after {:.1?}, {accepted} connections", change.name(), took[took.len() - 1]);
+            dials = dials.max(accepted);
+        }
+        let (dials, cpu_time) = (self.each(dials as f64), Latencies::new(cpu_times).longest());
+        let figure = format!(
+            "served after {}; at most {dials:.2} handshakes and {:.0} µs of the new primary for each client; \
+             view changes: {views}{failed}",
+            Latencies::new(took).middle_and_worst(),
+            self.each(cpu_time.as_secs_f64() * 1e6),
+        );
+        let goal = format!("at most {HANDSHAKES_MAX} handshakes for each client");
+        let met = failed.is_empty() && dials <= HANDSHAKES_MAX;
+        Ok(Outcome::new(format!("{}, {}", self.title, change.name()), goal, figure, met))
+    }
+
+    /// Checks the guards. Only renewals after the disturbance can have kept them.
+    async fn kept(&mut self, scale: &Scale, when: &str, disturbed: Instant, details: &str) -> Checked<Outcome> {
+        sleep(scale.lease.saturating_sub(disturbed.elapsed())).await;
+        let lost = self.crowd.execute(Order::CheckGuard).await?.failed;
+        let figure = format!("{lost} of {} lost{details}", self.holders);
+        Ok(Outcome::new(format!("{}, {when}", self.title), "no lock is lost", figure, lost == 0))
+    }
+
+    /// Waits until the clients are served after a disturbance, and checks their guards.
+    async fn recovered(&mut self, scale: &Scale, when: &str, accepted: u64) -> Checked<Outcome> {
+        let began = Instant::now();
+        let served = self.crowd.execute(Order::Acquire).await?;
+        let dials = self.each((accepted_connections()? - accepted) as f64);
+        let details =
+            format!("; served after {:.1?}, {dials:.2} handshakes each{}", began.elapsed(), failures(&served));
+        let outcome = self.kept(scale, when, began, &details).await?;
+        Ok(Outcome { met: outcome.met && served.failed == 0, ..outcome })
+    }
+}
+
+/// Kills and stops the primary, each `scale.kills` times. The locks have no outage grace.
+///
+/// # Errors
+/// A process failed, or the members do not agree on a view. A missed goal is not an error.
+pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+    let mut stage = Stage::open(scale, Clients::new(library, count, scale.lease), report).await?;
+    let primary = stage.settle(scale).await?;
+    report(stage.idle(scale, primary).await?);
+    for change in [Change::Kill, Change::Hang].into_iter().filter(|_| scale.kills > 0) {
+        report(stage.fail_over(scale, change, scale.kills).await?);
+    }
+    report(stage.kept(scale, "at the end", Instant::now(), "").await?);
+    Ok(())
+}
+
+/// Kills two primaries in quick succession, and later all members. The locks have an outage grace.
+///
+/// # Errors
+/// See [`run_tls`].
+pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+    let clients = Clients { grace: GRACE, ..Clients::new(library, count, scale.lease) };
+    let mut stage = Stage::open(scale, clients, report).await?;
+    let (first, accepted) = (stage.settle(scale).await?, accepted_connections()?);
+    stage.cluster.stop(first, Blow::Kill).await?;
+    stage.cluster.launch(first)?;
+    sleep(SECOND_FAILURE).await;
+    let second = stage.cluster.agree(&anywhere()).await?.primary;
+    stage.cluster.stop(second, Blow::Kill).await?;
+    stage.cluster.launch(second)?;
+    report(stage.recovered(scale, "two failovers", accepted).await?);
+    let accepted = accepted_connections()?;
+    (1..=REPLICAS).try_for_each(|id| stage.cluster.send(id, Blow::Kill))?;
+    for id in 1..=REPLICAS {
+        stage.cluster.ended(id).await?;
+    }
+    sleep(scale.pause).await;
+    (1..=REPLICAS).try_for_each(|id| stage.cluster.launch(id))?;
+    report(stage.recovered(scale, "restart of all members", accepted).await?);
+    Ok(())
+}
+
+/// A third of the clients hold locks without an outage grace, and the others connect at the same moment.
+///
+/// # Errors
+/// See [`run_tls`].
+pub async fn run_rush(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+    let mut stage = Stage::open(scale, Clients::new(library, count.div_ceil(3), scale.lease), report).await?;
+    stage.settle(scale).await?;
+    let clients = Clients { is_sudden: true, ..Clients::new(library, count - count.div_ceil(3), scale.lease) };
+    let (began, accepted) = (Instant::now(), accepted_connections()?);
+    let (_newcomers, opened) = Crowd::open(&stage.cluster, clients).await?;
+    let dials = (accepted_connections()? - accepted) as f64 / clients.connections as f64;
+    let (served, took) = (opened.succeeded, began.elapsed());
+    let details = format!("; {served} are served after {took:.1?}, {dials:.2} handshakes each{}", failures(&opened));
+    let outcome = stage.kept(scale, &format!("{} new ones at once", clients.connections), began, &details).await?;
+    report(Outcome { met: outcome.met && opened.failed == 0, ..outcome });
+    Ok(())
+}
