@@ -1,7 +1,7 @@
 //! The listening socket: reads the hello of each connection, and accepts or refuses it.
 //!
 //! Why it is right: the number of connections is limited from the moment they are accepted. A
-//! connection has to say what it is for within [`HELLO_TIMEOUT`], or twice that with TLS.
+//! caller has [`HELLO_TIMEOUT`] for its hello, and for each of its two messages in a TLS handshake.
 //! With TLS, nothing is read before the certificate is checked. Some connections are reserved for
 //! members, so clients cannot use up all of them. If the task of a connection panics, it ends only
 //! that connection: tarpc, for example, panics at a deadline that overflows. All connections
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rsm::{Handle, PeerError};
 use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinSet;
-use wire::{Connection, HELLO_TIMEOUT, Hello, HelloError, Listener, Role, Tls, Welcome};
+use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listener, Role, Tls, Welcome};
 
 use crate::standby::{Turns, new_primary};
 use crate::status::MemberWatch;
@@ -33,6 +33,9 @@ const DESCRIPTORS_RESERVED: usize = 64;
 /// Most connections that are accepted before other tasks run. When all clients reconnect, the
 /// requests of a group can share one flush. A larger group would delay the messages of members.
 const ACCEPTS_AT_ONCE: u64 = 8;
+/// The same with TLS. Clients then wait in the queue of handshakes, and a member must not wait behind them in the
+/// system's queue.
+const TLS_ACCEPTS_AT_ONCE: u64 = 64;
 /// Pause after the system refused to accept a connection, for example because no file descriptor is
 /// left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -71,6 +74,7 @@ pub(crate) struct Edge<C> {
     watch: Arc<MemberWatch>,
     counters: Arc<ConnectionCounters>,
     tls: Option<Tls>,
+    handshakes: HandshakeQueue,
     clients: Arc<C>,
     /// Open connections.
     open: AtomicUsize,
@@ -123,7 +127,7 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
                     } else {
                         edge.counters.turned_away(TurnedAway::Full);
                     }
-                    if number.is_multiple_of(ACCEPTS_AT_ONCE) {
+                    if number.is_multiple_of(if edge.tls.is_some() { TLS_ACCEPTS_AT_ONCE } else { ACCEPTS_AT_ONCE }) {
                         tokio::task::yield_now().await;
                     }
                 }
@@ -153,8 +157,9 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc
     let mut connection = match &edge.tls {
         None => connection,
         // Boxed, so that the task does not keep the memory of the handshake.
-        Some(tls) => match Box::pin(connection.secured(tls)).await {
-            Ok(connection) => connection,
+        Some(tls) => match Box::pin(connection.secured_in_turn(tls, Some(&edge.handshakes))).await {
+            Ok(Some(connection)) => connection,
+            Ok(None) => return tracing::debug!(%peer, "a client has gone before its handshake"),
             Err(problem) => return edge.refused_by_tls(&peer, &problem),
         },
     };
@@ -203,6 +208,7 @@ impl<C: Clients> Edge<C> {
             watch: Arc::clone(member.watch()),
             counters: Arc::clone(member.counters()),
             tls,
+            handshakes: HandshakeQueue::default(),
             clients,
             open: AtomicUsize::new(0),
             last_refusal: Mutex::new(None),

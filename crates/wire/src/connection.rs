@@ -1,6 +1,7 @@
 //! An open connection, over TCP or a local socket, with or without TLS.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
@@ -18,7 +19,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::descriptors::high_copy;
 use crate::read_share::{ReadShare, SharedReader};
 use crate::tls::{Tls, is_valid_for, list, names, uris};
-use crate::{HELLO_TIMEOUT, Hello, HelloError, Welcome, handshake};
+use crate::{HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Welcome, handshake};
 
 /// Idle time before the first probe, and time between two probes. A dead host must free its socket,
 /// because the number of sockets is limited.
@@ -72,6 +73,14 @@ impl Socket {
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
         Ok(Socket::Tcp(stream))
+    }
+
+    /// Whether the other side has closed the connection, and all its bytes are read.
+    pub(crate) fn has_ended(&self) -> bool {
+        match socket2::SockRef::from(self).peek(&mut [MaybeUninit::uninit()]) {
+            Ok(bytes) => bytes == 0,
+            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+        }
     }
 
     fn take_high_number(&mut self) -> io::Result<()> {
@@ -167,15 +176,20 @@ impl Connection {
         }
     }
 
-    /// Makes the TLS handshake on the listening side, before anything else is read. It takes at
-    /// most [`HELLO_TIMEOUT`].
+    /// Makes the TLS handshake on the listening side, before anything else is read. It waits at
+    /// most [`HELLO_TIMEOUT`] for each of the caller's two messages.
     ///
     /// # Errors
     /// One line says why the caller was refused. The caller gets a TLS alert.
     pub async fn secured(self, tls: &Tls) -> Result<Self, String> {
-        let Stream::Plain(socket) = self.stream else { return Ok(self) };
-        let handshake = tokio::time::timeout(HELLO_TIMEOUT, handshake::accept(tls, socket)).await;
-        handshake.unwrap_or_else(|_| Err(format!("no TLS handshake within {HELLO_TIMEOUT:?}"))).map(Connection::secure)
+        self.secured_in_turn(tls, None).await?.ok_or_else(|| "the caller has gone".to_owned())
+    }
+
+    /// Like [`Connection::secured`], but a client waits in the queue first. Returns `None` if it has gone in that time.
+    #[doc(hidden)]
+    pub async fn secured_in_turn(self, tls: &Tls, queue: Option<&HandshakeQueue>) -> Result<Option<Self>, String> {
+        let Stream::Plain(socket) = self.stream else { return Ok(Some(self)) };
+        Ok(handshake::accept(tls, socket, queue).await?.map(Connection::secure))
     }
 
     /// Returns whether the other side showed a certificate for this name.
@@ -267,7 +281,13 @@ fn limited<T>(
 
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match self.socket() {
+        self.socket().as_fd()
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
             Socket::Tcp(stream) => stream.as_fd(),
             Socket::Unix(stream) => stream.as_fd(),
         }

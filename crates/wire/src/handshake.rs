@@ -8,30 +8,64 @@ use std::io;
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
+use rustls::server::Acceptor;
 use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose, InvalidMessage};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio::time::timeout;
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::tls::{Expected, Tls};
+use crate::connection::Socket;
+use crate::tls::{Expected, Tls, is_member_name};
+use crate::{HELLO_TIMEOUT, HandshakeQueue};
 
 /// Longest time for which a refused caller's bytes are read.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
 
-/// Makes the handshake of the listening side. An error is one line about the caller.
-pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(tls: &Tls, stream: S) -> Result<TlsStream<S>, String> {
-    match TlsAcceptor::from(tls.sides().server).accept(stream).into_fallible().await {
-        Ok(stream) => Ok(stream.into()),
-        Err((error, mut stream)) => {
-            let linger = async {
-                stream.shutdown().await?;
-                tokio::io::copy(&mut stream.take(LINGER_MAX_BYTES), &mut tokio::io::sink()).await
-            };
-            // The caller is refused even if the alert does not arrive.
-            drop(tokio::time::timeout(LINGER, linger).await);
-            Err(reason(&error, "the caller's certificate"))
+/// Makes the handshake of the listening side. A client first waits for a place in the queue. Returns `None` if it
+/// has gone in that time. An error is one line about the caller.
+pub(crate) async fn accept(
+    tls: &Tls,
+    socket: Socket,
+    queue: Option<&HandshakeQueue>,
+) -> Result<Option<TlsStream<Socket>>, String> {
+    let too_late = |_| format!("no TLS handshake within {HELLO_TIMEOUT:?}");
+    let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
+    let start = match timeout(HELLO_TIMEOUT, &mut acceptor).await.map_err(too_late)? {
+        Ok(start) => start,
+        Err(error) => return Err(refuse(&error, acceptor.take_io()).await),
+    };
+    // Members do not wait behind clients. A caller that falsely uses their name gains only time.
+    let is_member = start.client_hello().server_name().is_some_and(is_member_name);
+    let place = match queue.filter(|_| !is_member) {
+        None => None,
+        Some(queue) => {
+            let Some(place) = queue.place(|| start.io.has_ended()).await else { return Ok(None) };
+            Some(place)
         }
+    };
+    let handshake = timeout(HELLO_TIMEOUT, start.into_stream(tls.sides().server).into_fallible());
+    let result = match place {
+        Some(place) => place.during(handshake).await,
+        None => handshake.await,
+    };
+    match result.map_err(too_late)? {
+        Ok(stream) => Ok(Some(stream.into())),
+        Err((error, socket)) => Err(refuse(&error, Some(socket)).await),
     }
+}
+
+/// Lets the alert arrive, and returns the reason.
+async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
+    if let Some(mut socket) = socket {
+        let linger = async {
+            socket.shutdown().await?;
+            tokio::io::copy(&mut socket.take(LINGER_MAX_BYTES), &mut tokio::io::sink()).await
+        };
+        // The caller is refused even if the alert does not arrive.
+        drop(timeout(LINGER, linger).await);
+    }
+    reason(error, "the caller's certificate")
 }
 
 /// Makes the handshake of the dialling side. An error is one line about the other side.

@@ -31,7 +31,8 @@
 //! - Certificates are checked when a connection is made. An open connection may outlive its
 //!   certificate, and there are no revocation lists.
 //! - Both ends must have the same [`VERSION`].
-//! - A listener waits [`HELLO_TIMEOUT`] for the TLS handshake, so round trips must be shorter.
+//! - A listener waits [`HELLO_TIMEOUT`] for each message of the TLS handshake, so round trips must
+//!   be shorter.
 #![forbid(unsafe_code)]
 
 #[cfg(not(unix))]
@@ -45,6 +46,7 @@ mod dial;
 mod endpoint;
 mod greetings;
 mod handshake;
+mod handshake_queue;
 mod hello;
 pub mod input;
 mod listener;
@@ -62,6 +64,8 @@ pub use connection::Connection;
 pub use dial::{DialError, dial, dial_resuming, dial_with};
 pub use endpoint::{Endpoint, EndpointError};
 pub use greetings::Greetings;
+#[doc(hidden)]
+pub use handshake_queue::HandshakeQueue;
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use read_share::ReadShare;

@@ -241,6 +241,11 @@ pub fn member_name(member: u64, cluster: &str) -> String {
     format!("member-{member}.{cluster}")
 }
 
+/// Whether this is a result of [`member_name`], which only members expect in a dial.
+pub(crate) fn is_member_name(name: &str) -> bool {
+    name.starts_with("member-")
+}
+
 /// Returns the name that each member's certificate contains for clients.
 pub fn any_member_name(cluster: &str) -> String {
     format!("member.{cluster}")

@@ -230,6 +230,30 @@ fn the_timeout_of_a_dial_applies_to_each_round_trip() {
 }
 
 #[test]
+fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() {
+    run(async {
+        let ca = ca("ours");
+        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
+        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
+        let at = Endpoint::Tcp(listener.address().expect("a port").to_string());
+        let queue = crate::HandshakeQueue::default();
+        let secured = async || {
+            let connection = listener.accept().await.expect("a connection");
+            connection.secured_in_turn(&member, Some(&queue)).await.expect("no refusal").is_some()
+        };
+        let dial = async |expected, limit| drop(dial_with(Some((&member, expected)), &at, &HELLO, limit).await);
+        let places = queue.fill();
+        assert!(tokio::join!(secured(), dial(Expected::Member(1), DEADLINE)).0);
+        let impatient = async {
+            dial(Expected::AnyMember, Duration::from_millis(500)).await;
+            drop(places);
+        };
+        assert!(!tokio::join!(secured(), impatient).0);
+        assert!(tokio::join!(secured(), dial(Expected::AnyMember, DEADLINE)).0);
+    });
+}
+
+#[test]
 fn a_client_certificate_with_a_members_names_cannot_serve() {
     run(async {
         let ca = ca("ours");
