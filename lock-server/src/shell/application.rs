@@ -67,6 +67,8 @@ pub(crate) struct Serving {
     pub(crate) term: u64,
     /// Number of sessions at its beginning.
     pub(crate) sessions: usize,
+    /// Last op at its beginning. The sessions of that time have no greater id.
+    pub(crate) op: u64,
 }
 
 /// The receivers of effects.
@@ -263,8 +265,9 @@ impl Application for LockApplication {
         self.end_replay(true);
         self.machine.set_serving(true);
         self.terms += 1;
-        let serving = Serving { since: RawTime::now(), term: self.terms, sessions: self.machine.session_count() };
-        tracing::info!(op = self.machine.applied(), sessions = self.machine.session_count(), "serving");
+        let (op, sessions) = (self.machine.applied(), self.machine.session_count());
+        let serving = Serving { since: RawTime::now(), term: self.terms, sessions, op };
+        tracing::info!(op, sessions, "serving");
         if let Some(wait) = self.machine.waits_after_restore() {
             tracing::warn!(
                 ?wait,

@@ -24,8 +24,9 @@ use crate::shell::application::{LockApplication, Pulse, Serving};
 const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 
 /// Most keep-alives that are answered before other tasks run. Each answer may be a write to another
-/// connection, and thousands of them would delay the messages of members.
-const ANSWERS_AT_ONCE: usize = 64;
+/// connection, and thousands of them would delay the messages of members. With too few, the
+/// TLS handshakes of each turn would leave no time for the keep-alives of a large cluster.
+const ANSWERS_AT_ONCE: usize = 256;
 
 /// The answer to a keep-alive, with the version of its session's waits.
 pub(crate) type Answer = Result<(Renewal, Option<WaitsVersion>), Refusal>;
@@ -46,6 +47,13 @@ impl KeepAlives {
     /// Counts a request of any kind.
     pub(crate) fn hear(&self) {
         self.heard.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A new connection has proved that this session is its own.
+    pub(crate) fn on_attached(&self, session: SessionId, serving: Option<Serving>) {
+        if let Some(serving) = serving.filter(|serving| session.0 <= serving.op) {
+            self.core.lock().on_return(serving.sessions);
+        }
     }
 
     /// Adds a keep-alive to the next tick.

@@ -27,6 +27,7 @@ mod change_log;
 pub mod commands;
 mod raw_time;
 mod retryer;
+mod returns;
 mod revoker;
 mod ticker;
 

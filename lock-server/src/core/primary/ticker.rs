@@ -13,7 +13,7 @@
 //!   makes service time slower, never faster than real time.
 //! - A new primary counts from its barrier, not from earlier measurements (L4). If a member stays
 //!   primary in the next view, it counts from the later of the barrier and its last tick. Without
-//!   sessions service time stands still.
+//!   sessions service time stands still. While many clients return, it is slower (`returns.rs`).
 //!
 //! The machine limits what one tick adds, so a wrong elapsed time from the primary cannot add more.
 //!
@@ -30,6 +30,7 @@ use rsm::Rejection;
 
 use super::RawTime;
 use super::answers::refusal_of;
+use super::returns::Returns;
 use crate::core::machine::{Machine, Op, Reply};
 use crate::mutant::{self, Mutant};
 
@@ -54,6 +55,7 @@ pub struct Ticker<A> {
     waiting: Vec<Waiting<A>>,
     counting: Option<Counting>,
     is_serving: bool,
+    returns: Returns,
     uncommitted: Option<Uncommitted<A>>,
 }
 
@@ -100,7 +102,13 @@ struct Uncommitted<A> {
 
 impl<A> Default for Ticker<A> {
     fn default() -> Self {
-        Ticker { waiting: Vec::new(), counting: None, is_serving: false, uncommitted: None }
+        Ticker {
+            waiting: Vec::new(),
+            counting: None,
+            is_serving: false,
+            returns: Returns::default(),
+            uncommitted: None,
+        }
     }
 }
 
@@ -109,6 +117,11 @@ impl<A> Ticker<A> {
     /// session.
     pub fn take_in(&mut self, keep_alive: KeepAlive, who: A) {
         self.waiting.push(Waiting { keep_alive, who });
+    }
+
+    /// A new connection has sessions that are older than the view, which began with `sessions` of them.
+    pub(crate) fn on_return(&mut self, sessions: usize) {
+        self.returns.add(sessions);
     }
 
     /// This member begins to serve. Service time counts from `since`, which was read when the
@@ -123,6 +136,7 @@ impl<A> Ticker<A> {
         };
         self.counting = Some(Counting::from(now, since));
         self.is_serving = true;
+        self.returns.begin_view();
     }
 
     /// This member stops serving. Returns the senders of the keep-alives that wait for the next
@@ -169,6 +183,7 @@ impl<A> Ticker<A> {
         let elapsed = reading.since(counting.last) * if mutant::is(Mutant::ElapsedTwice) { 2 } else { 1 };
         counting.last = reading;
         counting.before = counting.next.take().unwrap_or(counting.before);
+        let elapsed = self.returns.service_time(elapsed);
         Some(self.submit(elapsed, taken))
     }
 

@@ -199,6 +199,8 @@ impl Edge {
         let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let (number, seat) = (self.callbacks.enter(session, new.client), self.seats.seat());
         seat.take_for(1);
+        let serving = self.pulse.borrow().serving;
+        self.keep_alives.on_attached(session, serving);
         self.revoker.give(RevokerEvent::Connected(session));
         self.retryer.give(RetryerEvent::Connected(session));
         if let Err(error) = new.dispatch.await {

@@ -52,6 +52,10 @@ impl Service {
         let mut count = 0;
         for (&SessionProof { session, .. }, found) in proofs.iter().zip(&found) {
             let Found::Attached { has_notices } = *found else { continue };
+            if count == 0 && !self.visitor.seat.is_taken() {
+                let serving = edge.pulse.borrow().serving;
+                edge.keep_alives.on_attached(session, serving);
+            }
             count += 1;
             self.names.iter().for_each(|names| edge.bind(session, names.clone()));
             edge.retryer.nudge(RetryerEvent::Connected(session));

@@ -78,6 +78,10 @@ impl Seats {
 }
 
 impl Seat {
+    pub(crate) fn is_taken(&self) -> bool {
+        self.is_taken.load(Relaxed)
+    }
+
     /// Takes the seat for a new session. `earlier` is the number of sessions that may come back.
     ///
     /// # Errors

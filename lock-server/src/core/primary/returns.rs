@@ -1,0 +1,81 @@
+//! Slows service time while many clients return to a new primary (L8).
+//!
+//! Thousands of clients can need longer than their lease to connect again. Their sessions must not expire in that
+//! time, and a dead holder must not block others for long. Invariants:
+//!
+//! - **A tick counts at most its elapsed time.** So no lease becomes shorter (L4).
+//! - **A tick counts at least an eighth of it.** So any number of failovers makes a lease at most eight times as long.
+//!   This needs no state that outlives a primary.
+//! - **Only returns slow the time**, at most one for each session that is older than the view. New clients, and
+//!   clients that reconnect in a loop, cannot keep it slow.
+
+use std::time::Duration;
+
+/// Slow time that one return causes. So the time stays slow while at least 100 clients return per second.
+const SLOW_EACH: Duration = Duration::from_millis(10);
+/// Longest slow time after the last return. It bridges pauses between groups of clients.
+const SLOW_MAX: Duration = Duration::from_secs(4);
+/// Slow time counts as its length divided by this number.
+const SLOWDOWN: u32 = 8;
+
+/// The returns to this member.
+#[derive(Debug, Default)]
+pub(super) struct Returns {
+    /// Number of returns in this view.
+    count: usize,
+    /// Real time for which service time stays slow.
+    slow: Duration,
+}
+
+impl Returns {
+    /// The member begins to serve a view. Slow time continues, because a view change may keep the primary.
+    pub(super) fn begin_view(&mut self) {
+        self.count = 0;
+    }
+
+    /// A connection has brought back sessions. The view began with `sessions` of them.
+    pub(super) fn add(&mut self, sessions: usize) {
+        if self.count < sessions {
+            self.count += 1;
+            self.slow = (self.slow + SLOW_EACH).min(SLOW_MAX);
+        }
+    }
+
+    /// Returns the service time for the elapsed time of a tick.
+    pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
+        let slow = self.slow.min(elapsed);
+        self.slow -= slow;
+        elapsed - slow + slow / SLOWDOWN
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Service time in ms during 40 ticks of 1 s, with this number of returns before each.
+    fn service_ms(sessions: usize, returns_each: usize) -> u128 {
+        let mut returns = Returns::default();
+        let tick = |_| {
+            (0..returns_each).for_each(|_| returns.add(sessions));
+            returns.service_time(Duration::from_secs(1))
+        };
+        (0..40).map(tick).sum::<Duration>().as_millis()
+    }
+
+    #[test]
+    fn l8_time_runs_at_an_eighth_of_its_speed_while_a_crowd_returns_however_large_it_is() {
+        assert_eq!(service_ms(15_000, 375), 5_000);
+        assert_eq!(service_ms(1_000_000, 25_000), 5_000);
+    }
+
+    #[test]
+    fn l8_a_quick_failover_adds_less_than_four_seconds() {
+        assert_eq!(service_ms(15_000, 15_000), 36_500);
+    }
+
+    #[test]
+    fn l8_a_few_clients_add_only_milliseconds_even_if_they_reconnect_in_a_loop() {
+        assert_eq!(service_ms(4, 1_000), 39_965);
+    }
+}
