@@ -35,7 +35,7 @@ type Config struct {
 	ConnectTimeout time.Duration
 
 	// TLSCert, TLSKey and TLSCA are PEM files: the client's certificate, its key, and the CA of the
-	// members. Each new connection reads them again. Defaults: LOCK_TLS_CERT, LOCK_TLS_KEY and
+	// members. A new connection reads changed files. Defaults: LOCK_TLS_CERT, LOCK_TLS_KEY and
 	// LOCK_TLS_CA. Without them, connections are not encrypted.
 	TLSCert, TLSKey, TLSCA string
 	// TLSCluster is the cluster's name in the members' certificates. Default: LOCK_TLS_CLUSTER, or
@@ -195,8 +195,9 @@ type certificates struct {
 	cert, key, ca, cluster string
 
 	mu sync.Mutex
-	// Result of the last successful reading.
-	last *tls.Config
+	// Result of the last successful reading, and the state of the three files before it.
+	last   *tls.Config
+	stamps [3]os.FileInfo
 }
 
 // readCertificates returns nil if the client does not use TLS.
@@ -216,25 +217,42 @@ func (c *Config) readCertificates() (*certificates, error) {
 			return nil, invalid("%s: %v", names[i], err)
 		}
 	}
+	files.stamps = files.stat()
 	if files.last, err = files.read(); err != nil {
 		return nil, invalid("%v", err)
 	}
 	return files, nil
 }
 
-// current reads the files again. Damaged, half-written or expired files never replace working ones.
+// current reads the files again if one has changed. Damaged, half-written or expired files never replace working ones.
 func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	if c == nil {
 		return nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	stamps, isSame := c.stat(), true
+	for i, now := range stamps {
+		old := c.stamps[i]
+		isSame = isSame && os.SameFile(old, now) && old.Size() == now.Size() && old.ModTime().Equal(now.ModTime())
+	}
+	if isSame {
+		return c.last
+	}
 	if config, err := c.read(); err != nil {
 		logf("plumeria: the client keeps its earlier TLS files: %v", err)
 	} else {
-		c.last = config
+		c.last, c.stamps = config, stamps
 	}
 	return c.last
+}
+
+// stat returns nil for a file that it cannot find. The reading reports the cause.
+func (c *certificates) stat() (stamps [3]os.FileInfo) {
+	for i, path := range []string{c.cert, c.key, c.ca} {
+		stamps[i], _ = os.Stat(path)
+	}
+	return stamps
 }
 
 func (c *certificates) read() (*tls.Config, error) {

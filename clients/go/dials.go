@@ -9,9 +9,6 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
-const welcomeMax = 10 * time.Second
-
 // dials has the connections that a client opens while it looks for the primary, at most one per address.
 // Only one goroutine may use it.
 //
@@ -23,6 +20,10 @@ type dials struct {
 	all    map[string]*dial
 	// Signals that a dial has ended.
 	ended chan struct{}
+	// Whether a connection stays open without a use, see spare.go.
+	keepsSpare bool
+	// Longest wait for a welcome.
+	welcomeTimeout time.Duration
 }
 
 type dial struct {
@@ -44,7 +45,13 @@ type overtaken string
 func (overtaken) Error() string { return errSilent.Error() }
 
 func newDials(c *Client) *dials {
-	return &dials{client: c, all: map[string]*dial{}, ended: make(chan struct{}, 1)}
+	d := &dials{client: c, all: map[string]*dial{}, ended: make(chan struct{}, 1)}
+	d.setPace(pace{})
+	return d
+}
+
+func (d *dials) setPace(p pace) {
+	d.keepsSpare, d.welcomeTimeout = p.keepsSpare, p.welcomeTimeout(d.client.config.Lease)
 }
 
 // await returns a successful dial of this address, and starts one if there is none.
@@ -60,7 +67,7 @@ func (d *dials) await(ctx context.Context, endpoint string, timeout time.Duratio
 	defer timer.Stop()
 	for !wanted.isDone() {
 		for address, other := range d.all {
-			if other != wanted && other.isLate && other.isDone() && !other.isBroken() {
+			if other != wanted && other.isLate && other.isOpen() {
 				other.isLate = false
 				return nil, overtaken(address)
 			}
@@ -77,21 +84,11 @@ func (d *dials) await(ctx context.Context, endpoint string, timeout time.Duratio
 	return wanted, wanted.err
 }
 
-// take is await for a caller that closes the connection itself.
-func (d *dials) take(ctx context.Context, endpoint string, timeout time.Duration) (*wire.Conn, time.Duration, error) {
-	dialled, err := d.await(ctx, endpoint, timeout)
-	if err != nil {
-		return nil, 0, err
-	}
-	delete(d.all, endpoint)
-	return dialled.conn, dialled.took, nil
-}
-
 // start dials a member, which must belong to the client's own cluster (C4).
 func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 	c, began, limit := d.client, time.Now(), timeout
 	if !c.route.mayBeShared(endpoint) {
-		limit = longer(timeout, shorter(c.config.Lease/2, welcomeMax))
+		limit = longer(timeout, d.welcomeTimeout)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	// A connect without an answer has no place to lose, and the system repeats it ever more rarely.
@@ -112,23 +109,27 @@ func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 				conn.Close(err)
 			}
 		}
-		// A late welcome measures the member's queue, not the network.
-		started.conn, started.err, started.took = conn, err, shorter(time.Since(began), timeout)
+		started.conn, started.err, started.took = conn, err, time.Since(began)
 	}()
 	return started
 }
 
 // clear ends all dials and closes their connections. It does not block.
 func (d *dials) clear() {
-	for endpoint, unused := range d.all {
-		delete(d.all, endpoint)
-		unused.cancel()
-		go func(unused *dial) {
-			if <-unused.done; unused.err == nil {
-				unused.conn.Close(errClosed)
-			}
-		}(unused)
+	for endpoint := range d.all {
+		d.end(endpoint)
 	}
+}
+
+func (d *dials) end(endpoint string) {
+	unused := d.all[endpoint]
+	delete(d.all, endpoint)
+	unused.cancel()
+	go func() {
+		if <-unused.done; unused.err == nil {
+			unused.conn.Close(errClosed)
+		}
+	}()
 }
 
 func (d *dial) isDone() bool {
@@ -139,6 +140,8 @@ func (d *dial) isDone() bool {
 		return false
 	}
 }
+
+func (d *dial) isOpen() bool { return d.isDone() && !d.isBroken() }
 
 // isBroken needs a dial that is done.
 func (d *dial) isBroken() bool { return d.err != nil || d.conn.Err() != nil }

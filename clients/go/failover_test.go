@@ -191,8 +191,40 @@ func TestTheMostUrgentLeaseThatCanBeSavedDialsFirst(t *testing.T) {
 	equal(t, all.running, turnsAtOnce-1)
 }
 
-func TestL32AnUnansweredKeepAliveIsRepeatedLaterByTheSpread(t *testing.T) {
-	s := &session{lease: lease{length: 10 * time.Second}, pace: pace{lastKeepAlive: time.Second, spread: 2 * time.Second}}
-	equal(t, (&link{session: s}).nextKeepAlive(), 3*time.Second)
-	equal(t, (&link{session: s, keepAlives: []*instant{{}}}).nextKeepAlive(), 4*time.Second)
+func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *testing.T) {
+	var n network
+	c := ownCluster(t, 3, nil)
+	client := c.connect(t, Config{Lease: 5 * time.Second, Dial: n.dial})
+	primary := c.primary(t, client)
+	dialled := func(member int) (sockets []net.Conn) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		for _, socket := range n.sockets {
+			if socket.RemoteAddr().String() == c.endpoints[member] {
+				sockets = append(sockets, socket)
+			}
+		}
+		return sockets
+	}
+	successor := (primary + 1) % 3
+	untilRenewal := func(what string, holds func() bool) {
+		var stamp uint64
+		until(t, what, client, func(s *session) bool {
+			if k := s.link; k != nil {
+				s.pace.announced, k.lot, k.successor = 2*spareFrom, 0, c.endpoints[successor]
+			}
+			if stamp == 0 && holds() {
+				stamp = s.pace.stamp
+			}
+			return stamp != 0 && s.pace.stamp > stamp
+		})
+	}
+	before := len(dialled(successor))
+	untilRenewal("the spare connection", func() bool { return len(dialled(successor)) > before })
+	check(t, dialled(successor)[before].Close())
+	untilRenewal("the next one", func() bool { return len(dialled(successor)) > before+1 })
+
+	c.kill(primary)
+	use(t, client, "lock")
+	equal(t, len(dialled(successor)), before+2)
 }

@@ -15,8 +15,6 @@ const (
 	noticeGrace = 200 * time.Millisecond
 	// The client leaves a silent server long before this many keep-alives are unanswered.
 	keepAlivesMax = 8
-	// Longest interval between the renewals of a session that waits. Only they show that the primary hangs.
-	waitingRenewal = 3 * time.Second
 )
 
 // link is a session's connection to the primary. The session's mutex guards it.
@@ -52,24 +50,10 @@ type link struct {
 	patientUntil time.Duration
 	// Signals that the client should ask other members.
 	suspected chan struct{}
-}
-
-// pace has the measurements from which a session's timeouts follow.
-type pace struct {
-	stamp uint64
-	// Monotonic time of the last keep-alive, or 0 if the next one is due.
-	lastKeepAlive time.Duration
-	// Longest recent time that a primary took to answer a keep-alive.
-	answerTime time.Duration
-	// Time that a member needs to take over all clients (L32).
-	spread time.Duration
-	// Number of servers in a row that the client left because they were silent.
-	silences int
-}
-
-// timeout returns least, unless the cluster is slow or has many clients.
-func (s *session) timeout(least time.Duration) time.Duration {
-	return longer(least, shorter(2*s.pace.answerTime, s.lease.length)) + s.pace.spread + s.config.extraTimeout
+	// Address of the member that would replace the server, or empty.
+	successor string
+	// Signals a renewal after which the client may have to open or close its spare connection.
+	renewed chan struct{}
 }
 
 // stayConnected serves the session on one connection after the other, until the session ends.
@@ -79,7 +63,7 @@ func (s *session) stayConnected(k *link) {
 	for failures := 0; ; {
 		conn, hasWaited := k.conn, k.awaitEnd(others)
 		conn.Close(errClosed)
-		spread := s.detach(k)
+		spread := s.detach(k, others)
 		if s.context.Err() != nil {
 			return
 		}
@@ -94,7 +78,7 @@ func (s *session) stayConnected(k *link) {
 		}
 		sleep(s.context, pause)
 		var err error
-		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread, others}); err != nil {
+		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread, others, 0}); err != nil {
 			s.enter()
 			s.end(errSessionGone)
 			s.mu.Unlock()
@@ -118,7 +102,7 @@ func (s *session) attach(conn *wire.Conn) *link {
 	s.enter()
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
-	k.lot, k.suspected = random(time.Second).Seconds(), make(chan struct{}, 1)
+	k.lot, k.suspected, k.renewed = random(time.Second).Seconds(), make(chan struct{}, 1), make(chan struct{}, 1)
 	s.onToken(s.id)
 	if s.ended == nil {
 		// Many clients arrive together after a failover, and their questions can wait.
@@ -136,7 +120,7 @@ func (s *session) attach(conn *wire.Conn) *link {
 }
 
 // detach returns the unanswered requests to the outbox.
-func (s *session) detach(k *link) (spread time.Duration) {
+func (s *session) detach(k *link, others *dials) (spread time.Duration) {
 	s.enter()
 	defer s.mu.Unlock()
 	s.link, s.linked = nil, make(chan struct{})
@@ -146,6 +130,8 @@ func (s *session) detach(k *link) (spread time.Duration) {
 	if len(k.keepAlives) > 0 || !s.isLive {
 		s.pace.lastKeepAlive = 0
 	}
+	s.pace.missingSince = 0
+	others.setPace(s.pace)
 	return s.pace.spread
 }
 
@@ -194,15 +180,9 @@ var errSilent = errors.New("it does not answer")
 
 // onTime sends what is due, and leaves a server that is silent.
 func (k *link) onTime() {
-	s, now, length := k.session, k.session.now.mono, k.session.lease.length
+	s, now := k.session, k.session.now.mono
 	isSilent := k.oldestCall() > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
-	if len(k.keepAlives) > 0 {
-		// The timeout doubles, because otherwise the clients of a slow server would reconnect for ever.
-		tick, age := s.lease.tick(), now-k.keepAlives[0].mono
-		least := longer(length/5, 2*tick+100*time.Millisecond)
-		isSilent = isSilent || age > s.timeout(doubled(least, s.pace.silences, length))
-	}
-	if isSilent {
+	if isSilent || len(k.keepAlives) > 0 && now-k.keepAlives[0].mono > s.renewalTimeout() {
 		s.pace.silences++
 		k.conn.Close(errSilent)
 		return
@@ -214,7 +194,7 @@ func (k *link) onTime() {
 	if now >= k.nextMembers {
 		k.nextMembers = now + membersInterval
 		send(k, wire.GetStatus(), func(status wire.Status, _ *wire.Refusal) {
-			k.view = status.View
+			k.view, k.successor = status.View, status.Successor
 			s.client.route.onMembers(status.Members)
 		})
 	}
@@ -228,17 +208,14 @@ func (k *link) onTime() {
 
 // nextKeepAlive returns a monotonic time.
 func (k *link) nextKeepAlive() time.Duration {
-	// The lead is time that has passed without the monotonic clock (L9).
-	switch last, length, lead := k.session.pace.lastKeepAlive, k.session.lease.length, k.session.lease.lead; {
-	case last == 0:
+	switch s := k.session; {
+	case s.pace.lastKeepAlive == 0:
 		return 0
 	case len(k.keepAlives) > 0:
-		// Without the spread, many clients would double the load of a primary that is slow already.
-		return last + length/10 + k.session.pace.spread
-	case k.session.waiting > 0:
-		return last + shorter(length/5, waitingRenewal) - lead
+		return s.pace.lastKeepAlive + s.renewalInterval(true)
 	default:
-		return last + length/5 - lead
+		// The lead is time that has passed without the monotonic clock (L9).
+		return s.pace.lastKeepAlive + s.renewalInterval(false) - s.lease.lead
 	}
 }
 
@@ -293,9 +270,11 @@ func (k *link) keepAlive() {
 			}
 		}
 		k.onWaitsVersion(renewed.WaitsVersion)
-		k.hasServed, s.pace.silences = true, 0
-		s.pace.answerTime = longer(s.now.mono-sent.mono, s.pace.answerTime/4*3)
-		s.pace.spread = shorter(longer(renewed.Spread, s.pace.spread/4*3), s.lease.length/5)
+		k.hasServed = true
+		hasKept := s.pace.keepsSpare
+		if s.pace.onRenewed(s.now.mono-sent.mono, renewed.Spread, s.lease.length); hasKept || s.pace.keepsSpare {
+			signal(k.renewed)
+		}
 		if renewed.IsCrowded {
 			s.evict(&s.cache.explicit, crowdedIdle)
 		}

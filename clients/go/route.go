@@ -17,10 +17,14 @@ import (
 const (
 	// Hints that are followed in a row. Otherwise two members that name each other would hide a third.
 	hintsMax = 3
+	// After this many timeouts at a member that another one names as the primary, the client asks a third member.
+	lateHintsMax = 8
 	// Most addresses that the client stores in addition to the configured ones.
 	membersMax = 16
 	// A backup holds back its answer while the next primary is being chosen, for less than this time.
 	electionWait = time.Second
+	// Longest wait of a new client for a member that others name as the primary, and longest growth of electionWait.
+	slowPrimaryMax = 4 * time.Second
 )
 
 // route has what a client knows about the members.
@@ -86,16 +90,29 @@ func (r *route) endpointsAfter(left *wire.Conn) []string {
 	return all
 }
 
-// mayBeShared reports whether the address may lead to another member each time, like that of a load balancer.
-func (r *route) mayBeShared(endpoint string) bool {
+// isMember reports whether a primary has named this address.
+func (r *route) isMember(endpoint string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, address := range r.members {
 		if address == endpoint {
-			return false
+			return true
 		}
 	}
-	return len(r.configured) == 1 && r.configured[0] == endpoint
+	return false
+}
+
+// keeps reports whether the next round may use a connection again after this error. That saves a handshake. But
+// an address may lead to another member each time, and that may be the only way to the primary.
+func (r *route) keeps(endpoint string, err error) bool {
+	refusal, isRefusal := err.(*wire.Refusal)
+	return isRefusal && (r.isMember(endpoint) ||
+		refusal.Kind == wire.RefusedNotPrimary && refusal.Text != endpoint && index(r.configured, refusal.Text) >= 0)
+}
+
+// mayBeShared reports whether the address may lead to another member each time, like that of a load balancer.
+func (r *route) mayBeShared(endpoint string) bool {
+	return len(r.configured) == 1 && r.configured[0] == endpoint && !r.isMember(endpoint)
 }
 
 func index[T comparable](items []T, item T) int {
@@ -190,6 +207,8 @@ type search struct {
 	spread time.Duration
 	// Dials that began before the search, or nil.
 	dials *dials
+	// Number of times that a member has welcomed the client and not answered the greeting in time.
+	lateGreetings int
 }
 
 // findPrimary dials one server after the other until the greeting succeeds.
@@ -197,13 +216,17 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 	if s.dials == nil {
 		s.dials = newDials(c)
 	}
-	defer s.dials.clear()
+	defer s.dials.trim("")
 	endpoints, left, hint := c.route.endpoints(), s.left, ""
 	if left != nil {
 		endpoints, hint = c.route.endpointsAfter(left), c.route.onFailure(left.Endpoint, left.Err())
 	}
 	var round census
-	for tried, hints, silences := 0, 0, 0; ctx.Err() == nil; {
+	for tried, hints, silences, lateHints := 0, 0, 0, 0; ctx.Err() == nil; {
+		// The successor usually needs only more time, and a dial to a third member would cost a handshake.
+		if hint == "" && tried == 0 {
+			hint = s.dials.spare()
+		}
 		endpoint := hint
 		if hints++; hint == "" || hints > hintsMax {
 			if tried%len(endpoints) == 0 {
@@ -221,7 +244,12 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 			endpoint, hints = endpoints[tried%len(endpoints)], 0
 			tried++
 		}
-		conn, err := c.visit(ctx, endpoint, c.dialTimeout(len(endpoints), silences)+s.spread, round, s)
+		timeout := c.dialTimeout(len(endpoints), silences) + s.spread
+		// A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
+		if hints > 0 && s.session == nil {
+			timeout = longer(timeout, doubled(c.dialTimeout(len(endpoints), 0), lateHints, slowPrimaryMax))
+		}
+		conn, err := c.visit(ctx, endpoint, timeout, round, &s)
 		var last final
 		switch {
 		case err == nil:
@@ -234,9 +262,15 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 			continue
 		case errors.Is(err, context.DeadlineExceeded):
 			err = errSilent
-			silences++
+			if silences++; hints > 0 {
+				lateHints++
+			}
 		}
 		hint = c.route.onFailure(endpoint, err)
+		// In a large cluster, a slow primary causes no dial. The client asks the member that has named it again.
+		if spare := s.dials.spare(); err == errSilent && hints > 0 && spare != "" && lateHints%lateHintsMax != 0 {
+			hint, hints = spare, 0
+		}
 		// A session that exists keeps trying, because the operator can still repair these faults.
 		if left == nil && c.route.allFailedWith(wire.ErrTooOld) {
 			return nil, c.route.failure(ErrTooOld)
@@ -281,8 +315,12 @@ func (c *Client) dialTimeout(servers, silences int) time.Duration {
 
 // visit returns an open connection if the greeting succeeds on it.
 func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Duration, round census,
-	s search) (*wire.Conn, error) {
-	conn, took, err := s.dials.take(ctx, endpoint, timeout)
+	s *search) (*wire.Conn, error) {
+	var conn *wire.Conn
+	dialled, err := s.dials.await(ctx, endpoint, timeout)
+	if err == nil {
+		conn = dialled.conn
+	}
 	round.note(endpoint, conn, err)
 	if late, isOvertaken := err.(overtaken); isOvertaken {
 		round.note(string(late), s.dials.all[string(late)].conn, nil)
@@ -290,15 +328,23 @@ func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Durati
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout+electionWait)
+	// A member that has just sent a late welcome is slow, but does not hang.
+	ctx, cancel := context.WithTimeout(ctx, timeout+doubled(electionWait, s.lateGreetings, slowPrimaryMax)+dialled.took)
 	defer cancel()
 	if err := s.greet(ctx, conn); err != nil {
-		conn.Close(err)
+		if errors.Is(err, context.DeadlineExceeded) {
+			s.lateGreetings++
+		}
+		if !c.route.keeps(endpoint, err) {
+			conn.Close(err)
+		}
 		return nil, err
 	}
+	delete(s.dials.all, endpoint)
 	c.route.mu.Lock()
 	defer c.route.mu.Unlock()
-	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, took
+	// A late welcome measures the member's queue, not the network.
+	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, shorter(dialled.took, timeout)
 	return conn, nil
 }
 

@@ -48,6 +48,9 @@ func (k *link) awaitEnd(others *dials) (hasWaited bool) {
 	for {
 		select {
 		case <-k.suspected:
+		case <-k.renewed:
+			k.keepSpare(others)
+			continue
 		case <-k.conn.Done():
 			return false
 		case <-k.session.context.Done():
@@ -56,7 +59,10 @@ func (k *link) awaitEnd(others *dials) (hasWaited bool) {
 		if isReplaced := k.checkView(others); k.conn.Err() != nil {
 			return isReplaced || k.conn.Err() == errSilent
 		}
-		others.clear()
+		k.session.enter()
+		successor := k.successor
+		k.session.mu.Unlock()
+		others.trim(successor)
 	}
 }
 
@@ -77,10 +83,15 @@ func (k *link) checkView(others *dials) (isReplaced bool) {
 		s.enter()
 		isSuspect, view, spread, next := k.untilSuspect() <= 0, k.view, s.pace.spread, time.Now().Add(k.waited()/4)
 		s.mu.Unlock()
+		// Otherwise the questions of many clients would slow the members further.
+		next = next.Add(random(spread))
 		if !isSuspect {
 			break
 		}
 		endpoint := endpoints[(answers/questionsEach+failures)%len(endpoints)]
+		if spare := others.spare(); spare != "" {
+			endpoint = spare
+		}
 		status, err := askStatus(ctx, others, endpoint, c.dialTimeout(len(endpoints), failures)+spread)
 		switch {
 		case err != nil:

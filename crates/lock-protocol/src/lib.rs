@@ -56,8 +56,8 @@
 //!   and it does not refuse keep-alives because it is busy. (`lock-server/src/shell/tick.rs`)
 //! - **L7, death.** A session is dead once service time reaches its deadline, and no keep-alive
 //!   revives it. (`lock-server/src/core/machine/sessions.rs`)
-//! - **L8, failover.** A view change does not extend a lease.
-//!   (`lock-server/src/core/machine/sessions.rs`)
+//! - **L8, failover.** A view change starts no lease anew. While many clients return, service time
+//!   runs at no less than an eighth of its speed. (`lock-server/src/core/primary/returns.rs`)
 //! - **L9, lease margin.** The client treats a lease as over a margin early, and counts a forward
 //!   step of real time as elapsed time. (`lock-client/src/core/session.rs`)
 //! - **L10, suspension.** A guard without an outage grace is lost when the lease runs out, and a session that
@@ -113,7 +113,8 @@
 //! - **L31, shared connection.** An answer renews or ends only the session that it names.
 //!   (`lock-client/src/core/clerk/mod.rs`)
 //! - **L32, spread.** A client that loses its primary waits for a random part of the time that this primary
-//!   has announced, and adds that time to its timeouts. (`lock-client/src/core/clerk/mod.rs`)
+//!   has announced, and adds that time to its timeouts. A slow primary gets no more dials and renewals than a
+//!   fast one. (`lock-client/src/core/clerk/mod.rs`, `lock-client/src/core/crowd.rs`)
 //! - **L33, permit.** A semaphore grants only its first waiter, and only if the weights of all
 //!   holders then stay within that request's limit. (`lock-server/src/core/machine/semaphores.rs`)
 //! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and

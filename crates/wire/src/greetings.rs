@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::dial::{DialError, Dialled};
@@ -49,7 +51,7 @@ impl Greetings {
         let mut unfinished = self.lock();
         unfinished.retain(|_, (began, _)| began.elapsed() < self.age_max);
         let (began, next) = unfinished.remove(&address)?;
-        Some(Greeting { next: Some(next), began, place: Some((self, address)) })
+        Some(Greeting { next: Some(next), began, is_resumed: true, place: Some((self, address)) })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, (Instant, RoundTrip)>> {
@@ -61,13 +63,15 @@ impl Greetings {
 pub(crate) struct Greeting<'a> {
     next: Option<RoundTrip>,
     began: Instant,
+    /// Whether the round trips run in a task.
+    is_resumed: bool,
     /// Where the drop stores an unfinished greeting.
     place: Option<(&'a Greetings, SocketAddr)>,
 }
 
 impl<'a> Greeting<'a> {
     pub(crate) fn new(first: RoundTrip, place: Option<(&'a Greetings, SocketAddr)>) -> Self {
-        Greeting { next: Some(first), began: Instant::now(), place }
+        Greeting { next: Some(first), began: Instant::now(), is_resumed: false, place }
     }
 
     /// `limit` applies to each round trip.
@@ -87,9 +91,29 @@ impl<'a> Greeting<'a> {
 impl Drop for Greeting<'_> {
     fn drop(&mut self) {
         if let (Some(next), Some((greetings, address))) = (self.next.take(), self.place) {
-            greetings.lock().insert(address, (self.began, next));
+            greetings.lock().insert(address, (self.began, if self.is_resumed { next } else { in_background(next) }));
         }
     }
+}
+
+/// Makes the remaining round trips in a task, which ends when the result is dropped. A member that begins a handshake
+/// waits only briefly for the client's answer.
+fn in_background(mut next: RoundTrip) -> RoundTrip {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return next };
+    let rest = async move {
+        loop {
+            match next.await? {
+                Progress::Next(further) => next = further,
+                done => return Ok(done),
+            }
+        }
+    };
+    let mut task = JoinSet::new();
+    task.spawn_on(rest, &runtime);
+    Box::pin(async move {
+        let ended = task.join_next().await.and_then(Result::ok);
+        ended.unwrap_or_else(|| Err(io::Error::other("the dial was cancelled").into()))
+    })
 }
 
 #[cfg(test)]

@@ -204,6 +204,12 @@ impl Route {
         self.hint = Some(endpoint.clone());
     }
 
+    /// The client asks this server next, however many hints it has followed. The caller limits how often it does so.
+    #[doc(hidden)]
+    pub fn ask_again(&mut self, endpoint: Endpoint) {
+        (self.hint, self.hints_followed) = (Some(endpoint), 0);
+    }
+
     /// A primary served a request.
     pub fn on_success(&mut self) {
         (self.since_success, self.silences) = (0, 0);

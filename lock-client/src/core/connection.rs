@@ -73,7 +73,7 @@ pub(crate) struct Connection {
     blocked: [VecDeque<SessionId>; 2],
     last_turn: Priority,
     /// Keep-alives that are not sent yet, each with the boot time from which its answer is late, ns.
-    /// A session adds at most ten before it leaves the server.
+    /// A session adds at most seven before it leaves the server.
     unsent: VecDeque<(KeepAlive, u64)>,
     /// Boot time from which the answer to each message with keep-alives is late, ns.
     renewals: VecDeque<u64>,

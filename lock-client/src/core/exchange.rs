@@ -47,14 +47,25 @@ pub(crate) struct Departure {
     pub(crate) answer: String,
     /// The address of the primary, as this server knows it.
     pub(crate) hint: Option<String>,
-    /// The server has not answered a keep-alive or a submission in time.
-    pub(crate) is_silence: bool,
+    pub(crate) cause: Cause,
+}
+
+/// What a server has done before the client leaves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It has not answered a keep-alive or a submission in time.
+    Silence,
+    /// It has refused a call, so the connection works.
+    Refusal,
+    /// It has not answered a dial in time.
+    LateWelcome,
+    Other,
 }
 
 impl Departure {
     /// The client leaves a server that has not named another primary.
     pub(crate) fn elsewhere(answer: impl Into<String>) -> Self {
-        Departure { answer: answer.into(), hint: None, is_silence: false }
+        Departure { answer: answer.into(), hint: None, cause: Cause::Other }
     }
 }
 
@@ -62,7 +73,7 @@ impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
         let answer = refusal.to_string();
         let hint = if let Refusal::NotPrimary { hint } = refusal { hint } else { None };
-        Departure { answer, hint, is_silence: false }
+        Departure { answer, hint, cause: Cause::Refusal }
     }
 }
 
@@ -160,7 +171,7 @@ impl Exchange {
         } else {
             return Ok(());
         };
-        Err(Departure { is_silence: true, ..Departure::elsewhere(answer) })
+        Err(Departure { cause: Cause::Silence, ..Departure::elsewhere(answer) })
     }
 
     /// Sends the calls that are due, as far as the connection has room. `turn` is the queue in which the

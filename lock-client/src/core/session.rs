@@ -167,6 +167,11 @@ impl Session {
         change
     }
 
+    /// A busy primary has refused the oldest keep-alive, so that one shows no silence.
+    pub(crate) fn on_refused(&mut self) {
+        self.sent.pop_first();
+    }
+
     /// A primary has committed and answered a request after this time, ns.
     pub fn on_answered(&mut self, time_ns: u64) {
         self.answer_time_ns = time_ns.max(self.answer_time_ns / 4 * 3);
@@ -216,9 +221,9 @@ impl Session {
     }
 
     /// Boot time at which the next keep-alive is due with this interval, ns. While a keep-alive is
-    /// unanswered, the interval is a tenth of the lease.
+    /// unanswered, the interval is a fifth of the lease, so a slow primary gets no more than a fast one (L32).
     pub(crate) fn next_keep_alive_ns(&self, interval_ns: u64) -> u64 {
-        let interval_ns = if self.sent.is_empty() { interval_ns } else { self.lease_ns / 10 };
+        let interval_ns = if self.sent.is_empty() { interval_ns } else { self.renewal_interval_ns(false) };
         self.last_sent.map_or(0, |sent| sent.boot_ns.saturating_add(interval_ns))
     }
 
@@ -329,7 +334,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keep_alives_are_sent_every_fifth_of_the_lease_and_every_tenth_while_one_is_unanswered() {
+    fn keep_alives_are_sent_every_fifth_of_the_lease_also_while_one_is_unanswered() {
         let mut session = session();
         assert_eq!(
             session.next_keep_alive_ns(session.renewal_interval_ns(false)),
@@ -337,7 +342,7 @@ pub(crate) mod tests {
             "one at once on a new connection"
         );
         let sent = session.keep_alive(at(102), RequestNumber(1));
-        assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 103 * SECOND);
+        assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 104 * SECOND);
         assert_eq!(session.overdue_ns(), Some(104 * SECOND));
         session.on_renewed(sent.stamp, at(102));
         assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 104 * SECOND);

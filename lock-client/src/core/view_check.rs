@@ -89,7 +89,12 @@ impl ViewCheck {
     /// client may then be unable to reach the other members' addresses, too.
     pub(crate) fn successor_of(&self, endpoint: &Endpoint) -> Option<&str> {
         let is_own = self.own_address()?.parse().ok().as_ref() == Some(endpoint);
-        let (member, view) = self.own.as_ref().filter(|_| is_own)?;
+        self.successor().filter(|_| is_own)
+    }
+
+    /// Like [`ViewCheck::successor_of`], whichever address the client uses for the server.
+    pub(crate) fn successor(&self) -> Option<&str> {
+        let (member, view) = self.own.as_ref()?;
         let others = view.members.iter().filter(|other| other.id != *member);
         let backups = others.filter(|other| matches!(other.role, Role::Backup | Role::Primary));
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
@@ -136,6 +141,11 @@ impl ViewCheck {
         let (member, own) = self.own.get_or_insert_with(|| (other.primary, other.clone()));
         let is_replaced = other.id > own.id && other.primary != *member;
         is_replaced.then(|| address_in(&other, other.primary).map(str::to_owned)).flatten()
+    }
+
+    /// The shell drops the question under way, so no answer will come.
+    pub(crate) fn on_question_dropped(&mut self) {
+        self.is_asking = false;
     }
 
     fn patience_ns(&self) -> u64 {

@@ -168,7 +168,8 @@ async fn run(
             return start(Err(error)).map(|served| served.in_use).into_iter().collect();
         }
     };
-    let core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
+    let mut core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
+    core.crowd.lot = rand::random();
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
@@ -248,9 +249,13 @@ impl ClerkTask {
     fn turn(&mut self, event: Option<ClerkEvent>, cluster: &Cluster) -> Vec<InUse> {
         let ClerkTask { state, context, connection, timer, served, .. } = self;
         let ClerkState { core, line, timer_ns } = &mut *unpoisoned(state.lock());
+        if core.spare.as_ref() != connection.spare() {
+            core.spare = connection.spare().cloned();
+        }
         event.into_iter().for_each(|event| core.on_event(Clocks::now(), event));
+        connection.keeps_spare = core.crowd.keeps_spare();
         core.revision = connection.revision();
-        connection.set_lease(core.lease());
+        connection.set_welcome_timeout(core.crowd.welcome_timeout(core.lease()));
         context.inbox.take(|session| core.on_work(session));
         let (now, was_disconnected, mut ended) = (Clocks::now(), context.calls.is_disconnected(), Vec::new());
         let visited = |SessionParts { shared, recoverer, .. }: &SessionParts| {

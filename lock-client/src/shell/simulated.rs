@@ -204,6 +204,12 @@ impl SimulatedClient {
         self.clerk.on_event(now, event);
     }
 
+    /// Sets the other member to which the client has a connection.
+    #[cfg(test)]
+    pub(crate) fn set_spare(&mut self, member: Option<Endpoint>) {
+        self.clerk.spare = member;
+    }
+
     /// Sets the revision of the servers that attach sessions from now on. The default is the current one.
     pub fn set_revision(&mut self, revision: u32) {
         self.clerk.revision = revision;

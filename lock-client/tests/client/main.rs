@@ -12,4 +12,5 @@ mod over_sockets;
 mod releasing;
 mod semaphores;
 mod sharing;
+mod spare;
 mod watches;

@@ -217,7 +217,11 @@ type Status struct {
 	View, Primary uint64
 	// Addresses by member id.
 	Members map[uint64]string
+	// Address of the backup with the next greater id after the primary, or else the smallest. Empty without a backup.
+	Successor string
 }
+
+const roleBackup = 1
 
 // GetStatus asks a member in any role for its status.
 func GetStatus() Call[Status] {
@@ -229,10 +233,15 @@ func GetStatus() Call[Status] {
 		if d.bool() {
 			s.View, s.Primary, _ = d.uint(), d.uint(), list(d, (*decoder).uint)
 			s.Members = map[uint64]string{}
-			list(d, func(d *decoder) uint32 {
+			successor := s.Primary
+			list(d, func(d *decoder) uint64 {
 				id := d.uint()
 				s.Members[id] = d.string()
-				return d.uint32()
+				// The differences wrap around.
+				if d.uint32() == roleBackup && id-s.Primary-1 < successor-s.Primary-1 {
+					successor, s.Successor = id, s.Members[id]
+				}
+				return id
 			})
 		}
 		_, _, _, _, _, _ = d.uint(), d.uint(), d.uint(), d.string(), d.string(), d.uint32()

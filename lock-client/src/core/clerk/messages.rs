@@ -100,9 +100,12 @@ pub enum ClerkEffect {
         endpoint: Endpoint,
         /// Why, for the log.
         answer: String,
+        /// Whether the connection stays open for a later dial of this search.
+        keeps: bool,
     },
     /// Dial a server. The shell may use the connection of [`ClerkEffect::AskOther`] instead, if it
-    /// leads to this server and has answered by the end of the longest pause.
+    /// leads to this server and has answered by the end of the longest pause. A spare or kept
+    /// connection is used only after the pause.
     Dial {
         /// The server.
         endpoint: Endpoint,
@@ -153,6 +156,7 @@ pub enum ClerkEffect {
         /// Timeout for each round trip of the dial, and for the answer.
         timeout: Duration,
     },
-    /// Drop the connection of [`ClerkEffect::AskOther`], and the question under way.
+    /// Drop the question of [`ClerkEffect::AskOther`] that is under way. Drop its connection, too, unless the clerk
+    /// keeps a spare one.
     LeaveOther,
 }

@@ -11,10 +11,14 @@
 //!   search for the primary and the messages with keep-alives. They share no lease.
 //! - **The clients of a failed primary do not come at once (L32).** Each waits for a random part of
 //!   the time that the primary has announced, and gives its next server that much longer to answer.
+//! - **A slow primary gets no more dials and renewals than a fast one (L32)**, up to the timeout of
+//!   a renewal. In a large cluster, questions and the next attach use a spare connection, see
+//!   [`crowd`](crate::core::crowd).
 //!
 //! If the server does not answer, the clerk asks another member who the primary is, see
 //! [`view_check`](crate::core::view_check).
 
+mod detours;
 mod messages;
 mod schedule;
 
@@ -30,13 +34,15 @@ use wire::route::Route;
 
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
-use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
+use crate::core::crowd::Crowd;
+use crate::core::exchange::{BUSY_PAUSE, Cause, Departure, Exchange, SUBMIT_TIMEOUT};
 use crate::core::outbox::BatchId;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::view_check::{QUICK_QUESTIONS, ViewQuestion};
 use crate::mutant::{self, Mutant};
+use detours::Detours;
 pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
 use schedule::{Entry, Schedule};
 
@@ -45,8 +51,6 @@ use schedule::{Entry, Schedule};
 const ANSWER_PAUSES: u32 = 4;
 /// Round trips of a dial with TLS and of one request.
 const DIAL_ROUND_TRIPS: u32 = 4;
-/// The spread is at most the shortest lease divided by this number.
-const SPREAD_PART: u32 = 5;
 
 /// The clerk of one connection.
 #[derive(Debug)]
@@ -59,9 +63,10 @@ pub(crate) struct Clerk<L> {
     view: Option<ViewSummary>,
     /// Last measured round trip to a server.
     round_trip: Duration,
-    /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few
-    /// connections at first.
-    spread: Duration,
+    pub(crate) crowd: Crowd,
+    /// The other member to which the shell has a connection. The shell sets it.
+    pub(crate) spare: Option<Endpoint>,
+    detours: Detours,
     sessions: Schedule<L>,
     /// Exists while the connection is open.
     connection: Option<Connection>,
@@ -79,7 +84,9 @@ impl<L: SharedSession> Clerk<L> {
             revision: wire::REVISION,
             view: None,
             round_trip: Duration::ZERO,
-            spread: Duration::ZERO,
+            crowd: Crowd::default(),
+            spare: None,
+            detours: Detours::default(),
             sessions: Schedule::new(now),
             connection: Some(Connection::new(now.boot_ns, [].into(), None, Duration::ZERO)),
             due: Vec::new(),
@@ -147,7 +154,8 @@ impl<L: SharedSession> Clerk<L> {
                 if failure.is_timeout {
                     self.route.on_silence();
                 }
-                Err(Departure::elsewhere(failure.answer))
+                let cause = if failure.is_timeout { Cause::LateWelcome } else { Cause::Other };
+                Err(Departure { cause, ..Departure::elsewhere(failure.answer) })
             }
             ClerkEvent::Attached(Err(Refusal::Busy(_))) => {
                 let again_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE));
@@ -267,7 +275,9 @@ impl<L: SharedSession> Clerk<L> {
                 let successor = check.successor_of(&self.endpoint).and_then(|address| address.parse().ok());
                 // The successor comes first, because the client can keep that connection.
                 let other = successor.filter(|_| asked < QUICK_QUESTIONS && !check.has_failed());
-                let other = other.or_else(|| self.route.other_server(&self.endpoint, check.own_address(), asked));
+                let spare = self.spare.clone().filter(|_| self.crowd.keeps_spare());
+                let other =
+                    spare.or(other).or_else(|| self.route.other_server(&self.endpoint, check.own_address(), asked));
                 let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS + spread;
                 let pause = Pause::new(pause, spread);
                 self.effects.extend(other.map(|endpoint| ClerkEffect::AskOther { endpoint, pause, timeout }));
@@ -278,7 +288,7 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     fn spread(&self) -> Duration {
-        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.spread.min(self.lease() / SPREAD_PART) }
+        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.crowd.spread(self.lease()) }
     }
 
     /// The server's member id and the last view, if that view lists the server's address.
@@ -327,7 +337,7 @@ impl<L: SharedSession> Clerk<L> {
             Err(Refusal::Busy(_)) => return Ok(()),
             Err(refusal) => return Err(refusal.into()),
         };
-        self.spread = Duration::from_millis(load.spread_ms.into()).max(self.spread / 4 * 3);
+        self.keep_spare(now.boot_ns, Duration::from_millis(load.spread_ms.into()));
         if mutant::is(Mutant::SharesRenewal)
             && let Some((_, first)) = answers.iter().find(|(_, answer)| answer.is_ok()).cloned()
         {
@@ -351,10 +361,33 @@ impl<L: SharedSession> Clerk<L> {
                     let stamp = locks.session().keep_alive(now, RequestNumber(0)).stamp;
                     exchange.on_renewed(&**locks, now, Renewed { stamp, notices: Vec::new(), more: false });
                 }
-                Err(refusal) => result = result.and(exchange.on_refusal(&**locks, now.boot_ns, refusal)),
+                Err(refusal) => {
+                    if matches!(refusal, Refusal::Busy(_)) {
+                        locks.session().on_refused();
+                    }
+                    result = result.and(exchange.on_refusal(&**locks, now.boot_ns, refusal));
+                }
             }
         }
         result
+    }
+
+    /// Opens or closes the spare connection after a renewal that has announced this spread.
+    fn keep_spare(&mut self, now_ns: u64, announced: Duration) {
+        let has_kept = self.crowd.keeps_spare();
+        self.crowd.on_renewed(announced);
+        let Some(Connection { view_check, .. }) = &mut self.connection else { return };
+        if has_kept && !self.crowd.keeps_spare() {
+            view_check.on_question_dropped();
+            self.effects.push(ClerkEffect::LeaveOther);
+        }
+        let successor = view_check.successor().filter(|_| self.crowd.keeps_spare());
+        let successor: Option<Endpoint> = successor.and_then(|address| address.parse().ok());
+        if self.crowd.opens_spare(now_ns, successor.is_none() || successor == self.spare) {
+            let timeout = self.route.dial_timeout(self.lease()) + self.spread();
+            let pause = Pause::default();
+            self.effects.extend(successor.map(|endpoint| ClerkEffect::AskOther { endpoint, pause, timeout }));
+        }
     }
 
     fn on_answer(
@@ -395,17 +428,28 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     /// Leaves the server. If it was the primary, the next dial waits for up to `spread`.
-    fn depart(&mut self, Departure { answer, hint, is_silence }: Departure, spread: Duration) {
+    fn depart(&mut self, departure: Departure, spread: Duration) {
+        let (answer, cause) = (departure.answer.clone(), departure.cause);
         let connection = self.connection.take().filter(Connection::is_primary);
         let successor = connection.as_ref().and_then(|connection| connection.view_check.successor_of(&self.endpoint));
-        self.route.on_failure(&self.endpoint, answer.clone(), hint.as_deref().or(successor));
+        self.crowd.on_departure();
+        let is_crowd = self.crowd.keeps_spare();
+        // Another address may lead to another member next time.
+        let keeps = connection.is_none() && cause == Cause::Refusal && self.known_server().is_some();
+        self.route.on_failure(&self.endpoint, answer.clone(), departure.hint.as_deref().or(successor));
+        if connection.is_some() {
+            self.detours = Detours::new(self.spare.clone());
+        }
+        if is_crowd {
+            self.detours.on_departure(&mut self.route, &self.endpoint, &departure, keeps);
+        }
         let (endpoint, pause) = self.route.next_server();
         let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
         for Entry { locks, exchange, .. } in self.sessions.all() {
             if exchange.take().is_some() {
                 locks.outbox().on_disconnected();
                 // Otherwise each session in turn would make all of them leave a slow server.
-                if is_silence {
+                if cause == Cause::Silence {
                     locks.session().on_silence();
                 }
             }
@@ -417,9 +461,11 @@ impl<L: SharedSession> Clerk<L> {
         }
         // The lease in the cluster runs again from the end of an outage, which may be the start of this pause.
         let pause = pause.min(self.lease() / 10);
-        let pause = Pause::new(pause, if connection.is_some() { spread } else { Duration::ZERO });
+        // The timeout of a silent server has included the spread.
+        let waits = connection.is_some() && !(is_crowd && cause == Cause::Silence);
+        let pause = Pause::new(pause, if waits { spread } else { Duration::ZERO });
         let timeout = self.route.dial_timeout(self.lease()) + self.spread();
-        self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer });
+        self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer, keeps });
         self.effects.push(ClerkEffect::Dial { endpoint, pause, timeout });
     }
 }

@@ -131,8 +131,12 @@ impl Cluster {
         Ok(connected)
     }
 
+    pub(super) fn is_configured(&self, endpoint: &Endpoint) -> bool {
+        self.endpoints.contains(endpoint)
+    }
+
     /// Whether the address may lead to another member each time, like that of a load balancer.
-    fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
+    pub(super) fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
         self.endpoints == std::slice::from_ref(endpoint) && !self.identity.addresses().contains(&endpoint.to_string())
     }
 

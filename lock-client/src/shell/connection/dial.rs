@@ -44,6 +44,20 @@ pub(crate) struct Connected {
     pub(super) reader: Option<Task>,
 }
 
+impl Connected {
+    /// Starts a task that reads the line.
+    pub(super) fn read_in_task(&mut self) {
+        let line = self.line.clone();
+        // Without submissions, the only event is the end.
+        self.reader = Some(Task::spawn(poll_fn(move |context| line.poll_event(context).map(drop))));
+    }
+
+    /// Whether that task has not seen the end of the connection.
+    pub(super) fn is_read(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| !reader.0.is_finished())
+    }
+}
+
 impl Drop for Connected {
     fn drop(&mut self) {
         self.line.close();
@@ -81,10 +95,10 @@ pub(crate) async fn dial_service(
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
     let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
     let (revision, line) = (connection.revision(), Line::new(connection));
-    let (server, read) = (Server { endpoint: endpoint.clone(), service: line.clone().into(), revision }, line.clone());
-    // Without submissions, the only event is the end.
-    let reader = Some(Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop))));
-    Ok(Connected { server, cluster, line, reader })
+    let server = Server { endpoint: endpoint.clone(), service: line.clone().into(), revision };
+    let mut connected = Connected { server, cluster, line, reader: None };
+    connected.read_in_task();
+    Ok(connected)
 }
 
 /// Sleeps for a random time. A timer of zero would wait for the runtime's next millisecond.

@@ -29,9 +29,6 @@ use crate::shell::connection::line::{Line, Service};
 use crate::shell::connection::other_member::OtherMember;
 use crate::shell::connection::released_member::{Callbacks, Dialled};
 
-/// Longest wait for a welcome on one connection, unless half of the lease is shorter.
-const WELCOME_MAX: Duration = Duration::from_secs(10);
-
 /// Result of a call or a dial.
 enum Done {
     Event(ClerkEvent),
@@ -53,6 +50,10 @@ pub(crate) struct Connection {
     /// Exists if the server has an earlier version.
     callbacks: Option<Callbacks>,
     other: OtherMember,
+    /// Whether the connection to the other member stays open without a question. The clerk decides that.
+    pub(crate) keeps_spare: bool,
+    /// The open connections during a search, at most one for each member: the spare one, and those with a refusal.
+    idle: Vec<Connected>,
     /// The places in the queues of slow members, while no primary answers (L32).
     greetings: Greetings,
 }
@@ -71,6 +72,8 @@ impl Connection {
             calls,
             callbacks: None,
             other,
+            keeps_spare: false,
+            idle: Vec::new(),
             greetings: Greetings::default(),
         };
         connection.on_connected(connected);
@@ -125,13 +128,17 @@ impl Connection {
         self.server.as_ref().map_or(0, |connected| connected.server.revision)
     }
 
+    /// The other member to which a connection is open.
+    pub(crate) fn spare(&self) -> Option<&Endpoint> {
+        self.other.member()
+    }
+
     pub(crate) fn line(&self) -> Option<&Line> {
         self.server.as_ref().map(|connected| &connected.line)
     }
 
-    /// Takes the shortest lease of the sessions.
-    pub(crate) fn set_lease(&mut self, lease: Duration) {
-        self.greetings.age_max = (lease / 2).min(WELCOME_MAX);
+    pub(crate) fn set_welcome_timeout(&mut self, timeout: Duration) {
+        self.greetings.age_max = timeout;
     }
 
     /// The session is over.
@@ -141,22 +148,20 @@ impl Connection {
 
     pub(crate) fn carry_out(&mut self, effect: ClerkEffect) {
         match effect {
-            ClerkEffect::Disconnect { endpoint, answer } => {
+            ClerkEffect::Disconnect { endpoint, answer, keeps } => {
                 tracing::debug!(%endpoint, %answer, "looking for the primary");
                 self.departure = format!("{endpoint}: {answer}");
                 self.program.set_server(None);
-                (self.server, self.calls, self.callbacks) = (None, FuturesUnordered::new(), None);
+                (self.calls, self.callbacks) = (FuturesUnordered::new(), None);
+                if let Some(mut connected) = self.server.take().filter(|_| keeps) {
+                    connected.read_in_task();
+                    self.idle.push(connected);
+                }
             }
-            ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let other = std::mem::take(&mut self.other);
-                self.calls.push(
-                    dial(other, endpoint.clone(), Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout)
-                        .boxed(),
-                );
-                self.endpoint = endpoint;
-            }
+            ClerkEffect::Dial { endpoint, pause, timeout } => self.dial(endpoint, pause, timeout),
             ClerkEffect::Attach(proofs) => self.attach(proofs),
             ClerkEffect::Serve => {
+                self.idle.drain(..).filter(|_| self.keeps_spare).for_each(|connected| self.other.keep(connected));
                 self.greetings.clear();
                 self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
                 if self.callbacks.is_none() {
@@ -204,10 +209,22 @@ impl Connection {
                 self.other.ask(endpoint, Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout);
             }
             ClerkEffect::LeaveOther => {
-                self.other = OtherMember::default();
+                self.other.leave(self.keeps_spare);
                 self.greetings.clear();
             }
         }
+    }
+
+    fn dial(&mut self, endpoint: Endpoint, pause: Pause, timeout: Duration) {
+        let mut other = std::mem::take(&mut self.other);
+        if self.keeps_spare {
+            self.idle.extend(other.take_connection());
+        }
+        let open = self.idle.extract_if(.., |open| open.server.endpoint == endpoint).last();
+        let dial =
+            dial((open, other), endpoint.clone(), Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout);
+        self.calls.push(dial.boxed());
+        self.endpoint = endpoint;
     }
 
     fn on_connected(&mut self, mut connected: Connected) {
@@ -249,8 +266,9 @@ impl Connection {
     }
 }
 
+/// Prefers a connection that is open. That of a question needs no pause, because the question had one.
 async fn dial(
-    other: OtherMember,
+    (open, other): (Option<Connected>, OtherMember),
     endpoint: Endpoint,
     cluster: Arc<Cluster>,
     greetings: Greetings,
@@ -265,6 +283,9 @@ async fn dial(
     }
     let waited = began.elapsed();
     pause_for(Pause { least: pause.least.saturating_sub(waited), most: pause.most.saturating_sub(waited) }).await;
+    if let Some(connected) = open.filter(|open| open.is_read() && cluster.check(open.cluster).is_ok()) {
+        return Done::Connected(connected);
+    }
     match cluster.dial(&endpoint, timeout, Some(&greetings)).await {
         Ok(connected) => Done::Connected(connected),
         Err(error) => {

@@ -1,4 +1,5 @@
-//! Asks another member for its view, while the client's server does not answer.
+//! The connection to another member. It carries questions for the view while the client's server does not answer.
+//! In a large cluster, it stays open as the [spare connection](crate::core::crowd).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use crate::core::clerk::Pause;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, context, pause_for};
 
-/// The view of a member, and the connection for the next question. `None` if the member could not
-/// be asked.
-type MemberAnswer = Option<(Connected, Option<ViewSummary>)>;
+/// The connection if the question has opened one, and the view of the member. `None` if the member
+/// could not be asked.
+type MemberAnswer = Option<(Option<Connected>, Option<ViewSummary>)>;
 
 /// The member that the client asks. Its drop closes the connection.
 #[derive(Default)]
@@ -26,6 +27,29 @@ pub(crate) struct OtherMember {
 }
 
 impl OtherMember {
+    /// The member to which a connection is open.
+    pub(crate) fn member(&self) -> Option<&Endpoint> {
+        self.connection.as_ref().filter(|connection| connection.is_read()).map(|open| &open.server.endpoint)
+    }
+
+    /// Stores a connection that a task reads, unless one is open already.
+    pub(crate) fn keep(&mut self, connection: Connected) {
+        if self.member().is_none() {
+            self.connection = Some(connection);
+        }
+    }
+
+    /// Takes the connection, and drops the question that is under way on it.
+    pub(crate) fn take_connection(&mut self) -> Option<Connected> {
+        self.connection.take().inspect(|_| self.question = None)
+    }
+
+    /// Drops the question under way. Closes the connection, too, unless it is to be kept.
+    pub(crate) fn leave(&mut self, keeps: bool) {
+        self.question = None;
+        self.connection.take_if(|_| !keeps);
+    }
+
     /// Asks the member after the pause. `limit` applies to each round trip.
     pub(crate) fn ask(
         &mut self,
@@ -35,16 +59,19 @@ impl OtherMember {
         pause: Pause,
         limit: Duration,
     ) {
-        let open = self.connection.take().filter(|connection| connection.server.endpoint == endpoint);
-        let member = endpoint.clone();
+        self.leave(self.member() == Some(&endpoint));
+        let (member, open) = (endpoint.clone(), self.connection.as_ref().map(|open| open.server.service.clone()));
         let question = async move {
             pause_for(pause).await;
-            let connection = match open {
-                Some(connection) => connection,
-                None => cluster.dial(&endpoint, limit, Some(&greetings)).await.ok()?,
+            let (service, opened) = match open {
+                Some(service) => (service, None),
+                None => {
+                    let opened = cluster.dial(&endpoint, limit, Some(&greetings)).await.ok()?;
+                    (opened.server.service.clone(), Some(opened))
+                }
             };
-            let status = timeout(limit, connection.server.service.status(context())).await.ok()?.ok()?;
-            Some((connection, status.view))
+            let status = timeout(limit, service.status(context())).await.ok()?.ok()?;
+            Some((opened, status.view))
         };
         self.question = Some((member, question.boxed()));
     }
@@ -55,7 +82,8 @@ impl OtherMember {
         if !limit.is_zero() && self.question.as_ref().is_some_and(|(asked, _)| asked == member) {
             drop(timeout(limit, self.view()).await);
         }
-        self.connection.filter(|open| open.server.endpoint == *member)
+        let is_open = self.member() == Some(member);
+        self.connection.filter(|_| is_open)
     }
 
     /// Waits for the view. `None` if the member could not be asked in time or knows no view. The
@@ -63,35 +91,9 @@ impl OtherMember {
     pub(crate) async fn view(&mut self) -> Option<ViewSummary> {
         let Some((_, question)) = &mut self.question else { return pending().await };
         let answer = question.await;
-        self.question = None;
-        let (connection, view) = answer?;
-        self.connection = Some(connection);
+        self.leave(answer.is_some());
+        let (opened, view) = answer?;
+        self.connection = opened.or(self.connection.take());
         view
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_dial_takes_over_the_question_to_its_server_only_if_it_has_time_to_wait() {
-        let cluster = test_cluster::fake::Cluster::start(2);
-        let [asked, other] = [0, 1].map(|member| cluster.addresses()[member].parse::<Endpoint>().expect("an address"));
-        let long = Duration::from_secs(30);
-        for (dialled, limit, takes_over) in
-            [(&asked, long, true), (&asked, Duration::ZERO, false), (&other, long, false)]
-        {
-            let mut member = OtherMember::default();
-            let own = Cluster::new(vec![asked.clone()], None, Default::default());
-            member.ask(
-                asked.clone(),
-                own,
-                Greetings::default(),
-                Pause::new(Duration::from_millis(10), Duration::ZERO),
-                long,
-            );
-            assert_eq!(member.connection_to(dialled, limit).await.is_some(), takes_over, "{dialled} {limit:?}");
-        }
     }
 }

@@ -4,7 +4,8 @@
 //! the servers and limits the time.
 //!
 //! The client does not know the round trip yet, so it cannot tell a slow link from a dead host. If a
-//! dial takes long, it dials the next server too, and uses the first connection that opens.
+//! dial takes long, it dials the next server too, and uses the first connection that opens. A slow primary
+//! causes at most one dial to each member, and ever fewer questions (L32).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,10 +14,11 @@ use lock_protocol::{ATTACH_REVISION, OpenWith, SessionOptions};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wire::route::{Route, Tried};
-use wire::{DialError, Endpoint};
+use wire::{DialError, Endpoint, Greetings};
 
 use crate::core::clerk::Pause;
 use crate::core::clock::Clocks;
+use crate::core::crowd::WELCOME_MAX;
 use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
 use crate::error::ConnectError;
@@ -30,6 +32,8 @@ use crate::shell::connection::line::Service;
 /// Time after which the client also dials the next server. The timeout of a dial doubles each time
 /// that it expires, up to [`DIAL_TIMEOUT_MAX`]. Together they limit the dials that run at the same time.
 const NEXT_DIAL: Duration = Duration::from_secs(1);
+/// That time doubles up to this limit while other members name the slow server as the primary.
+const SLOW_PRIMARY_MAX: Duration = Duration::from_secs(4);
 /// First timeout of an open, which a primary answers after one commit. The time of the dial is added.
 /// The timeout doubles each time that it expires.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,7 +87,10 @@ impl Search {
                     return Ok(((session, nonce), connected));
                 }
                 OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
-                OpenStep::Again { answer, hint } => route.on_failure(&endpoint, answer, hint.as_deref()),
+                OpenStep::Again { answer, hint } => {
+                    route.on_failure(&endpoint, answer, hint.as_deref());
+                    dials.on_hint(connected, hint.and_then(|hint| hint.parse().ok()), cluster);
+                }
                 OpenStep::Anew { answer } => route.on_stale(&endpoint, answer),
             }
         }
@@ -135,6 +142,13 @@ pub(crate) struct Dials {
     started: Instant,
     limit: Duration,
     running: JoinSet<Dialled>,
+    /// The servers of the running dials.
+    dialled: Vec<Endpoint>,
+    greetings: Greetings,
+    /// Open connections to backups, at most one for each.
+    idle: Vec<Connected>,
+    /// The server that a backup has named last, and the time for which the client waits for it.
+    named: (Option<Endpoint>, Duration),
     timeout: Duration,
 }
 
@@ -149,7 +163,29 @@ pub(crate) struct Candidate {
 impl Dials {
     /// `limit` is the longest time of the search.
     pub(crate) fn new(started: Instant, limit: Duration) -> Self {
-        Dials { started, limit, running: JoinSet::new(), timeout: SLOW_DIAL_TIMEOUT }
+        let (mut greetings, running, named) = (Greetings::default(), JoinSet::new(), (None, NEXT_DIAL));
+        greetings.age_max = WELCOME_MAX;
+        Dials {
+            started,
+            limit,
+            running,
+            dialled: Vec::new(),
+            greetings,
+            idle: Vec::new(),
+            named,
+            timeout: SLOW_DIAL_TIMEOUT,
+        }
+    }
+
+    /// A server has refused the session. Its connection stays open if the primary has an address of its own.
+    /// Otherwise the next dial of the same address may be the only way to the primary.
+    fn on_hint(&mut self, connected: Connected, hint: Option<Endpoint>, cluster: &Cluster) {
+        if hint.as_ref().is_some_and(|hint| *hint != connected.server.endpoint && cluster.is_configured(hint)) {
+            self.idle.push(connected);
+        }
+        if hint != self.named.0 {
+            self.named = (hint, NEXT_DIAL);
+        }
     }
 
     /// Returns the next server that accepts a connection.
@@ -166,12 +202,27 @@ impl Dials {
                 sleep(left - LAST_ROUND).await;
                 (pause, left) = (Duration::ZERO, LAST_ROUND);
             }
-            dials.spawn(dial(next.clone(), Arc::clone(cluster), pause, self.timeout));
-            let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
-            else {
-                route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
+            if let Some(connected) =
+                self.idle.extract_if(.., |open| open.server.endpoint == next).find(Connected::is_read)
+            {
+                pause_for(Pause::new(pause, Duration::ZERO)).await;
+                return Ok(Candidate { connected, dial_time: Duration::ZERO, left });
+            }
+            if !self.dialled.contains(&next) || cluster.may_be_shared(&next) {
+                self.dialled.push(next.clone());
+                dials.spawn(dial(next.clone(), Arc::clone(cluster), self.greetings.clone(), pause, self.timeout));
+            }
+            let (named, patience) = &mut self.named;
+            let is_named = named.as_ref() == Some(&next);
+            let wait = if is_named { (*patience).min(left.max(NEXT_DIAL)) } else { NEXT_DIAL };
+            let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + wait, dials.join_next()).await else {
+                route.on_failure(&next, DialError::Timeout(wait).to_string(), None);
+                if is_named {
+                    *patience = (2 * *patience).min(SLOW_PRIMARY_MAX);
+                }
                 continue;
             };
+            self.dialled.retain(|running| *running != endpoint);
             match dialled {
                 Ok(connected) => return Ok(Candidate { connected, dial_time, left }),
                 Err(error) => {
@@ -186,9 +237,15 @@ impl Dials {
 }
 
 /// Dials after the pause, which is shortened at random.
-async fn dial(endpoint: Endpoint, cluster: Arc<Cluster>, pause: Duration, timeout: Duration) -> Dialled {
+async fn dial(
+    endpoint: Endpoint,
+    cluster: Arc<Cluster>,
+    greetings: Greetings,
+    pause: Duration,
+    timeout: Duration,
+) -> Dialled {
     pause_for(Pause::new(pause, Duration::ZERO)).await;
     let started = Instant::now();
-    let dialled = cluster.dial(&endpoint, timeout, None).await;
+    let dialled = cluster.dial(&endpoint, timeout, Some(&greetings)).await;
     (endpoint, dialled, started.elapsed())
 }

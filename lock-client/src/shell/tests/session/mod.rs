@@ -1,6 +1,7 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
+mod crowd;
 pub(crate) mod grace;
 mod hot;
 mod loan;

@@ -5,7 +5,7 @@ mod service;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -51,6 +51,8 @@ pub struct Control {
     pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
     pub page_ms: AtomicU64,
+    /// Spread that the answers to keep-alives announce, ms.
+    pub spread_ms: AtomicU32,
     /// Prefixes whose changes clients have asked for.
     pub fetched: Mutex<BTreeSet<String>>,
     /// Number of received submissions.

@@ -236,7 +236,8 @@ impl LockService for Server {
         for keep_alive in keep_alives {
             answers.push((keep_alive.session, self.clone().keep_alive(context, keep_alive).await));
         }
-        Ok(RenewedSessions { answers, load: Load::default() })
+        let load = Load { spread_ms: self.control.spread_ms.load(Ordering::SeqCst), is_crowded: false };
+        Ok(RenewedSessions { answers, load })
     }
 
     async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {

@@ -5,6 +5,7 @@ import java.io.InterruptedIOException;
 import java.net.SocketTimeoutException;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
@@ -42,10 +43,26 @@ final class Dials {
         IOException failure;
         /** Whether no caller has learned of the connection yet. */
         boolean isNews;
+        /** Whether a caller has waited for the dial. */
+        boolean isAwaited;
+
+        boolean isBroken() {
+            return failure != null || (connection != null && connection.hasEnded());
+        }
+
+        void end() {
+            if (connection != null) {
+                connection.close(Route.silence());
+            } else if (task != null) {
+                task.cancel(true);
+            }
+        }
     }
 
     private final Route route;
     private final Map<Endpoint, Dial> all = new HashMap<>();
+    /** Whether a connection stays open without a use, see {@link ViewCheck}. */
+    private boolean keepsSpare;
 
     Dials(Route route) {
         this.route = route;
@@ -54,10 +71,11 @@ final class Dials {
     /** Returns a connection that belongs to the caller. It stays for other callers once {@code isWanted} is false. */
     synchronized Connection take(Endpoint endpoint, long timeout, BooleanSupplier isWanted) throws IOException {
         // An old failure says nothing about the member's present state.
-        all.values().removeIf(old -> old.failure != null);
+        all.values().removeIf(Dial::isBroken);
         long deadline = Clerk.mono() + timeout;
         Dial dial = isWanted.getAsBoolean() ? all.computeIfAbsent(endpoint, key -> start(key, timeout)) : null;
         while (dial != null && all.get(endpoint) == dial && isWanted.getAsBoolean()) {
+            dial.isAwaited = true;
             if (dial.failure != null) {
                 throw dial.failure;
             }
@@ -93,17 +111,52 @@ final class Dials {
         }
     }
 
+    /** Whether a connection to this member is open, or is being opened. */
+    synchronized boolean has(Endpoint endpoint) {
+        all.values().removeIf(Dial::isBroken);
+        return all.containsKey(endpoint);
+    }
+
+    /** Starts a dial for which no caller waits. A later renewal repeats it if the JVM has no thread for it. */
+    synchronized void open(Endpoint endpoint, long timeout) {
+        try {
+            all.computeIfAbsent(endpoint, key -> start(key, timeout));
+        } catch (OutOfMemoryError e) {
+            all.remove(endpoint);
+        }
+    }
+
+    synchronized boolean keepsSpare() {
+        return keepsSpare;
+    }
+
+    /** The address of an open spare connection. */
+    synchronized Optional<Endpoint> spare() {
+        return all.entrySet().stream()
+                .filter(other -> keepsSpare && other.getValue().connection != null)
+                .filter(other -> !other.getValue().isBroken())
+                .map(Map.Entry::getKey)
+                .findAny();
+    }
+
+    /** Ends the dials that cannot be the spare connection. Without a successor, each open connection can be. */
+    synchronized void trim(boolean keepsSpare, Optional<Endpoint> successor) {
+        this.keepsSpare = keepsSpare;
+        all.entrySet().removeIf(other -> {
+            Dial dial = other.getValue();
+            dial.isNews = false;
+            boolean stays = keepsSpare && successor.map(other.getKey()::equals).orElse(dial.connection != null);
+            if (!stays) {
+                dial.end();
+            }
+            return !stays;
+        });
+        notifyAll();
+    }
+
     /** Ends all dials and closes their connections. */
     synchronized void clear() {
-        for (Dial dial : all.values()) {
-            if (dial.connection != null) {
-                dial.connection.close(Route.silence());
-            } else if (dial.task != null) {
-                dial.task.cancel(true);
-            }
-        }
-        all.clear();
-        notifyAll();
+        trim(false, Optional.empty());
     }
 
     private Dial start(Endpoint endpoint, long timeout) {
@@ -125,7 +178,7 @@ final class Dials {
             connection.close(Route.silence());
         }
         dial.connection = connection;
-        dial.isNews = true;
+        dial.isNews = dial.isAwaited;
         notifyAll();
     }
 

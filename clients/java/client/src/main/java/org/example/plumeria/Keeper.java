@@ -33,6 +33,10 @@ final class Keeper {
     private static final int HINTS_MAX = 3;
     /** A backup holds back its answer while the members choose a primary, for less than this time. */
     private static final long ELECTION_WAIT = Clerk.SECOND;
+    /** After this many timeouts at a member that another one names as the primary, the client asks a third member. */
+    private static final int LATE_HINTS_MAX = 8;
+    /** Longest wait of a new client for a member that others name as the primary. It also limits ELECTION_WAIT. */
+    private static final long SLOW_PRIMARY_MAX = 4 * Clerk.SECOND;
 
     static final SecureRandom SECRETS = new SecureRandom();
 
@@ -58,8 +62,15 @@ final class Keeper {
     private int rounds;
     /** Number of visits that have timed out since the last success. */
     private int silences;
+    /** Number of those that followed a hint. */
+    private int lateHints;
+    /** Number of those in which the member had sent its welcome. */
+    private int lateGreetings;
     /** Whether the client had a session at the end of the last round. */
     private boolean hasSession;
+
+    /** Whether the client has only followed hints since it has left a primary. */
+    private boolean prefersSpare;
 
     private boolean hasWarned;
     /** Whether a member had less than its timeout in this round. It may belong to the client's cluster. */
@@ -68,7 +79,7 @@ final class Keeper {
     Keeper(Clerk clerk) {
         this.clerk = clerk;
         settings = clerk.settings;
-        route = new Route(settings);
+        route = new Route(settings, clerk.pace);
     }
 
     void stop() {
@@ -104,15 +115,26 @@ final class Keeper {
         wasCutShort = false;
         for (int next = 0, hints = 0;
                 (next < endpoints.size() || (hint.isPresent() && hints < HINTS_MAX)) && stopped.getCount() > 0; ) {
+            if (hint.isEmpty() && prefersSpare) {
+                // The successor usually needs only more time, and a dial to a third member would cost a handshake.
+                hint = route.dials.spare();
+            }
             boolean follows = hint.isPresent() && hints < HINTS_MAX;
             hints = follows ? hints + 1 : 0;
+            prefersSpare &= follows;
             Endpoint endpoint = follows ? hint.get() : endpoints.get(next++);
             try {
-                serve(endpoint, visit(endpoint, endpoints.size()));
+                serve(endpoint, visit(endpoint, endpoints.size(), follows));
                 return;
             } catch (IOException e) {
-                silences += e instanceof SocketTimeoutException && !(e instanceof Dials.Overtaken) ? 1 : 0;
+                boolean isSilent = e instanceof SocketTimeoutException && !(e instanceof Dials.Overtaken);
+                silences += isSilent ? 1 : 0;
                 onFailure(endpoint, e);
+                // In a large cluster, a slow primary causes no dial. The client asks the member that has named it again.
+                if (isSilent && follows && ++lateHints % LATE_HINTS_MAX != 0) {
+                    hint = route.dials.spare();
+                    hints = 0;
+                }
             }
         }
         clerk.step(this::onFailedRound);
@@ -172,10 +194,22 @@ final class Keeper {
     }
 
     /** Returns the link if this member is the primary and has the session. */
-    private Link visit(Endpoint endpoint, int members) throws IOException {
+    private Link visit(Endpoint endpoint, int members, boolean isNamed) throws IOException {
         long timeout = route.dialTimeout(members, silences) + clerk.get(() -> clerk.pace.spread);
+        // A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
+        if (isNamed && clerk.get(() -> clerk.session == null)) {
+            timeout = Math.max(timeout, Pace.doubled(route.dialTimeout(members, 0), lateHints, SLOW_PRIMARY_MAX));
+        }
+        long began = Clerk.mono();
         Connection connection = route.dials.take(endpoint, timeout, () -> stopped.getCount() > 0);
-        return route.within(connection, timeout + ELECTION_WAIT, () -> greet(connection));
+        // A member that has just sent a late welcome is slow, but does not hang.
+        timeout += Pace.doubled(ELECTION_WAIT, lateGreetings, SLOW_PRIMARY_MAX) + Clerk.mono() - began;
+        try {
+            return route.within(connection, timeout, () -> greet(connection));
+        } catch (SocketTimeoutException e) {
+            lateGreetings++;
+            throw e;
+        }
     }
 
     private Link greet(Connection connection) throws IOException {
@@ -269,11 +303,14 @@ final class Keeper {
 
     private void serve(Endpoint endpoint, Link link) {
         route.onSuccess();
-        route.dials.clear();
+        route.dials.trim(route.dials.keepsSpare(), Optional.empty());
         hasWarned = false;
         silences = 0;
+        lateHints = 0;
+        lateGreetings = 0;
         IOException why = link.read();
         left = endpoint;
+        prefersSpare = true;
         onFailure(endpoint, why);
         long pause = clerk.get(() -> {
             // The pause also grows if members accept the session and then fail at once.

@@ -25,8 +25,6 @@ final class Link {
     private static final int SUBMISSIONS_MAX = 4;
     /** The client leaves a silent member long before this many keep-alives are unanswered. */
     private static final int KEEP_ALIVES_MAX = 8;
-    /** Longest interval between the renewals of a session that waits. Only they show that the primary hangs. */
-    private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
     /** The clients of a JVM renew in this many groups, because the first renewal after a sleep costs the most. */
     private static final int RENEWAL_GROUPS = 4;
 
@@ -327,13 +325,8 @@ final class Link {
         return sent.isEmpty() ? 0 : clerk.now - sent.values().iterator().next();
     }
 
-    /** The primary answers a keep-alive with its next tick. */
-    private long primaryTick() {
-        return Math.min(Math.max(session.lease.length() / 20, 50 * Clerk.MS), Clerk.SECOND);
-    }
-
     private long waited() {
-        return Math.max(oldestAge(awaited), oldestAge(keepAlives) - primaryTick());
+        return Math.max(oldestAge(awaited), oldestAge(keepAlives) - clerk.pace.primaryTick());
     }
 
     /** Whether an answer is overdue. */
@@ -342,14 +335,9 @@ final class Link {
     }
 
     private long nextKeepAlive() {
-        long length = session.lease.length();
+        long interval = clerk.pace.renewalInterval(!clerk.waiters.isEmpty(), !keepAlives.isEmpty());
         if (!keepAlives.isEmpty()) {
-            // Without the spread, many clients would double the load of a primary that is slow already.
-            return lastKeepAlive + length / 10 + clerk.pace.spread;
-        }
-        long interval = length / (clerk.isLive ? 5 : 10);
-        if (!clerk.waiters.isEmpty()) {
-            interval = Math.min(interval, WAITING_RENEWAL);
+            return lastKeepAlive + interval;
         }
         long spacing = interval / RENEWAL_GROUPS;
         // A forward step of the time of day has used up a part of the interval, too.
@@ -364,7 +352,7 @@ final class Link {
             due = Math.min(due, nextMembers);
         }
         if (!keepAlives.isEmpty()) {
-            due = Math.min(due, clerk.now - oldestAge(keepAlives) + primaryTick() + ViewCheck.SUSPICION_TIME);
+            due = Math.min(due, clerk.now - oldestAge(keepAlives) + clerk.pace.primaryTick() + ViewCheck.SUSPICION_TIME);
         }
         return awaited.isEmpty() ? due : clerk.now;
     }
@@ -373,11 +361,8 @@ final class Link {
     void onTick() {
         Pace pace = clerk.pace;
         long now = clerk.now;
-        long length = session.lease.length();
-        // The timeouts double, because otherwise the clients of a slow member would reconnect forever.
-        long least = Math.max(length / 5, 2 * primaryTick() + 100 * Clerk.MS);
         if (oldestAge(awaited) > pace.timeout(Pace.doubled(Clerk.ANSWER_WAIT, pace.silences, 4 * Clerk.ANSWER_WAIT))
-                || oldestAge(keepAlives) > pace.timeout(Pace.doubled(least, pace.silences, length))) {
+                || oldestAge(keepAlives) > pace.renewalTimeout()) {
             pace.silences++;
             end(Route.silence());
             return;
@@ -393,6 +378,7 @@ final class Link {
                     false,
                     status -> {
                         viewCheck.view = status.view();
+                        viewCheck.successor = Route.parse(status.successor());
                         clerk.keeper.route.onMembers(status.members());
                     },
                     this::onRefusal);
@@ -438,6 +424,7 @@ final class Link {
         waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
+        viewCheck.keepSpare();
         if (answer.isCrowded()) {
             clerk.cache.onCrowded();
         }

@@ -1,12 +1,29 @@
 package org.example.plumeria;
 
-/** The measurements from which timeouts follow, in ns. */
+/** The measurements from which timeouts follow, in ns. spec/pacing.txt has the traces that all three clients follow. */
 final class Pace {
+    /** Longest interval between the renewals of a session that waits. Only they show that the primary hangs. */
+    private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
+    /** Announced spread from which a client keeps a spare connection. It closes that connection below half of this. */
+    private static final long SPARE_FROM = 500 * Clerk.MS;
+    /** A client waits for its part of this multiple of the announced spread before it opens a spare connection. */
+    private static final int SPARE_SPREADS = 8;
+    /** Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken. */
+    private static final long WELCOME_MAX = 10 * Clerk.SECOND;
+    /** In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long. */
+    private static final int WELCOME_SPREADS = 8;
+
     private final long lease;
     /** Longest recent time that a primary took to answer a keep-alive. */
     private long answerTime;
     /** Time that a member needs to take over all clients (L32). */
+    private volatile long announced;
+    /** The same, cut to a fifth of the lease. */
     long spread;
+    /** Whether the cluster is so large that the client keeps a connection to the successor. */
+    boolean keepsSpare;
+    /** Monotonic time since which the client waits to open that connection, or {@code Long.MAX_VALUE}. */
+    private long missingSince = Long.MAX_VALUE;
     /** Number of members in a row that the client has left because they were silent. */
     int silences;
     /** Tests add this time to each timeout, so that a slow host does not look like an outage. */
@@ -21,10 +38,44 @@ final class Pace {
         return Math.max(least, Math.min(2 * answerTime, lease)) + spread + extraTimeout;
     }
 
+    /** The primary answers a keep-alive with its next tick. */
+    long primaryTick() {
+        return Math.min(Math.max(lease / 20, 50 * Clerk.MS), Clerk.SECOND);
+    }
+
+    /** It doubles with each silence, because otherwise the clients of a slow member would reconnect forever. */
+    long renewalTimeout() {
+        return timeout(doubled(Math.max(lease / 5, 2 * primaryTick() + 100 * Clerk.MS), silences, lease));
+    }
+
+    /** It is never shorter for a slow primary than for a fast one. */
+    long renewalInterval(boolean isWaiting, boolean isUnanswered) {
+        return isWaiting && !isUnanswered ? Math.min(lease / 5, WAITING_RENEWAL) : lease / 5;
+    }
+
+    /** Any thread may call this. */
+    long welcomeTimeout() {
+        return Math.max(Math.min(lease / 2, WELCOME_MAX), WELCOME_SPREADS * announced);
+    }
+
+    /** The times shrink slowly, because a new primary has few connections at first. */
     void onRenewed(long took, long spreadMs) {
         silences = 0;
         answerTime = Math.max(took, answerTime / 4 * 3);
-        spread = Math.min(Math.max(spreadMs * Clerk.MS, spread / 4 * 3), lease / 5);
+        announced = Math.max(spreadMs * Clerk.MS, announced / 4 * 3);
+        spread = Math.min(announced, lease / 5);
+        keepsSpare = announced >= (keepsSpare ? SPARE_FROM / 2 : SPARE_FROM);
+    }
+
+    /** Whether to open a spare connection after a renewal. If the dial fails, the wait begins anew. */
+    boolean opensSpare(long now, double lot, boolean hasSpare) {
+        missingSince = Math.min(missingSince, now);
+        boolean isMissing = keepsSpare && !hasSpare;
+        boolean opens = isMissing && (double) (now - missingSince) > lot * SPARE_SPREADS * (double) announced;
+        if (opens || !isMissing) {
+            missingSince = Long.MAX_VALUE;
+        }
+        return opens;
     }
 
     static long doubled(long first, int times, long limit) {

@@ -27,8 +27,6 @@ import org.jspecify.annotations.Nullable;
 final class Route {
     /** Most addresses that the client stores in addition to the configured ones. */
     private static final int MEMBERS_MAX = 16;
-    /** Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken. */
-    private static final long WELCOME_MAX = 10 * Clerk.SECOND;
 
     /** Work on a connection. */
     interface Exchange<T> {
@@ -37,6 +35,7 @@ final class Route {
 
     final Dials dials = new Dials(this);
     private final Settings settings;
+    private final Pace pace;
 
     /** Last failure of each member since the last success. */
     private final Map<Endpoint, IOException> failures = new ConcurrentHashMap<>();
@@ -50,8 +49,9 @@ final class Route {
 
     private volatile boolean isStopped;
 
-    Route(Settings settings) {
+    Route(Settings settings, Pace pace) {
         this.settings = settings;
+        this.pace = pace;
     }
 
     static IOException silence() {
@@ -94,6 +94,19 @@ final class Route {
             Collections.swap(all, 0, Math.max(0, all.indexOf(successor)));
         }
         return all;
+    }
+
+    /**
+     * Whether the next round may use a connection again after this refusal. That saves a handshake. But an address may
+     * lead to another member each time, and that may be the only way to the primary.
+     */
+    private boolean keeps(Endpoint endpoint, Refusal refusal) {
+        Optional<Endpoint> named = refusal.kind == Refusal.Kind.NOT_PRIMARY ? parse(refusal.text) : Optional.empty();
+        return !isStopped
+                && (reported.contains(endpoint)
+                        || named.filter(primary -> !primary.equals(endpoint))
+                                .filter(settings.endpoints()::contains)
+                                .isPresent());
     }
 
     void onFailure(Endpoint endpoint, IOException failure) {
@@ -156,7 +169,7 @@ final class Route {
     /** The only configured address may lead to another member each time, like that of a load balancer. */
     private long welcomeTimeout(Endpoint endpoint, long least) {
         boolean mayBeShared = settings.endpoints().equals(List.of(endpoint)) && !reported.contains(endpoint);
-        return mayBeShared ? least : Math.max(least, Math.min(settings.lease().toNanos() / 2, WELCOME_MAX));
+        return mayBeShared ? least : Math.max(least, pace.welcomeTimeout());
     }
 
     /** Tries all addresses of a name. At the last one, it waits longer for the welcome: see {@link Dials}. */
@@ -189,7 +202,7 @@ final class Route {
         throw failure;
     }
 
-    /** Closes the connection if the exchange fails or takes too long. */
+    /** Closes the connection if the exchange takes too long or fails, unless the next round may use it. */
     <T> T within(Connection connection, long timeout, Exchange<T> exchange) throws IOException {
         busy.add(connection);
         Timer deadline = Timer.after(timeout, () -> connection.close(silence()));
@@ -198,6 +211,9 @@ final class Route {
                 throw new IOException("the client is closed");
             }
             return exchange.run();
+        } catch (Refusal refusal) {
+            dials.keep(connection, () -> keeps(connection.endpoint, refusal));
+            throw refusal;
         } catch (IOException e) {
             throw connection.close(e);
         } finally {

@@ -14,6 +14,9 @@ import org.example.plumeria.wire.Refusal;
 /**
  * Asks other members whether the silent member of a link is still the primary. A process that hangs keeps its
  * connections open, but a client must not leave a primary that is only slow.
+ *
+ * <p>A new connection is most of the work of a failover, above all with TLS. So in a large cluster, the connection to
+ * the successor stays open as a spare one. It carries no session until the client leaves its primary (L32).
  */
 final class ViewCheck {
     /** After this time without an answer, the client asks another member who the primary is. */
@@ -29,6 +32,8 @@ final class ViewCheck {
     private final double lot = ThreadLocalRandom.current().nextDouble();
     /** Number of the view in which the member was the primary, or 0. */
     long view;
+    /** The member that would replace this one. */
+    Optional<Endpoint> successor = Optional.empty();
     /** Monotonic time of the next question. */
     private long next;
 
@@ -62,9 +67,10 @@ final class ViewCheck {
             return;
         }
         if (waited > SUSPICION_TIME + part()) {
-            next = clerk.now + waited / 4;
             long known = view;
             long spread = clerk.pace.spread;
+            // Without the spread, the questions of many clients would slow the members further.
+            next = clerk.now + waited / 4 + ThreadLocalRandom.current().nextLong(spread + 1);
             Threads.patient(Threads.DIALS).execute(() -> {
                 Optional<String> primary = newPrimary(known, spread);
                 clerk.step(() -> {
@@ -78,7 +84,19 @@ final class ViewCheck {
             isSuspect = false;
             answers = 0;
             failures = 0;
-            route.dials.clear();
+            route.dials.trim(clerk.pace.keepsSpare, successor);
+        }
+    }
+
+    /** Opens or closes the spare connection after a renewal. */
+    void keepSpare() {
+        if (isSuspect) {
+            return;
+        }
+        route.dials.trim(clerk.pace.keepsSpare, successor);
+        if (clerk.pace.opensSpare(clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
+            long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;
+            successor.ifPresent(member -> route.dials.open(member, timeout));
         }
     }
 
@@ -91,10 +109,11 @@ final class ViewCheck {
         }
         long timeout = route.dialTimeout(others.size(), failures) + spread;
         try {
-            Connection other = take(others.get((answers / QUESTIONS_EACH + failures) % others.size()), timeout);
+            Endpoint inTurn = others.get((answers / QUESTIONS_EACH + failures) % others.size());
+            Connection other = take(route.dials.spare().orElse(inTurn), timeout);
             Status status = route.within(other, timeout, () -> other.ask(Call.status()));
             // The next question can use the connection, and so can the session.
-            route.dials.keep(other, current::isOpen);
+            route.dials.keep(other, () -> current.isOpen() || route.dials.keepsSpare());
             answers++;
             boolean hasMoved = other.cluster().equals(current.cluster())
                     && status.isServing()

@@ -21,6 +21,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.Refusal;
 import org.junit.jupiter.api.Test;
@@ -66,6 +67,38 @@ class ClusterTest {
             } finally {
                 run("sh", "-c", "kill -CONT " + hanging.get(hanging.size() - 1));
             }
+        }
+    }
+
+    @Test
+    void aSpareConnectionIsReplacedWhenItEndsAndServesAfterAFailover() throws Exception {
+        int primary = Integer.parseInt(primary().get(0));
+        try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(5)).connect()) {
+            Dials dials = client.clerk.keeper.route.dials;
+            awaitSpare(client).close(Route.silence());
+            Connection spare = awaitSpare(client);
+            cluster.stopMember(primary);
+            try {
+                client.acquire("spare", DEADLINE).close();
+                // Only the use of a connection gives out ids of calls.
+                assertTrue(spare.nextId() > 1 && !dials.has(spare.endpoint));
+            } finally {
+                cluster.startMember(primary);
+            }
+        }
+    }
+
+    /** Makes the cluster look large, until the client has opened a spare connection. */
+    private static Connection awaitSpare(Plumeria client) throws Exception {
+        Dials dials = client.clerk.keeper.route.dials;
+        waitUntil(() -> {
+            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 500));
+            return dials.spare().isPresent();
+        });
+        synchronized (dials) {
+            Connection spare = dials.take(dials.spare().orElseThrow(), 0, () -> true);
+            dials.keep(spare, () -> true);
+            return spare;
         }
     }
 

@@ -48,20 +48,38 @@ public final class Answers {
         }
     }
 
-    /** What a member knows of its view. {@code members} has their addresses by id. */
-    public record Status(boolean isServing, long view, long primary, List<Map.Entry<Long, String>> members) {
+    /**
+     * What a member knows of its view. {@code members} has their addresses by id. {@code successor} is the address of
+     * the backup with the next greater id after the primary, or else the smallest. It is empty without a backup.
+     */
+    public record Status(
+            boolean isServing, long view, long primary, List<Map.Entry<Long, String>> members, String successor) {
+        private static final long BACKUP = 1;
+
+        private record Member(long id, String address, long role) {}
+
         static Status read(Decoder in) throws ProtocolException {
             in.number();
             in.skipWideNumber();
             in.number();
             boolean isServing = in.flag();
             in.optional(Decoder::text);
-            Status status = new Status(isServing, 0, 0, List.of());
+            Status status = new Status(isServing, 0, 0, List.of(), "");
             if (in.flag()) {
                 long view = in.number();
                 long primary = in.number();
                 in.list(Decoder::number);
-                status = new Status(isServing, view, primary, in.list(Status::member));
+                List<Member> members = in.list(member -> new Member(member.number(), member.text(), member.number()));
+                String successor = members.stream()
+                        .filter(member -> member.role == BACKUP)
+                        // The differences wrap around.
+                        .min((one, other) -> Long.compareUnsigned(one.id - primary, other.id - primary))
+                        .map(Member::address)
+                        .orElse("");
+                List<Map.Entry<Long, String>> addresses = members.stream()
+                        .map(member -> Map.entry(member.id, member.address))
+                        .toList();
+                status = new Status(isServing, view, primary, addresses, successor);
             }
             for (int op = 0; op < 3; op++) {
                 in.number();
@@ -70,12 +88,6 @@ public final class Answers {
             in.text();
             in.number();
             return status;
-        }
-
-        private static Map.Entry<Long, String> member(Decoder in) throws ProtocolException {
-            Map.Entry<Long, String> member = Map.entry(in.number(), in.text());
-            in.number();
-            return member;
         }
     }
 

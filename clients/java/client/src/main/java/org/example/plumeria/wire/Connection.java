@@ -64,6 +64,22 @@ public final class Connection {
         return channel.isOpen();
     }
 
+    /** Whether the member has closed a connection that has no call under way. Then this closes it, too. It never blocks. */
+    public boolean hasEnded() {
+        try {
+            channel.configureBlocking(false);
+            // Without a call, a member sends nothing but the end.
+            if (channel.read(ByteBuffer.allocate(1)) != 0) {
+                throw new EOFException();
+            }
+            channel.configureBlocking(true);
+            return false;
+        } catch (IOException e) {
+            close(e);
+            return true;
+        }
+    }
+
     /** Exchanges the hello and the welcome. */
     public void greet(@Nullable Tls tls) throws IOException {
         InputStream input = new ChannelInput();

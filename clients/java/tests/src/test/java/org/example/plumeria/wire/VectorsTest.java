@@ -153,9 +153,9 @@ class VectorsTest {
         assertRefused("close/denied", Refusal.Kind.DENIED, "no");
         assertRefused("dropped", Refusal.Kind.UNKNOWN, "too many calls");
         assertEquals(
-                new Status(true, 5, 2, List.of(Map.entry(1L, "10.0.0.1:7101"), Map.entry(2L, "10.0.0.2:7101"))),
+                new Status(true, 5, 2, List.of(Map.entry(1L, "10.0.0.1:7101"), Map.entry(2L, "10.0.0.2:7101")), ""),
                 answer("status"));
-        assertEquals(new Status(false, 0, 0, List.of()), answer("status/no_view"));
+        assertEquals(new Status(false, 0, 0, List.of(), ""), answer("status/no_view"));
 
         List<?> outcomes = (List<?>) answer("submit");
         Outcome granted = new Outcome(Outcome.Kind.GRANTED, TOKEN, true, 0, "", null);

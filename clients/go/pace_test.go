@@ -1,0 +1,51 @@
+package plumeria
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
+	traces := strings.Split(string(must(os.ReadFile("../../spec/pacing.txt"))(t)), "\ntrace ")[1:]
+	equal(t, len(traces) > 0, true)
+	number := map[bool]time.Duration{true: time.Millisecond}
+	for _, trace := range traces {
+		var k *link
+		for _, row := range strings.Split(strings.TrimSpace(trace), "\n") {
+			words := strings.Fields(row)
+			count := func(at int) int { return must(strconv.Atoi(words[at]))(t) }
+			ms := func(at int) time.Duration { return time.Duration(count(at)) * time.Millisecond }
+			if k == nil {
+				c := &Client{config: Config{Lease: ms(1)}}
+				k = &link{session: &session{client: c, config: &c.config, lease: lease{length: ms(1)}}, lot: float64(count(2)) / 100}
+				continue
+			}
+			s, found := k.session, time.Duration(-1)
+			switch words[0] {
+			case "renewed":
+				s.pace.onRenewed(ms(1), ms(2), s.lease.length)
+				found = s.pace.spread
+			case "interval":
+				s.waiting, k.keepAlives, s.pace.lastKeepAlive = count(1), make([]*instant, count(2)), time.Hour
+				found = k.nextKeepAlive() - time.Hour
+			case "timeout":
+				s.pace.silences += count(1)
+				found = s.renewalTimeout()
+			case "dial":
+				found = s.client.dialTimeout(count(1), count(2)) + s.pace.spread
+			case "welcome":
+				found = s.pace.welcomeTimeout(s.lease.length)
+			case "keeps":
+				found = number[s.pace.keepsSpare]
+			case "opens":
+				found = number[s.pace.opensSpare(ms(1), k.lot, count(2) == 1)]
+			}
+			if found < 0 || found.Truncate(time.Millisecond) != ms(len(words)-1) {
+				t.Fatalf("%s: %q gives %v", strings.Fields(trace)[0], row, found)
+			}
+		}
+	}
+}

@@ -1,0 +1,56 @@
+package org.example.plumeria;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Scanner;
+import org.junit.jupiter.api.Test;
+
+class PaceTest {
+    @Test
+    void theClientFollowsTheTracesOfItsPace() throws Exception {
+        String[] traces = Files.readString(Path.of("../../../spec/pacing.txt")).split("\ntrace ", -1);
+        assertTrue(traces.length > 1);
+        for (int trace = 1; trace < traces.length; trace++) {
+            List<String> rows = traces[trace].strip().lines().toList();
+            Scanner first = new Scanner(rows.get(0));
+            String name = first.next();
+            Duration lease = Duration.ofMillis(first.nextLong());
+            double lot = first.nextInt() / 100.0;
+            Pace pace = new Pace(lease.toNanos());
+            try (Plumeria client = Plumeria.builder()
+                    .endpoints("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")
+                    .lease(lease)
+                    .build()) {
+                for (String row : rows.subList(1, rows.size())) {
+                    Scanner words = new Scanner(row);
+                    long found = replay(pace, client.clerk.keeper.route, lot, words);
+                    assertEquals(words.nextLong(), found, name + ": " + row);
+                }
+            }
+        }
+    }
+
+    private static long replay(Pace pace, Route route, double lot, Scanner words) {
+        return switch (words.next()) {
+            case "renewed" -> {
+                pace.onRenewed(words.nextLong() * Clerk.MS, words.nextLong());
+                yield pace.spread / Clerk.MS;
+            }
+            case "interval" -> pace.renewalInterval(words.nextInt() == 1, words.nextInt() == 1) / Clerk.MS;
+            case "timeout" -> {
+                pace.silences += words.nextInt();
+                yield pace.renewalTimeout() / Clerk.MS;
+            }
+            case "dial" -> (route.dialTimeout(words.nextInt(), words.nextInt()) + pace.spread) / Clerk.MS;
+            case "welcome" -> pace.welcomeTimeout() / Clerk.MS;
+            case "keeps" -> pace.keepsSpare ? 1 : 0;
+            case "opens" -> pace.opensSpare(words.nextLong() * Clerk.MS, lot, words.nextInt() == 1) ? 1 : 0;
+            default -> throw new IllegalArgumentException("the row has an unknown kind");
+        };
+    }
+}

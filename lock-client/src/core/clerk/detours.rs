@@ -1,0 +1,47 @@
+//! Keeps the search of a large cluster's client on the connections that it has (L32).
+//!
+//! The next server of the list would cost a handshake, and thousands of clients would make it at once. So the client
+//! first returns to a member that has an open connection. The number of returns is limited, because that member may be
+//! cut off from the others.
+
+use wire::Endpoint;
+use wire::route::Route;
+
+use crate::core::exchange::{Cause, Departure};
+
+/// Number of departures after which the client stops preferring the member of its spare connection.
+const SPARE_TURNS: u32 = 3;
+/// After this many timeouts at a member that another one names as the primary, the client asks a third member.
+const LATE_HINTS_MAX: u32 = 8;
+
+/// The returns of one search.
+#[derive(Debug, Default)]
+pub(super) struct Detours {
+    /// The member of the spare connection. It is the successor, and usually needs only more time.
+    spare: Option<Endpoint>,
+    departures: u32,
+    /// The previous server, if it has named a primary and its connection is open.
+    informant: Option<Endpoint>,
+    late_hints: u32,
+}
+
+impl Detours {
+    /// The client leaves its primary.
+    pub(super) fn new(spare: Option<Endpoint>) -> Self {
+        Detours { spare, ..Detours::default() }
+    }
+
+    /// The client leaves a server, and the route knows that. `keeps` says whether the connection stays open.
+    pub(super) fn on_departure(&mut self, route: &mut Route, left: &Endpoint, departure: &Departure, keeps: bool) {
+        self.departures += 1;
+        self.spare.take_if(|spare| self.departures > SPARE_TURNS || spare == left && !keeps);
+        let has_hint = departure.hint.is_some();
+        let informant = std::mem::replace(&mut self.informant, (keeps && has_hint).then(|| left.clone()));
+        let informant = informant.filter(|_| departure.cause == Cause::LateWelcome);
+        self.late_hints += u32::from(informant.is_some());
+        let informant = informant.filter(|_| !self.late_hints.is_multiple_of(LATE_HINTS_MAX));
+        if let Some(member) = informant.or_else(|| self.spare.clone().filter(|_| !has_hint)) {
+            route.ask_again(member);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! What a client does because its primary has many others (L32). `spec/pacing.txt` has the traces that all three
+//! clients follow.
+//!
+//! A new connection is most of the work of a failover, above all with TLS. So in a large cluster, each client keeps a
+//! *spare connection* to the successor. It carries no session until the client leaves its primary. The clients open
+//! their spare connections at an eighth of the rate at which a member could take them.
+
+use std::time::Duration;
+
+use crate::core::session::nanoseconds;
+
+/// The spread is at most the shortest lease divided by this number.
+const SPREAD_PART: u32 = 5;
+/// Announced spread from which a client keeps a spare connection. It closes that connection below half of this.
+const SPARE_FROM: Duration = Duration::from_millis(500);
+/// A client waits for its part of this multiple of the announced spread before it opens a spare connection.
+const SPARE_SPREADS: f64 = 8.0;
+/// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
+pub(crate) const WELCOME_MAX: Duration = Duration::from_secs(10);
+/// In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long.
+const WELCOME_SPREADS: u32 = 8;
+
+/// The load that the primaries have announced.
+#[derive(Debug, Default)]
+pub(crate) struct Crowd {
+    /// Random number from 0 to 1, which orders this client among the others.
+    pub(crate) lot: f64,
+    /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few connections at first.
+    announced: Duration,
+    keeps_spare: bool,
+    /// Boot time since which the client waits to open a spare connection, ns.
+    missing_since_ns: Option<u64>,
+}
+
+impl Crowd {
+    /// A renewal has announced this spread.
+    pub(crate) fn on_renewed(&mut self, spread: Duration) {
+        self.announced = spread.max(self.announced / 4 * 3);
+        self.keeps_spare = self.announced >= if self.keeps_spare { SPARE_FROM / 2 } else { SPARE_FROM };
+    }
+
+    /// The spread for a client with this lease.
+    pub(crate) fn spread(&self, lease: Duration) -> Duration {
+        self.announced.min(lease / SPREAD_PART)
+    }
+
+    /// Time for which a dial that has connected continues while the client tries other members.
+    pub(crate) fn welcome_timeout(&self, lease: Duration) -> Duration {
+        (lease / 2).min(WELCOME_MAX).max(self.announced * WELCOME_SPREADS)
+    }
+
+    /// Whether the client keeps a connection to another member open.
+    pub(crate) fn keeps_spare(&self) -> bool {
+        self.keeps_spare
+    }
+
+    /// The client leaves a server. The wait begins anew, so that the end of an outage brings no wave of dials.
+    pub(crate) fn on_departure(&mut self) {
+        self.missing_since_ns = None;
+    }
+
+    /// Whether to open a spare connection now. Call it after each renewal. If the dial fails, the wait begins anew.
+    pub(crate) fn opens_spare(&mut self, now_ns: u64, has_spare: bool) -> bool {
+        if has_spare || !self.keeps_spare {
+            self.missing_since_ns = None;
+            return false;
+        }
+        let waited_ns = now_ns.saturating_sub(*self.missing_since_ns.get_or_insert(now_ns));
+        let wait_ns = nanoseconds(self.announced.mul_f64(SPARE_SPREADS * self.lot));
+        self.missing_since_ns.take_if(|_| waited_ns > wait_ns).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_protocol::{Opened, RequestNumber, SessionId};
+    use wire::Endpoint;
+    use wire::route::Route;
+
+    use super::*;
+    use crate::core::clock::Clocks;
+    use crate::core::session::Session;
+
+    const MS: u64 = 1_000_000;
+
+    fn at(ms: u64) -> Clocks {
+        Clocks { boot_ns: ms * MS, real_ns: ms * MS }
+    }
+
+    #[test]
+    fn l32_the_pace_is_that_of_the_shared_traces() {
+        let traces: Vec<&str> = include_str!("../../../spec/pacing.txt").split("\ntrace ").skip(1).collect();
+        assert!(!traces.is_empty());
+        traces.into_iter().for_each(replay);
+    }
+
+    fn replay(trace: &str) {
+        let mut rows = trace.lines().filter(|row| !row.is_empty() && !row.starts_with('#')).map(|row| {
+            let mut words = row.split_whitespace();
+            let first = words.next().expect("a word");
+            (first, words.map(|number| number.parse().expect("a number")).collect::<Vec<u64>>())
+        });
+        let (name, start) = rows.next().expect("a name");
+        let mut session =
+            Session::opened(Opened { session: SessionId(1), lease_ms: start[0] }, at(0)).expect("a lease");
+        let (mut crowd, lease) = (Crowd { lot: start[1] as f64 / 100.0, ..Crowd::default() }, session.lease());
+        let send = |session: &mut Session| {
+            session.on_connected();
+            session.keep_alive(at(0), RequestNumber(0)).stamp
+        };
+        for (kind, numbers) in rows {
+            let found = match (kind, &numbers[..]) {
+                ("renewed", &[took_ms, announced_ms, _]) => {
+                    let stamp = send(&mut session);
+                    session.on_renewed(stamp, at(took_ms));
+                    crowd.on_renewed(Duration::from_millis(announced_ms));
+                    nanoseconds(crowd.spread(lease)) / MS
+                }
+                ("timeout", &[silences, _]) => {
+                    send(&mut session);
+                    (0..silences).for_each(|_| session.on_silence());
+                    (session.overdue_ns().expect("it is unanswered") + nanoseconds(crowd.spread(lease))) / MS
+                }
+                ("interval", &[is_waiting, is_unanswered, _]) => {
+                    send(&mut session);
+                    if is_unanswered == 0 {
+                        session.on_refused();
+                    }
+                    session.next_keep_alive_ns(session.renewal_interval_ns(is_waiting == 1)) / MS
+                }
+                ("dial", &[servers, silences, _]) => {
+                    let mut route = Route::new(vec![Endpoint::Tcp("h:1".into()); servers as usize]).expect("a server");
+                    (0..silences).for_each(|_| route.on_silence());
+                    nanoseconds(route.dial_timeout(lease) + crowd.spread(lease)) / MS
+                }
+                ("welcome", [_]) => nanoseconds(crowd.welcome_timeout(lease)) / MS,
+                ("keeps", [_]) => crowd.keeps_spare().into(),
+                ("opens", &[at_ms, has_spare, _]) => crowd.opens_spare(at_ms * MS, has_spare == 1).into(),
+                _ => panic!("{name}: {kind} {numbers:?}"),
+            };
+            assert_eq!(Some(&found), numbers.last(), "{name}: {kind} {numbers:?}");
+        }
+    }
+}
