@@ -59,5 +59,5 @@ fn a_crowd_with_tls_keeps_its_locks_in_failovers_a_restart_and_a_rush() {
     for what in ["at the end", "two failovers", "restart of all members", "800 new ones at once"] {
         assert!(table.lines().any(|line| line.contains(what) && line.ends_with("| yes |")), "{what}: {table}");
     }
-    assert!(!table.contains("failed"), "{table}");
+    assert!(table.contains("and 1.00 connections") && !table.contains("failed"), "{table}");
 }

@@ -198,6 +198,8 @@ type certificates struct {
 	// Result of the last successful reading, and the state of the three files before it.
 	last   *tls.Config
 	stamps [3]os.FileInfo
+	// End of the validity of that certificate.
+	expiry time.Time
 }
 
 // readCertificates returns nil if the client does not use TLS.
@@ -231,7 +233,7 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	stamps, isSame := c.stat(), true
+	stamps, isSame := c.stat(), time.Now().Before(c.expiry)
 	for i, now := range stamps {
 		old := c.stamps[i]
 		isSame = isSame && os.SameFile(old, now) && old.Size() == now.Size() && old.ModTime().Equal(now.ModTime())
@@ -274,6 +276,7 @@ func (c *certificates) read() (*tls.Config, error) {
 	if !roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("the CA %q contains no certificate in PEM format", c.ca)
 	}
+	c.expiry = pair.Leaf.NotAfter
 	return &tls.Config{
 		// With Certificates, Go would show none to a member of another CA, which hides the cause.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },

@@ -9,7 +9,8 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// dials has the connections that a client opens while it looks for the primary, at most one per address.
+// dials has the connections of a client without a session on them, at most one per address: those of a search for the
+// primary, and the spare one.
 // Only one goroutine may use it.
 //
 // A member welcomes connections in the order of their arrival. If clients dialled again after each timeout,
@@ -30,6 +31,8 @@ type dial struct {
 	cancel context.CancelFunc
 	// Whether the client stopped waiting for the dial, and has not seen its result.
 	isLate bool
+	// When the member first refused the session during the current search, or zero.
+	refusedAt time.Time
 	// Closed when the other fields are set.
 	done chan struct{}
 	conn *wire.Conn
@@ -87,8 +90,11 @@ func (d *dials) await(ctx context.Context, endpoint string, timeout time.Duratio
 // start dials a member, which must belong to the client's own cluster (C4).
 func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 	c, began, limit := d.client, time.Now(), timeout
-	if !c.route.mayBeShared(endpoint) {
+	if c.route.isMember(endpoint) {
 		limit = longer(timeout, d.welcomeTimeout)
+	} else if !c.route.mayBeShared(endpoint) {
+		// Behind another address, a member that hangs must not block the way to the others for long.
+		limit = longer(timeout, new(pace).welcomeTimeout(c.config.Lease))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	// A connect without an answer has no place to lose, and the system repeats it ever more rarely.
@@ -109,7 +115,8 @@ func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 				conn.Close(err)
 			}
 		}
-		started.conn, started.err, started.took = conn, err, time.Since(began)
+		// A late welcome measures the member's queue, not the network.
+		started.conn, started.err, started.took = conn, err, shorter(time.Since(began), timeout)
 	}()
 	return started
 }

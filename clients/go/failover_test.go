@@ -228,3 +228,23 @@ func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *te
 	use(t, client, "lock")
 	equal(t, len(dialled(successor)), before+2)
 }
+
+func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
+	client, q := queuedClient(t, time.Hour, "backup:1", "slow:1")
+	client.config.Lease = 250 * time.Millisecond
+	d, asked := newDials(client), make(chan struct{}, 100)
+	d.welcomeTimeout, client.route.members = time.Hour, map[uint64]string{2: "slow:1"}
+	greet := func(_ context.Context, conn *wire.Conn) error {
+		if conn.Endpoint == "slow:1" {
+			return nil
+		}
+		signal(asked)
+		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "slow:1"}
+	}
+	found := start(func() (*wire.Conn, error) { return client.findPrimary(limited(t), search{greet: greet, dials: d}) })
+	admit(t, q.at(t, "backup:1", 1)[0])
+	eventually(t, "four questions", func() bool { return len(asked) >= 4 })
+	admit(t, q.at(t, "slow:1", 1)[0])
+	must(found.get())(t).Close(errClosed)
+	equal(t, len(q.at(t, "backup:1", 1))+len(q.at(t, "slow:1", 1)), 2)
+}

@@ -17,13 +17,13 @@ import (
 const (
 	// Hints that are followed in a row. Otherwise two members that name each other would hide a third.
 	hintsMax = 3
-	// After this many timeouts at a member that another one names as the primary, the client asks a third member.
+	// After this many timeouts at a member that another one names as the primary, the client goes on with its list.
 	lateHintsMax = 8
 	// Most addresses that the client stores in addition to the configured ones.
 	membersMax = 16
 	// A backup holds back its answer while the next primary is being chosen, for less than this time.
 	electionWait = time.Second
-	// Longest wait of a new client for a member that others name as the primary, and longest growth of electionWait.
+	// The waits for a primary that has been slow double up to this time.
 	slowPrimaryMax = 4 * time.Second
 )
 
@@ -106,8 +106,10 @@ func (r *route) isMember(endpoint string) bool {
 // an address may lead to another member each time, and that may be the only way to the primary.
 func (r *route) keeps(endpoint string, err error) bool {
 	refusal, isRefusal := err.(*wire.Refusal)
-	return isRefusal && (r.isMember(endpoint) ||
-		refusal.Kind == wire.RefusedNotPrimary && refusal.Text != endpoint && index(r.configured, refusal.Text) >= 0)
+	if !isRefusal || refusal.Kind != wire.RefusedNotPrimary && refusal.Kind != wire.RefusedViewChanging {
+		return false
+	}
+	return r.isMember(endpoint) || refusal.Text != endpoint && index(r.configured, refusal.Text) >= 0
 }
 
 // mayBeShared reports whether the address may lead to another member each time, like that of a load balancer.
@@ -267,7 +269,7 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 			}
 		}
 		hint = c.route.onFailure(endpoint, err)
-		// In a large cluster, a slow primary causes no dial. The client asks the member that has named it again.
+		// In a large cluster, the client asks on an open connection whether the slow member is still the primary.
 		if spare := s.dials.spare(); err == errSilent && hints > 0 && spare != "" && lateHints%lateHintsMax != 0 {
 			hint, hints = spare, 0
 		}
@@ -317,6 +319,7 @@ func (c *Client) dialTimeout(servers, silences int) time.Duration {
 func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Duration, round census,
 	s *search) (*wire.Conn, error) {
 	var conn *wire.Conn
+	began := time.Now()
 	dialled, err := s.dials.await(ctx, endpoint, timeout)
 	if err == nil {
 		conn = dialled.conn
@@ -329,13 +332,17 @@ func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Durati
 		return nil, err
 	}
 	// A member that has just sent a late welcome is slow, but does not hang.
-	ctx, cancel := context.WithTimeout(ctx, timeout+doubled(electionWait, s.lateGreetings, slowPrimaryMax)+dialled.took)
+	ctx, cancel := context.WithTimeout(ctx, timeout+doubled(electionWait, s.lateGreetings, slowPrimaryMax)+time.Since(began))
 	defer cancel()
 	if err := s.greet(ctx, conn); err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
 			s.lateGreetings++
 		}
-		if !c.route.keeps(endpoint, err) {
+		if dialled.refusedAt.IsZero() {
+			dialled.refusedAt = time.Now()
+		}
+		// After some time, the address may lead to another host.
+		if !c.route.keeps(endpoint, err) || time.Since(dialled.refusedAt) > s.dials.welcomeTimeout {
 			conn.Close(err)
 		}
 		return nil, err
@@ -343,8 +350,7 @@ func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Durati
 	delete(s.dials.all, endpoint)
 	c.route.mu.Lock()
 	defer c.route.mu.Unlock()
-	// A late welcome measures the member's queue, not the network.
-	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, shorter(dialled.took, timeout)
+	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, dialled.took
 	return conn, nil
 }
 

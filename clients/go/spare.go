@@ -1,5 +1,7 @@
 package plumeria
 
+import "time"
+
 // A new connection is most of the work of a failover, above all with TLS. So in a large cluster, each client keeps a
 // spare connection to the successor. It carries no session until the client leaves its primary (L32).
 
@@ -22,7 +24,8 @@ func (k *link) keepSpare(others *dials) {
 // trim ends the dials that cannot be the spare connection. If the successor is empty, each open connection can be.
 func (d *dials) trim(successor string) {
 	for endpoint, other := range d.all {
-		if other.isLate = false; !d.keepsSpare || endpoint != successor && (successor != "" || !other.isOpen()) {
+		other.isLate, other.refusedAt = false, time.Time{}
+		if !d.keepsSpare || endpoint != successor && (successor != "" || !other.isOpen()) {
 			d.end(endpoint)
 		}
 	}

@@ -79,7 +79,7 @@ func (k *link) checkView(others *dials) (isReplaced bool) {
 		}
 	}()
 	endpoints := without(c.route.endpointsAfter(k.conn), k.conn.Endpoint)
-	for answers, failures := 0, 0; len(endpoints) > 0 && ctx.Err() == nil; {
+	for answers, failures, doubts := 0, 0, 0; len(endpoints) > 0 && ctx.Err() == nil; {
 		s.enter()
 		isSuspect, view, spread, next := k.untilSuspect() <= 0, k.view, s.pace.spread, time.Now().Add(k.waited()/4)
 		s.mu.Unlock()
@@ -89,10 +89,14 @@ func (k *link) checkView(others *dials) (isReplaced bool) {
 			break
 		}
 		endpoint := endpoints[(answers/questionsEach+failures)%len(endpoints)]
-		if spare := others.spare(); spare != "" {
+		// The member of the spare connection may be cut off if it does not serve.
+		if spare := others.spare(); spare != "" && doubts < questionsEach {
 			endpoint = spare
 		}
 		status, err := askStatus(ctx, others, endpoint, c.dialTimeout(len(endpoints), failures)+spread)
+		if !status.IsServing {
+			doubts++
+		}
 		switch {
 		case err != nil:
 			failures++
@@ -119,8 +123,8 @@ func askStatus(ctx context.Context, others *dials, endpoint string, timeout time
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	status, err := wire.Do(ctx, dialled.conn, wire.GetStatus())
-	if err == context.DeadlineExceeded {
-		// The connection may be broken, so the next question dials again.
+	if err == context.DeadlineExceeded && !others.keepsSpare {
+		// The connection may be broken, so the next question dials again. In a large cluster, that would add load.
 		dialled.conn.Close(errSilent)
 	}
 	return status, err

@@ -16,7 +16,7 @@ use super::outage::{Change, anywhere};
 use super::probe::Latencies;
 use super::run::{REPLICAS, Scale, start};
 use super::table::Outcome;
-use super::usage::{Idle, accepted_connections, cpu_time, memory_bytes};
+use super::usage::{Idle, accepted_connections, cpu_time, memory_bytes, metric};
 use plumeria_tests::lab::{Blow, Checked, Cluster};
 
 const RULES: &str = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']";
@@ -72,9 +72,11 @@ impl Stage {
             let bytes = memory_bytes(&self.cluster, id).await?.saturating_sub(self.empty_bytes);
             Checked::Ok(self.each(bytes as f64 / 1024.0))
         };
+        let spares = self.each(metric(&self.cluster, primary % REPLICAS + 1, "plumeria_connections{peer=\"client\"}")?);
         let share = Idle::watch(&self.cluster, primary, scale.watch.min(WATCH_MAX)).await?.share;
         let figure = format!(
-            "for each client {:.0} µs of CPU time per second and {:.0} KiB; the successor has {:.0} KiB",
+            "for each client {:.0} µs of CPU time per second and {:.0} KiB; the successor has {:.0} KiB and \
+             {spares:.2} connections",
             self.each(share * 1e6),
             kib(primary).await?,
             kib(primary % REPLICAS + 1).await?

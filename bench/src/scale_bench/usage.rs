@@ -86,7 +86,7 @@ pub(super) fn snapshots(cluster: &Cluster, id: u64) -> Checked<(f64, f64)> {
 }
 
 /// One sample from a member's metrics page.
-fn metric(cluster: &Cluster, id: u64, sample: &str) -> Checked<f64> {
+pub(super) fn metric(cluster: &Cluster, id: u64, sample: &str) -> Checked<f64> {
     let page = cluster.metrics(id)?;
     let value = page.lines().find_map(|line| line.strip_prefix(sample)).and_then(|rest| rest.trim().parse().ok());
     value.ok_or_else(|| Failure::Wrong(format!("member {id} has no metric {sample}")))

@@ -154,10 +154,12 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
     };
+    // A client beyond the limit is refused without a wait, because it has one of the members' connections.
+    let queue = Some(&edge.handshakes).filter(|_| edge.open.load(Ordering::Relaxed) <= edge.clients_max);
     let mut connection = match &edge.tls {
         None => connection,
         // Boxed, so that the task does not keep the memory of the handshake.
-        Some(tls) => match Box::pin(connection.secured_in_turn(tls, Some(&edge.handshakes))).await {
+        Some(tls) => match Box::pin(connection.secured_in_turn(tls, queue)).await {
             Ok(Some(connection)) => connection,
             Ok(None) => return tracing::debug!(%peer, "a client has gone before its handshake"),
             Err(problem) => return edge.refused_by_tls(&peer, &problem),

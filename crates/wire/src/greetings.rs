@@ -49,7 +49,7 @@ impl Greetings {
 
     pub(crate) fn resume(&self, address: SocketAddr) -> Option<Greeting<'_>> {
         let mut unfinished = self.lock();
-        unfinished.retain(|_, (began, _)| began.elapsed() < self.age_max);
+        unfinished.retain(|other, (began, _)| *other != address || began.elapsed() < self.age_max);
         let (began, next) = unfinished.remove(&address)?;
         Some(Greeting { next: Some(next), began, is_resumed: true, place: Some((self, address)) })
     }

@@ -19,7 +19,7 @@ const PLACE_TIME: Duration = Duration::from_millis(500);
 /// Most handshakes that begin before other tasks run. One costs as much as 15 renewals, and the clients that
 /// have returned must keep their leases. So a turn of the runtime answers many more renewals than this.
 const STARTS_AT_ONCE: usize = 2;
-/// A caller that has waited for this time goes to the end of the queue. New clients give up after 7.5 s, so a
+/// A caller that has waited for this time goes to the end of the queue. New clients give up after 7.5 to 10 s, so a
 /// longer queue would serve only callers that leave before their welcome.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 

@@ -55,8 +55,8 @@ pub(crate) struct Departure {
 pub(crate) enum Cause {
     /// It has not answered a keep-alive or a submission in time.
     Silence,
-    /// It has refused a call, so the connection works.
-    Refusal,
+    /// It has answered that it does not serve as the primary, so the connection works.
+    NotPrimary,
     /// It has not answered a dial in time.
     LateWelcome,
     Other,
@@ -72,8 +72,11 @@ impl Departure {
 impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
         let answer = refusal.to_string();
-        let hint = if let Refusal::NotPrimary { hint } = refusal { hint } else { None };
-        Departure { answer, hint, cause: Cause::Refusal }
+        match refusal {
+            Refusal::NotPrimary { hint } => Departure { answer, hint, cause: Cause::NotPrimary },
+            Refusal::ViewChanging => Departure { answer, hint: None, cause: Cause::NotPrimary },
+            _ => Departure::elsewhere(answer),
+        }
     }
 }
 

@@ -60,8 +60,8 @@ pub(crate) struct ViewCheck {
     answer_time_ns: u64,
     asked: u32,
     is_asking: bool,
-    /// Whether a question has failed since the server last answered.
-    has_failed: bool,
+    /// Number of questions that have failed since the server last answered.
+    failures: u32,
     is_patient: bool,
 }
 
@@ -100,9 +100,14 @@ impl ViewCheck {
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
     }
 
-    /// Whether another member could not be asked since the server last answered.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.has_failed
+    /// Number of questions that have failed since the server last answered.
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Whether the client has begun to ask other members, and the server has not answered since.
+    pub(crate) fn has_asked(&self) -> bool {
+        self.asked > 0
     }
 
     /// Whether the client waits for at least [`LONG_PATIENCE`] before it asks.
@@ -120,7 +125,7 @@ impl ViewCheck {
     pub(crate) fn due(&mut self, now_ns: u64, waiting_since_ns: Option<u64>) -> Option<ViewQuestion> {
         let patience_ns = self.patience_ns();
         if waiting_since_ns.is_none_or(|since_ns| now_ns < since_ns.saturating_add(patience_ns)) {
-            (self.is_asking, self.has_failed) = (false, false);
+            (self.is_asking, self.failures) = (false, 0);
             return (std::mem::take(&mut self.asked) > 0).then_some(ViewQuestion::Stop);
         }
         if self.is_asking {
@@ -136,7 +141,7 @@ impl ViewCheck {
     /// primary if the server was replaced.
     pub(crate) fn on_other_view(&mut self, other: Option<ViewSummary>) -> Option<String> {
         self.is_asking = false;
-        self.has_failed |= other.is_none();
+        self.failures = self.failures.saturating_add(other.is_none().into());
         let other = other?;
         let (member, own) = self.own.get_or_insert_with(|| (other.primary, other.clone()));
         let is_replaced = other.id > own.id && other.primary != *member;

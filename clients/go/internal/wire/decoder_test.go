@@ -142,3 +142,20 @@ func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 		}
 	}
 }
+
+func TestTheSuccessorIsTheNextBackupAfterThePrimary(t *testing.T) {
+	const witness = 3
+	for primary, successor := range map[uint64]string{1: "d", 4: "e", 5: "a"} {
+		// Id, cluster, role, whether it serves, no reason, and a view with its number, primary and members in sync.
+		e := &encoder{[]byte{1, 1, 0, 1, 0, 1, 7, byte(primary), 0, 4}}
+		for _, id := range []uint64{1, 2, 4, 5} {
+			e.uint(id)
+			e.string(string(rune('a' + id - 1)))
+			e.uint(map[uint64]uint64{1: roleBackup, 2: witness, 4: roleBackup, 5: roleBackup}[id])
+		}
+		d := &decoder{bytes: append(e.bytes, 0, 0, 0, 0, 0, 0)}
+		if status := GetStatus().decode(d); d.err != nil || status.Successor != successor {
+			t.Errorf("after %d: %+v, %v", primary, status, d.err)
+		}
+	}
+}

@@ -11,7 +11,7 @@ use crate::core::exchange::{Cause, Departure};
 
 /// Number of departures after which the client stops preferring the member of its spare connection.
 const SPARE_TURNS: u32 = 3;
-/// After this many timeouts at a member that another one names as the primary, the client asks a third member.
+/// After this many timeouts at a member that another one names as the primary, the client goes on with its list.
 const LATE_HINTS_MAX: u32 = 8;
 
 /// The returns of one search.

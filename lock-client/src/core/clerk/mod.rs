@@ -10,7 +10,8 @@
 //! - **An answer changes only the session that it names (L31).** Sessions share the connection, the
 //!   search for the primary and the messages with keep-alives. They share no lease.
 //! - **The clients of a failed primary do not come at once (L32).** Each waits for a random part of
-//!   the time that the primary has announced, and gives its next server that much longer to answer.
+//!   the time that the primary has announced, unless it has already waited for a whole timeout.
+//!   It gives its next server that much longer to answer.
 //! - **A slow primary gets no more dials and renewals than a fast one (L32)**, up to the timeout of
 //!   a renewal. In a large cluster, questions and the next attach use a spare connection, see
 //!   [`crowd`](crate::core::crowd).
@@ -51,6 +52,8 @@ use schedule::{Entry, Schedule};
 const ANSWER_PAUSES: u32 = 4;
 /// Round trips of a dial with TLS and of one request.
 const DIAL_ROUND_TRIPS: u32 = 4;
+/// After this many failed questions, the member of the spare connection is only one among the others.
+const SPARE_FAILURES: u32 = 3;
 
 /// The clerk of one connection.
 #[derive(Debug)]
@@ -274,8 +277,9 @@ impl<L: SharedSession> Clerk<L> {
                 let check = &connection.view_check;
                 let successor = check.successor_of(&self.endpoint).and_then(|address| address.parse().ok());
                 // The successor comes first, because the client can keep that connection.
-                let other = successor.filter(|_| asked < QUICK_QUESTIONS && !check.has_failed());
-                let spare = self.spare.clone().filter(|_| self.crowd.keeps_spare());
+                let other = successor.filter(|_| asked < QUICK_QUESTIONS && check.failures() == 0);
+                let spare =
+                    self.spare.clone().filter(|_| self.crowd.keeps_spare() && check.failures() < SPARE_FAILURES);
                 let other =
                     spare.or(other).or_else(|| self.route.other_server(&self.endpoint, check.own_address(), asked));
                 let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS + spread;
@@ -383,7 +387,8 @@ impl<L: SharedSession> Clerk<L> {
         }
         let successor = view_check.successor().filter(|_| self.crowd.keeps_spare());
         let successor: Option<Endpoint> = successor.and_then(|address| address.parse().ok());
-        if self.crowd.opens_spare(now_ns, successor.is_none() || successor == self.spare) {
+        // The end of the questions would also end this dial.
+        if !view_check.has_asked() && self.crowd.opens_spare(now_ns, successor.is_none() || successor == self.spare) {
             let timeout = self.route.dial_timeout(self.lease()) + self.spread();
             let pause = Pause::default();
             self.effects.extend(successor.map(|endpoint| ClerkEffect::AskOther { endpoint, pause, timeout }));
@@ -435,7 +440,7 @@ impl<L: SharedSession> Clerk<L> {
         self.crowd.on_departure();
         let is_crowd = self.crowd.keeps_spare();
         // Another address may lead to another member next time.
-        let keeps = connection.is_none() && cause == Cause::Refusal && self.known_server().is_some();
+        let keeps = connection.is_none() && cause == Cause::NotPrimary && self.known_server().is_some();
         self.route.on_failure(&self.endpoint, answer.clone(), departure.hint.as_deref().or(successor));
         if connection.is_some() {
             self.detours = Detours::new(self.spare.clone());

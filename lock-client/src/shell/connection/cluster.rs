@@ -10,6 +10,7 @@ use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
+use crate::core::crowd::WELCOME_MAX;
 use crate::error::DATA_LOST;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
@@ -110,8 +111,12 @@ impl Cluster {
         timeout: Duration,
         greetings: Option<&Greetings>,
     ) -> Result<Connected, DialError> {
-        let greetings = greetings.filter(|_| !self.may_be_shared(endpoint));
-        let connected = dial_service(endpoint, self.tls.as_ref(), timeout, greetings).await?;
+        let mut greetings = greetings.filter(|_| !self.may_be_shared(endpoint)).cloned();
+        // Behind another address, a member that hangs must not block the way to the others for long.
+        if let Some(greetings) = greetings.as_mut().filter(|_| !self.is_member(endpoint)) {
+            greetings.age_max = greetings.age_max.min(WELCOME_MAX);
+        }
+        let connected = dial_service(endpoint, self.tls.as_ref(), timeout, greetings.as_ref()).await?;
         if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(connected.cluster))
             && own != other
             && !self.identity.has_lease()
@@ -137,7 +142,12 @@ impl Cluster {
 
     /// Whether the address may lead to another member each time, like that of a load balancer.
     pub(super) fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
-        self.endpoints == std::slice::from_ref(endpoint) && !self.identity.addresses().contains(&endpoint.to_string())
+        self.endpoints == std::slice::from_ref(endpoint) && !self.is_member(endpoint)
+    }
+
+    /// Whether a primary has named this address.
+    fn is_member(&self, endpoint: &Endpoint) -> bool {
+        self.identity.addresses().contains(&endpoint.to_string())
     }
 
     /// Returns an error if the client must not believe a server with this cluster id.

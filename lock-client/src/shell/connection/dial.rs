@@ -42,9 +42,17 @@ pub(crate) struct Connected {
     pub(super) line: Line,
     /// Reads the line, unless the owner does that.
     pub(super) reader: Option<Task>,
+    /// When the server first refused a session during the current search.
+    pub(super) refused_at: Option<Instant>,
 }
 
 impl Connected {
+    /// The server has refused a session. Returns whether the search may use the connection again. After `limit` it
+    /// dials again, because the address may lead to another host by then.
+    pub(super) fn on_refused(&mut self, limit: Duration) -> bool {
+        self.refused_at.get_or_insert_with(Instant::now).elapsed() < limit
+    }
+
     /// Starts a task that reads the line.
     pub(super) fn read_in_task(&mut self) {
         let line = self.line.clone();
@@ -96,7 +104,7 @@ pub(crate) async fn dial_service(
     let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
     let (revision, line) = (connection.revision(), Line::new(connection));
     let server = Server { endpoint: endpoint.clone(), service: line.clone().into(), revision };
-    let mut connected = Connected { server, cluster, line, reader: None };
+    let mut connected = Connected { server, cluster, line, reader: None, refused_at: None };
     connected.read_in_task();
     Ok(connected)
 }

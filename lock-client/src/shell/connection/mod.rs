@@ -88,7 +88,7 @@ impl Connection {
             biased;
             Some(event) = callback => return event,
             Some(done) = self.calls.next() => done,
-            view = self.other.view() => return ClerkEvent::OtherView(view),
+            view = self.other.view(self.keeps_spare) => return ClerkEvent::OtherView(view),
             event = line => return event,
         };
         match done {
@@ -153,7 +153,9 @@ impl Connection {
                 self.departure = format!("{endpoint}: {answer}");
                 self.program.set_server(None);
                 (self.calls, self.callbacks) = (FuturesUnordered::new(), None);
-                if let Some(mut connected) = self.server.take().filter(|_| keeps) {
+                if let Some(mut connected) = self.server.take().filter(|_| keeps)
+                    && connected.on_refused(self.greetings.age_max)
+                {
                     connected.read_in_task();
                     self.idle.push(connected);
                 }

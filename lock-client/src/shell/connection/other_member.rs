@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, pending};
-use lock_protocol::ViewSummary;
+use lock_protocol::{MemberStatus, ViewSummary};
 use tokio::time::timeout;
 use wire::{Endpoint, Greetings};
 
@@ -13,9 +13,9 @@ use crate::core::clerk::Pause;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, context, pause_for};
 
-/// The connection if the question has opened one, and the view of the member. `None` if the member
+/// The connection if the question has opened one, and the status of the member. `None` if the member
 /// could not be asked.
-type MemberAnswer = Option<(Option<Connected>, Option<ViewSummary>)>;
+type MemberAnswer = Option<(Option<Connected>, MemberStatus)>;
 
 /// The member that the client asks. Its drop closes the connection.
 #[derive(Default)]
@@ -33,8 +33,9 @@ impl OtherMember {
     }
 
     /// Stores a connection that a task reads, unless one is open already.
-    pub(crate) fn keep(&mut self, connection: Connected) {
+    pub(crate) fn keep(&mut self, mut connection: Connected) {
         if self.member().is_none() {
+            connection.refused_at = None;
             self.connection = Some(connection);
         }
     }
@@ -71,7 +72,7 @@ impl OtherMember {
                 }
             };
             let status = timeout(limit, service.status(context())).await.ok()?.ok()?;
-            Some((opened, status.view))
+            Some((opened, status))
         };
         self.question = Some((member, question.boxed()));
     }
@@ -80,7 +81,7 @@ impl OtherMember {
     /// to `limit` to finish, because a new dial would queue at a busy member again.
     pub(crate) async fn connection_to(mut self, member: &Endpoint, limit: Duration) -> Option<Connected> {
         if !limit.is_zero() && self.question.as_ref().is_some_and(|(asked, _)| asked == member) {
-            drop(timeout(limit, self.view()).await);
+            drop(timeout(limit, self.view(false)).await);
         }
         let is_open = self.member() == Some(member);
         self.connection.filter(|_| is_open)
@@ -88,12 +89,15 @@ impl OtherMember {
 
     /// Waits for the view. `None` if the member could not be asked in time or knows no view. The
     /// caller may drop this future and wait again.
-    pub(crate) async fn view(&mut self) -> Option<ViewSummary> {
+    ///
+    /// A spare connection stays open after a late answer. Its member counts as not asked while it does not
+    /// serve, because it may be cut off from the others.
+    pub(crate) async fn view(&mut self, is_spare: bool) -> Option<ViewSummary> {
         let Some((_, question)) = &mut self.question else { return pending().await };
         let answer = question.await;
-        self.leave(answer.is_some());
-        let (opened, view) = answer?;
+        self.leave(is_spare || answer.is_some());
+        let (opened, status) = answer?;
         self.connection = opened.or(self.connection.take());
-        view
+        status.view.filter(|_| status.serving || !is_spare)
     }
 }

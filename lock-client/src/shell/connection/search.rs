@@ -4,8 +4,8 @@
 //! the servers and limits the time.
 //!
 //! The client does not know the round trip yet, so it cannot tell a slow link from a dead host. If a
-//! dial takes long, it dials the next server too, and uses the first connection that opens. A slow primary
-//! causes at most one dial to each member, and ever fewer questions (L32).
+//! dial takes long, it dials the next server too, and uses the first connection that opens. While backups name
+//! a slow primary, it keeps their connections and asks them ever more rarely (L32).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -179,8 +179,10 @@ impl Dials {
 
     /// A server has refused the session. Its connection stays open if the primary has an address of its own.
     /// Otherwise the next dial of the same address may be the only way to the primary.
-    fn on_hint(&mut self, connected: Connected, hint: Option<Endpoint>, cluster: &Cluster) {
-        if hint.as_ref().is_some_and(|hint| *hint != connected.server.endpoint && cluster.is_configured(hint)) {
+    fn on_hint(&mut self, mut connected: Connected, hint: Option<Endpoint>, cluster: &Cluster) {
+        if hint.as_ref().is_some_and(|hint| *hint != connected.server.endpoint && cluster.is_configured(hint))
+            && connected.on_refused(WELCOME_MAX)
+        {
             self.idle.push(connected);
         }
         if hint != self.named.0 {

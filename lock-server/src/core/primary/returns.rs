@@ -6,8 +6,8 @@
 //! - **A tick counts at most its elapsed time.** So no lease becomes shorter (L4).
 //! - **A tick counts at least an eighth of it.** So any number of failovers makes a lease at most eight times as long.
 //!   This needs no state that outlives a primary.
-//! - **Only returns slow the time**, at most one for each session that is older than the view. New clients, and
-//!   clients that reconnect in a loop, cannot keep it slow.
+//! - **Only the returns at the beginning of a view slow the time**, and no more of them than the view had sessions. New
+//!   clients, and clients that reconnect in a loop, cannot keep it slow.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use std::time::Duration;
 const SLOW_EACH: Duration = Duration::from_millis(10);
 /// Longest slow time after the last return. It bridges pauses between groups of clients.
 const SLOW_MAX: Duration = Duration::from_secs(4);
+/// Later connections of a view are not part of its failover.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(120);
 /// Slow time counts as its length divided by this number.
 const SLOWDOWN: u32 = 8;
 
@@ -23,6 +25,8 @@ const SLOWDOWN: u32 = 8;
 pub(super) struct Returns {
     /// Number of returns in this view.
     count: usize,
+    /// Elapsed time of the ticks in this view.
+    view_age: Duration,
     /// Real time for which service time stays slow.
     slow: Duration,
 }
@@ -30,12 +34,12 @@ pub(super) struct Returns {
 impl Returns {
     /// The member begins to serve a view. Slow time continues, because a view change may keep the primary.
     pub(super) fn begin_view(&mut self) {
-        self.count = 0;
+        (self.count, self.view_age) = (0, Duration::ZERO);
     }
 
     /// A connection has brought back sessions. The view began with `sessions` of them.
     pub(super) fn add(&mut self, sessions: usize) {
-        if self.count < sessions {
+        if self.count < sessions && self.view_age < VIEW_AGE_MAX {
             self.count += 1;
             self.slow = (self.slow + SLOW_EACH).min(SLOW_MAX);
         }
@@ -43,6 +47,7 @@ impl Returns {
 
     /// Returns the service time for the elapsed time of a tick.
     pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
+        self.view_age = self.view_age.saturating_add(elapsed);
         let slow = self.slow.min(elapsed);
         self.slow -= slow;
         elapsed - slow + slow / SLOWDOWN
@@ -52,30 +57,41 @@ impl Returns {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::machine::Op;
+    use crate::core::primary::{RawTime, Ticker};
 
-    /// Service time in ms during 40 ticks of 1 s, with this number of returns before each.
-    fn service_ms(sessions: usize, returns_each: usize) -> u128 {
-        let mut returns = Returns::default();
-        let tick = |_| {
-            (0..returns_each).for_each(|_| returns.add(sessions));
-            returns.service_time(Duration::from_secs(1))
+    /// Service time in ms in ticks of 1 s, with this number of returns before each.
+    fn service_ms(ticks: u64, sessions: usize, returns_each: usize) -> u64 {
+        let mut ticker = Ticker::<()>::default();
+        ticker.begin(Duration::ZERO, RawTime::from_ns(0));
+        let tick = |second: u64| {
+            (0..returns_each).for_each(|_| ticker.on_return(sessions));
+            let op = ticker.close(|| RawTime::from_ns(second * 1_000_000_000));
+            drop(ticker.rejected(rsm::Rejection::Busy));
+            let Some(Op::Tick { elapsed_us, .. }) = op else { panic!("{op:?}") };
+            elapsed_us
         };
-        (0..40).map(tick).sum::<Duration>().as_millis()
+        (1..=ticks).map(tick).sum::<u64>() / 1000
+    }
+
+    #[test]
+    fn l8_a_client_that_reconnects_in_a_loop_slows_only_the_first_two_minutes_of_a_view() {
+        assert_eq!(service_ms(1_000, 100_000, 100), 15_000 + 880_000);
     }
 
     #[test]
     fn l8_time_runs_at_an_eighth_of_its_speed_while_a_crowd_returns_however_large_it_is() {
-        assert_eq!(service_ms(15_000, 375), 5_000);
-        assert_eq!(service_ms(1_000_000, 25_000), 5_000);
+        assert_eq!(service_ms(40, 15_000, 375), 5_000);
+        assert_eq!(service_ms(40, 1_000_000, 25_000), 5_000);
     }
 
     #[test]
     fn l8_a_quick_failover_adds_less_than_four_seconds() {
-        assert_eq!(service_ms(15_000, 15_000), 36_500);
+        assert_eq!(service_ms(40, 15_000, 15_000), 36_500);
     }
 
     #[test]
     fn l8_a_few_clients_add_only_milliseconds_even_if_they_reconnect_in_a_loop() {
-        assert_eq!(service_ms(4, 1_000), 39_965);
+        assert_eq!(service_ms(40, 4, 1_000), 39_965);
     }
 }

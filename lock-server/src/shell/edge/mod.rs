@@ -183,6 +183,8 @@ impl Edge {
                 if let Some(names) = self.names(connection).filter(|_| is_proved) {
                     self.bind(session, names);
                 }
+                let serving = self.pulse.borrow().serving;
+                self.keep_alives.on_attached(session, serving.filter(|_| is_proved));
                 Ok(())
             }
             Some((false, _)) => Err((
@@ -199,8 +201,6 @@ impl Edge {
         let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let (number, seat) = (self.callbacks.enter(session, new.client), self.seats.seat());
         seat.take_for(1);
-        let serving = self.pulse.borrow().serving;
-        self.keep_alives.on_attached(session, serving);
         self.revoker.give(RevokerEvent::Connected(session));
         self.retryer.give(RetryerEvent::Connected(session));
         if let Err(error) = new.dispatch.await {

@@ -30,6 +30,12 @@ impl Edge {
         drop(tokio::time::timeout(self.wait_limit(), both).await);
     }
 
+    /// Whether this member has not heard from the primary of its view, and that view is not new. It may be cut off,
+    /// so it must not send clients to that primary. The clients of a large cluster would wait there for a long time.
+    pub(super) fn misses_primary(&self) -> bool {
+        self.pulse.borrow().serving.is_none() && !self.handle.status().serving && self.handle.view_age() >= NEW_VIEW
+    }
+
     async fn wait_for_next_view(&self) {
         let (view, is_serving) = (self.view(), self.pulse.borrow().serving.is_some());
         if !is_serving && self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {

@@ -41,6 +41,9 @@ impl Service {
         let edge = &self.edge;
         check_count(proofs.len())?;
         edge.wait_for_next_primary().await;
+        if edge.misses_primary() {
+            return Err(Refusal::ViewChanging);
+        }
         let proofs: Arc<[SessionProof]> = proofs.into();
         let mut found = self.find(&proofs).await?;
         if found.contains(&Found::Later) {

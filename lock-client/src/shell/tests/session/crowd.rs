@@ -117,6 +117,21 @@ fn l32_a_slow_welcome_of_the_named_primary_causes_no_dial_to_a_third_member_for_
 }
 
 #[test]
+fn a_client_asks_a_third_member_after_three_failed_questions_on_its_spare_connection() {
+    with_spare(|mut script, _| {
+        script.run(4_000);
+        // From the fourth question on, the other members take turns.
+        for port in [2, 2, 2, 2, 3] {
+            let asks =
+                |effect: &_| matches!(effect, ClerkEffect::AskOther { endpoint: to, .. } if *to == endpoint(port));
+            assert!(script.any_clerk(asks), "{port}");
+            script.effects.clear();
+            script.event(ClerkEvent::OtherView(None));
+        }
+    });
+}
+
+#[test]
 fn a_client_stays_with_a_primary_that_is_too_busy_for_a_renewal() {
     script(|mut script| {
         script.event(renewed(Err(Refusal::Busy("too many notices".into())), Load::default()));

@@ -307,7 +307,7 @@ fn l9_a_step_of_real_time_ends_guards_only_if_it_uses_up_the_lease() {
         script.settle();
         assert!(script.is_told(SessionEvent::Suspended));
         script.stamps();
-        script.run(1_100);
+        script.run(2_000);
         script.renew_newest(Vec::new());
         assert!(script.is_told(SessionEvent::Resumed));
         assert!(!script.is_valid('a'), "a guard that died stays dead");

@@ -14,7 +14,7 @@ import org.example.plumeria.wire.Endpoint;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The connections that the client opens while it looks for the primary, at most one per address.
+ * The connections without a session, at most one per address: those of a search for the primary, and the spare one.
  *
  * <p>A member welcomes connections in the order of their arrival. If clients dialled again after each timeout, a member
  * with a long queue would welcome only connections that their clients have closed. So a dial continues while the client
@@ -145,6 +145,9 @@ final class Dials {
         all.entrySet().removeIf(other -> {
             Dial dial = other.getValue();
             dial.isNews = false;
+            if (dial.connection != null) {
+                dial.connection.refusedAt = Long.MAX_VALUE;
+            }
             boolean stays = keepsSpare && successor.map(other.getKey()::equals).orElse(dial.connection != null);
             if (!stays) {
                 dial.end();

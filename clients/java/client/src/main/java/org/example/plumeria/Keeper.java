@@ -33,9 +33,9 @@ final class Keeper {
     private static final int HINTS_MAX = 3;
     /** A backup holds back its answer while the members choose a primary, for less than this time. */
     private static final long ELECTION_WAIT = Clerk.SECOND;
-    /** After this many timeouts at a member that another one names as the primary, the client asks a third member. */
+    /** After this many timeouts at a member that another one names as the primary, the client goes on with its list. */
     private static final int LATE_HINTS_MAX = 8;
-    /** Longest wait of a new client for a member that others name as the primary. It also limits ELECTION_WAIT. */
+    /** The waits for a primary that has been slow double up to this time. */
     private static final long SLOW_PRIMARY_MAX = 4 * Clerk.SECOND;
 
     static final SecureRandom SECRETS = new SecureRandom();
@@ -62,9 +62,9 @@ final class Keeper {
     private int rounds;
     /** Number of visits that have timed out since the last success. */
     private int silences;
-    /** Number of those that followed a hint. */
+    /** Number of timeouts since the last success at a member that another one had named. */
     private int lateHints;
-    /** Number of those in which the member had sent its welcome. */
+    /** Number of timeouts since the last success at a member that had sent its welcome. */
     private int lateGreetings;
     /** Whether the client had a session at the end of the last round. */
     private boolean hasSession;
@@ -130,7 +130,7 @@ final class Keeper {
                 boolean isSilent = e instanceof SocketTimeoutException && !(e instanceof Dials.Overtaken);
                 silences += isSilent ? 1 : 0;
                 onFailure(endpoint, e);
-                // In a large cluster, a slow primary causes no dial. The client asks the member that has named it again.
+                // In a large cluster, the client asks on an open connection whether that member is still the primary.
                 if (isSilent && follows && ++lateHints % LATE_HINTS_MAX != 0) {
                     hint = route.dials.spare();
                     hints = 0;

@@ -85,6 +85,7 @@ final class Link {
     }
 
     void begin() {
+        clerk.pace.onConnected();
         fetchNotices();
         onTick();
         clerk.ticker.plan();
@@ -352,7 +353,8 @@ final class Link {
             due = Math.min(due, nextMembers);
         }
         if (!keepAlives.isEmpty()) {
-            due = Math.min(due, clerk.now - oldestAge(keepAlives) + clerk.pace.primaryTick() + ViewCheck.SUSPICION_TIME);
+            due = Math.min(
+                    due, clerk.now - oldestAge(keepAlives) + clerk.pace.primaryTick() + ViewCheck.SUSPICION_TIME);
         }
         return awaited.isEmpty() ? due : clerk.now;
     }

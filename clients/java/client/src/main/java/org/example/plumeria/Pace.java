@@ -43,19 +43,24 @@ final class Pace {
         return Math.min(Math.max(lease / 20, 50 * Clerk.MS), Clerk.SECOND);
     }
 
-    /** It doubles with each silence, because otherwise the clients of a slow member would reconnect forever. */
+    /** The timeout doubles with each silence. Otherwise the clients of a slow member would reconnect forever. */
     long renewalTimeout() {
         return timeout(doubled(Math.max(lease / 5, 2 * primaryTick() + 100 * Clerk.MS), silences, lease));
     }
 
-    /** It is never shorter for a slow primary than for a fast one. */
+    /** The interval is never shorter for a slow primary than for a fast one. */
     long renewalInterval(boolean isWaiting, boolean isUnanswered) {
         return isWaiting && !isUnanswered ? Math.min(lease / 5, WAITING_RENEWAL) : lease / 5;
     }
 
-    /** Any thread may call this. */
+    /** Longest wait for a welcome in a small cluster. */
+    long shortWelcomeTimeout() {
+        return Math.min(lease / 2, WELCOME_MAX);
+    }
+
+    /** Longest wait for a welcome. Any thread may call this. */
     long welcomeTimeout() {
-        return Math.max(Math.min(lease / 2, WELCOME_MAX), WELCOME_SPREADS * announced);
+        return Math.max(shortWelcomeTimeout(), WELCOME_SPREADS * announced);
     }
 
     /** The times shrink slowly, because a new primary has few connections at first. */
@@ -65,6 +70,11 @@ final class Pace {
         announced = Math.max(spreadMs * Clerk.MS, announced / 4 * 3);
         spread = Math.min(announced, lease / 5);
         keepsSpare = announced >= (keepsSpare ? SPARE_FROM / 2 : SPARE_FROM);
+    }
+
+    /** The wait for a spare connection begins anew, so that the end of an outage brings no wave of dials. */
+    void onConnected() {
+        missingSince = Long.MAX_VALUE;
     }
 
     /** Whether to open a spare connection after a renewal. If the dial fails, the wait begins anew. */

@@ -100,11 +100,16 @@ final class Route {
      * Whether the next round may use a connection again after this refusal. That saves a handshake. But an address may
      * lead to another member each time, and that may be the only way to the primary.
      */
-    private boolean keeps(Endpoint endpoint, Refusal refusal) {
-        Optional<Endpoint> named = refusal.kind == Refusal.Kind.NOT_PRIMARY ? parse(refusal.text) : Optional.empty();
-        return !isStopped
-                && (reported.contains(endpoint)
-                        || named.filter(primary -> !primary.equals(endpoint))
+    private boolean keeps(Connection connection, Refusal refusal) {
+        if (isStopped || (refusal.kind != Refusal.Kind.NOT_PRIMARY && refusal.kind != Refusal.Kind.VIEW_CHANGING)) {
+            return false;
+        }
+        // After some time, the address may lead to another host.
+        connection.refusedAt = Math.min(connection.refusedAt, Clerk.mono());
+        return Clerk.mono() - connection.refusedAt < pace.welcomeTimeout()
+                && (reported.contains(connection.endpoint)
+                        || parse(refusal.text)
+                                .filter(primary -> !primary.equals(connection.endpoint))
                                 .filter(settings.endpoints()::contains)
                                 .isPresent());
     }
@@ -168,8 +173,11 @@ final class Route {
 
     /** The only configured address may lead to another member each time, like that of a load balancer. */
     private long welcomeTimeout(Endpoint endpoint, long least) {
-        boolean mayBeShared = settings.endpoints().equals(List.of(endpoint)) && !reported.contains(endpoint);
-        return mayBeShared ? least : Math.max(least, pace.welcomeTimeout());
+        if (reported.contains(endpoint)) {
+            return Math.max(least, pace.welcomeTimeout());
+        }
+        // Behind another address, a member that hangs must not block the way to the others for long.
+        return settings.endpoints().equals(List.of(endpoint)) ? least : Math.max(least, pace.shortWelcomeTimeout());
     }
 
     /** Tries all addresses of a name. At the last one, it waits longer for the welcome: see {@link Dials}. */
@@ -202,7 +210,7 @@ final class Route {
         throw failure;
     }
 
-    /** Closes the connection if the exchange takes too long or fails, unless the next round may use it. */
+    /** Closes the connection if the exchange takes too long or fails. Some refusals leave it to the next round. */
     <T> T within(Connection connection, long timeout, Exchange<T> exchange) throws IOException {
         busy.add(connection);
         Timer deadline = Timer.after(timeout, () -> connection.close(silence()));
@@ -212,7 +220,7 @@ final class Route {
             }
             return exchange.run();
         } catch (Refusal refusal) {
-            dials.keep(connection, () -> keeps(connection.endpoint, refusal));
+            dials.keep(connection, () -> keeps(connection, refusal));
             throw refusal;
         } catch (IOException e) {
             throw connection.close(e);

@@ -42,6 +42,8 @@ final class ViewCheck {
     // Only the thread of the current question uses these counts.
     private int answers;
     private int failures;
+    /** Number of answers from members that do not serve. They may be cut off. */
+    private int doubts;
 
     /** Asks no question before the monotonic time {@code first}. */
     ViewCheck(Clerk clerk, Link link, Connection current, long first) {
@@ -84,6 +86,7 @@ final class ViewCheck {
             isSuspect = false;
             answers = 0;
             failures = 0;
+            doubts = 0;
             route.dials.trim(clerk.pace.keepsSpare, successor);
         }
     }
@@ -94,7 +97,8 @@ final class ViewCheck {
             return;
         }
         route.dials.trim(clerk.pace.keepsSpare, successor);
-        if (clerk.pace.opensSpare(clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
+        if (clerk.pace.opensSpare(
+                clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
             long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;
             successor.ifPresent(member -> route.dials.open(member, timeout));
         }
@@ -110,11 +114,13 @@ final class ViewCheck {
         long timeout = route.dialTimeout(others.size(), failures) + spread;
         try {
             Endpoint inTurn = others.get((answers / QUESTIONS_EACH + failures) % others.size());
-            Connection other = take(route.dials.spare().orElse(inTurn), timeout);
+            Optional<Endpoint> spare = doubts < QUESTIONS_EACH ? route.dials.spare() : Optional.empty();
+            Connection other = take(spare.orElse(inTurn), timeout);
             Status status = route.within(other, timeout, () -> other.ask(Call.status()));
             // The next question can use the connection, and so can the session.
             route.dials.keep(other, () -> current.isOpen() || route.dials.keepsSpare());
             answers++;
+            doubts += status.isServing() ? 0 : 1;
             boolean hasMoved = other.cluster().equals(current.cluster())
                     && status.isServing()
                     && status.view() > known

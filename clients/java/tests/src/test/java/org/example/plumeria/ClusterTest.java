@@ -15,6 +15,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
@@ -74,14 +75,19 @@ class ClusterTest {
     void aSpareConnectionIsReplacedWhenItEndsAndServesAfterAFailover() throws Exception {
         int primary = Integer.parseInt(primary().get(0));
         try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(5)).connect()) {
-            Dials dials = client.clerk.keeper.route.dials;
-            awaitSpare(client).close(Route.silence());
+            Connection first = awaitSpare(client);
+            cluster.stopMember(primary % 3 + 1);
+            cluster.startMember(primary % 3 + 1);
+            primary();
             Connection spare = awaitSpare(client);
+            assertFalse(first.isOpen());
+            // This spread takes eleven renewals to shrink.
+            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 6000));
+            long lastCall = spare.nextId();
             cluster.stopMember(primary);
             try {
                 client.acquire("spare", DEADLINE).close();
-                // Only the use of a connection gives out ids of calls.
-                assertTrue(spare.nextId() > 1 && !dials.has(spare.endpoint));
+                assertTrue(spare.nextId() > lastCall + 1, "the spare connection has carried no call");
             } finally {
                 cluster.startMember(primary);
             }
@@ -91,15 +97,18 @@ class ClusterTest {
     /** Makes the cluster look large, until the client has opened a spare connection. */
     private static Connection awaitSpare(Plumeria client) throws Exception {
         Dials dials = client.clerk.keeper.route.dials;
+        List<Connection> found = new ArrayList<>();
         waitUntil(() -> {
             client.clerk.step(() -> client.clerk.pace.onRenewed(0, 500));
-            return dials.spare().isPresent();
+            synchronized (dials) {
+                for (Endpoint member : dials.spare().stream().toList()) {
+                    found.add(dials.take(member, 0, () -> true));
+                    dials.keep(found.get(0), () -> true);
+                }
+            }
+            return !found.isEmpty();
         });
-        synchronized (dials) {
-            Connection spare = dials.take(dials.spare().orElseThrow(), 0, () -> true);
-            dials.keep(spare, () -> true);
-            return spare;
-        }
+        return found.get(0);
     }
 
     @Test

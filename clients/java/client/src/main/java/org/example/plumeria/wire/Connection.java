@@ -12,6 +12,7 @@ import java.io.OutputStream;
 import java.net.InetSocketAddress;
 import java.net.ProtocolException;
 import java.net.SocketAddress;
+import java.net.SocketOption;
 import java.net.StandardProtocolFamily;
 import java.net.StandardSocketOptions;
 import java.nio.ByteBuffer;
@@ -35,9 +36,13 @@ public final class Connection {
     private static final int HELLO_BYTES = 51;
     private static final int WELCOME_BYTES = 37;
     private static final int REVISION = 4;
+    private static final int PROBE_SECONDS = 15;
     private static final int BODY_MAX_BYTES = 4 << 20;
 
     public final Endpoint endpoint;
+    /** Monotonic time at which the member first refused the session during the current search, in ns. */
+    public long refusedAt = Long.MAX_VALUE;
+
     private final SocketAddress address;
     private final SocketChannel channel;
     private DataInputStream in = new DataInputStream(InputStream.nullInputStream());
@@ -86,6 +91,7 @@ public final class Connection {
         out = new ChannelOutput();
         if (address instanceof InetSocketAddress) {
             channel.setOption(StandardSocketOptions.TCP_NODELAY, true);
+            probeWhileIdle();
         }
         if (tls != null) {
             if (endpoint.isUnix()) {
@@ -98,6 +104,17 @@ public final class Connection {
         in = new DataInputStream(new BufferedInputStream(input));
         write(ByteBuffer.allocate(HELLO_BYTES).put(START).put((byte) 2).array());
         readWelcome();
+    }
+
+    /** Only probes show that the host behind a spare connection has failed. Their times are options of jdk.net. */
+    @SuppressWarnings("unchecked")
+    private void probeWhileIdle() throws IOException {
+        channel.setOption(StandardSocketOptions.SO_KEEPALIVE, true);
+        for (SocketOption<?> option : channel.supportedOptions()) {
+            if (option.name().equals("TCP_KEEPIDLE") || option.name().equals("TCP_KEEPINTERVAL")) {
+                channel.setOption((SocketOption<Integer>) option, PROBE_SECONDS);
+            }
+        }
     }
 
     private void readWelcome() throws IOException {
