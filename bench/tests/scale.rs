@@ -54,7 +54,7 @@ fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
 #[ignore = "slow, so .ci/full runs it"]
 fn a_crowd_with_tls_keeps_its_locks_in_failovers_a_restart_and_a_rush() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
-    command.args(["--case=tls,cold,rush", "--clients=1200", "--kills=1", "--watch-seconds=1"]);
+    command.args(["--case=tls,cold,rush", "--clients=1200", "--kills=1", "--watch-seconds=1", "--pause-seconds=10"]);
     let table = expect_success(&mut command);
     for what in ["at the end", "two failovers", "restart of all members", "800 new ones at once"] {
         assert!(table.lines().any(|line| line.contains(what) && line.ends_with("| yes |")), "{what}: {table}");

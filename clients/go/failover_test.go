@@ -231,8 +231,11 @@ func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *te
 
 func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "backup:1", "slow:1")
-	client.config.Lease = 250 * time.Millisecond
 	d, asked := newDials(client), make(chan struct{}, 100)
+	equal(t, errorOf(d.await(limited(t), "backup:1", time.Millisecond)), context.DeadlineExceeded)
+	admit(t, q.at(t, "backup:1", 1)[0])
+	// This shortens the timeouts of the search.
+	client.config.Lease = 250 * time.Millisecond
 	d.welcomeTimeout, client.route.members = time.Hour, map[uint64]string{2: "slow:1"}
 	greet := func(_ context.Context, conn *wire.Conn) error {
 		if conn.Endpoint == "slow:1" {
@@ -242,7 +245,6 @@ func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
 		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "slow:1"}
 	}
 	found := start(func() (*wire.Conn, error) { return client.findPrimary(limited(t), search{greet: greet, dials: d}) })
-	admit(t, q.at(t, "backup:1", 1)[0])
 	eventually(t, "four questions", func() bool { return len(asked) >= 4 })
 	admit(t, q.at(t, "slow:1", 1)[0])
 	must(found.get())(t).Close(errClosed)

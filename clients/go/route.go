@@ -106,7 +106,7 @@ func (r *route) isMember(endpoint string) bool {
 // an address may lead to another member each time, and that may be the only way to the primary.
 func (r *route) keeps(endpoint string, err error) bool {
 	refusal, isRefusal := err.(*wire.Refusal)
-	if !isRefusal || refusal.Kind != wire.RefusedNotPrimary && refusal.Kind != wire.RefusedViewChanging {
+	if !isRefusal || refusal.IsLimit() || finalError(refusal) != nil {
 		return false
 	}
 	return r.isMember(endpoint) || refusal.Text != endpoint && index(r.configured, refusal.Text) >= 0

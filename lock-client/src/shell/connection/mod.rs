@@ -52,7 +52,7 @@ pub(crate) struct Connection {
     other: OtherMember,
     /// Whether the connection to the other member stays open without a question. The clerk decides that.
     pub(crate) keeps_spare: bool,
-    /// The open connections during a search, at most one for each member: the spare one, and those with a refusal.
+    /// Open connections without a use while no primary answers, at most one for each member.
     idle: Vec<Connected>,
     /// The places in the queues of slow members, while no primary answers (L32).
     greetings: Greetings,
@@ -95,6 +95,7 @@ impl Connection {
             Done::Event(event) => {
                 match &event {
                     ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
+                    ClerkEvent::Renewed(Ok(_)) | ClerkEvent::RenewedWaits(Ok(_)) => self.idle.clear(),
                     ClerkEvent::Members(Some((_, view))) => self.cluster.on_view(view),
                     _ => {}
                 }
@@ -208,6 +209,10 @@ impl Connection {
                 Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
             }),
             ClerkEffect::AskOther { endpoint, pause, timeout } => {
+                if self.keeps_spare && self.spare() != Some(&endpoint) {
+                    self.idle.extend(self.other.take_connection());
+                    self.take_idle(&endpoint).into_iter().for_each(|open| self.other.keep(open));
+                }
                 self.other.ask(endpoint, Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout);
             }
             ClerkEffect::LeaveOther => {
@@ -217,12 +222,16 @@ impl Connection {
         }
     }
 
+    fn take_idle(&mut self, endpoint: &Endpoint) -> Option<Connected> {
+        self.idle.extract_if(.., |open| open.server.endpoint == *endpoint).last()
+    }
+
     fn dial(&mut self, endpoint: Endpoint, pause: Pause, timeout: Duration) {
         let mut other = std::mem::take(&mut self.other);
         if self.keeps_spare {
             self.idle.extend(other.take_connection());
         }
-        let open = self.idle.extract_if(.., |open| open.server.endpoint == endpoint).last();
+        let open = self.take_idle(&endpoint);
         let dial =
             dial((open, other), endpoint.clone(), Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout);
         self.calls.push(dial.boxed());

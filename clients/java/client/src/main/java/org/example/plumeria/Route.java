@@ -101,7 +101,7 @@ final class Route {
      * lead to another member each time, and that may be the only way to the primary.
      */
     private boolean keeps(Connection connection, Refusal refusal) {
-        if (isStopped || (refusal.kind != Refusal.Kind.NOT_PRIMARY && refusal.kind != Refusal.Kind.VIEW_CHANGING)) {
+        if (isStopped || refusal.isLimit() || refusal.isFinal() || refusal.kind == Refusal.Kind.SESSION_GONE) {
             return false;
         }
         // After some time, the address may lead to another host.
