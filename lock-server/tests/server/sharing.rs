@@ -137,3 +137,17 @@ fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_s
         assert_eq!(attach(&third, vec![proof(&second)]).await, Ok(vec![true]));
     });
 }
+
+#[test]
+fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let primary = cluster.primary().await;
+        let (backup, third) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
+        while !matches!(attach(&service, Vec::new()).await, Err(Refusal::NotPrimary { hint: Some(_) })) {}
+        cluster.kill(third);
+        cluster.kill(primary);
+        while attach(&service, Vec::new()).await != Err(Refusal::ViewChanging) {}
+    });
+}
