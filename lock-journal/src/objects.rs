@@ -1,4 +1,6 @@
 //! The objects in the storage: one file `objects/NAME/VERSION` for each version (J3).
+//!
+//! A *tombstone* is the version of an object that records its deletion.
 
 use object_store::path::Path;
 

@@ -6,6 +6,9 @@
 //!   both kinds of requests.
 //! - **A service that other hosts can reach requires the token for every request.** So does one behind
 //!   a proxy. If only this host can reach the service, only operator commands need the token.
+//!
+//! The *access token* is the password of the HTTP service. In other crates, "token" alone always
+//! means a fencing token.
 
 use core::net::IpAddr;
 

@@ -1,4 +1,7 @@
 //! What each client identity uses of a shared cluster (L37), and the end of a session by force (L38).
+//!
+//! A *team* is the clients of one identity. In the code, *teams* also names the features of
+//! revision 6: quotas, outcomes of runs and the history.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,9 @@
 //! ```
 //!
 //! An idle session keeps its version, so neither side looks at its waiters.
+//!
+//! The *version of the waits* is a number that changes when a session's queued acquires or the
+//! access rules change.
 
 use serde::{Deserialize, Serialize};
 

@@ -10,6 +10,9 @@
 //!   frame was made. Frames of one flush can reach the medium in any order, so a whole frame after
 //!   a broken one does not always prove damage. It proves damage only if the broken frame lies
 //!   before the durable end that the whole frame contains.
+//!
+//! A *flush mark* proves that the log was flushed up to an offset. It is unrelated to the mark of a
+//! job.
 
 use std::collections::VecDeque;
 

@@ -4,6 +4,8 @@
 //! write. One task, the *reader*, polls [`Line::poll_event`], and also writes what other threads have left.
 //!
 //! The write buffer needs no limit, because the clerk and [`Calls`](super::calls::Calls) limit their calls.
+//!
+//! On the *short path*, a user writes its request to the line itself.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

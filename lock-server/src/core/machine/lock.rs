@@ -4,6 +4,8 @@
 //! since its grant has a short form: one holder, no waiter, last changed by the op that is its
 //! fencing token. For any other lock, the data is in a box. A [`Lock`] has only 32 bytes, because
 //! the compiler tells the two forms apart by a bit pattern that no grant has.
+//!
+//! A *widely held lock* has hundreds of shared holders.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -2,6 +2,9 @@
 //!
 //! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
 //! whatever floors the log contains. docs/internals/tokens.md explains where the floors come from.
+//!
+//! *Clock tokens* are raised by each view to the majority's time of day. *Counter tokens* are only
+//! positions in the log.
 
 use rsm::{Payload, StateMachine, StoredState};
 

@@ -4,6 +4,8 @@
 //! The client chose it when it opened the session. Apart from the client, only the members know it,
 //! because it is part of the replicated state.
 //!
+//! The *session owner* is the certificate that has opened a session.
+//!
 //! # The rule
 //!
 //! With TLS, a member executes a request for a session only if the connection's certificate has the
