@@ -248,7 +248,8 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 		}
 		timeout := c.dialTimeout(len(endpoints), silences) + s.spread
 		// A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
-		if hints > 0 && s.session == nil {
+		// An address that is not configured may be unreachable instead.
+		if hints > 0 && s.session == nil && index(c.route.configured, endpoint) >= 0 {
 			timeout = longer(timeout, doubled(c.dialTimeout(len(endpoints), 0), lateHints, slowPrimaryMax))
 		}
 		conn, err := c.visit(ctx, endpoint, timeout, round, &s)

@@ -1,6 +1,11 @@
 package plumeria
 
-import "time"
+import (
+	"errors"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
 
 // A new connection is most of the work of a failover, above all with TLS. So in a large cluster, each client keeps a
 // spare connection to the successor. It carries no session until the client leaves its primary (L32).
@@ -17,6 +22,9 @@ func (k *link) keepSpare(others *dials) {
 	s.mu.Unlock()
 	others.trim(successor)
 	if opens {
+		if spare != nil && errors.Is(spare.err, wire.ErrTLS) {
+			s.client.warn("plumeria: TLS fails on the spare connection, and so would a failover: %s: %v", successor, spare.err)
+		}
 		others.all[successor] = others.start(successor, s.client.dialTimeout(len(s.client.route.endpoints()), 0)+spread)
 	}
 }

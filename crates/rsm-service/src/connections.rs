@@ -39,7 +39,7 @@ const TLS_ACCEPTS_AT_ONCE: u64 = 64;
 /// Pause after the system refused to accept a connection, for example because no file descriptor is
 /// left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Shortest time between two log lines about connections refused by TLS. Strangers must not fill
+/// Shortest time between two log lines about refused connections. Strangers must not fill
 /// the disk.
 const REFUSAL_LINE_MIN: Duration = Duration::from_secs(1);
 
@@ -78,7 +78,7 @@ pub(crate) struct Edge<C> {
     clients: Arc<C>,
     /// Open connections.
     open: AtomicUsize,
-    /// When a refusal by TLS was last logged.
+    /// When a refusal was last logged.
     last_refusal: Mutex<Option<Instant>>,
     /// See [`clients_max`].
     clients_max: usize,
@@ -199,7 +199,13 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc
         }
     };
     edge.counters.turned_away(reason);
-    tracing::debug!(%peer, %refused, "a connection was refused");
+    // On a backup, nothing else shows that it could not take over the primary's clients.
+    if matches!(reason, TurnedAway::Full) && edge.may_log_refusal() {
+        let limit = edge.clients_max;
+        tracing::warn!(%peer, %refused, limit, "this member has no room for a client; check its limit on open files");
+    } else {
+        tracing::debug!(%peer, %refused, "a connection was refused");
+    }
     drop(connection.welcome(&Welcome::Refused(refused)).await);
 }
 
@@ -227,11 +233,18 @@ impl<C: Clients> Edge<C> {
 
     fn refused_by_tls(&self, peer: &str, problem: &str) {
         self.counters.turned_away(TurnedAway::Tls);
-        let (mut last, now) = (self.last_refusal.lock(), Instant::now());
-        if last.is_none_or(|last| now - last >= REFUSAL_LINE_MIN) {
-            *last = Some(now);
+        if self.may_log_refusal() {
             tracing::warn!(peer, problem, "a connection was refused by TLS");
         }
+    }
+
+    fn may_log_refusal(&self) -> bool {
+        let (mut last, now) = (self.last_refusal.lock(), Instant::now());
+        let is_due = last.is_none_or(|last| now - last >= REFUSAL_LINE_MIN);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
     }
 
     async fn serve_member(&self, mut connection: Connection, hello: Hello) {

@@ -180,9 +180,9 @@ impl Dials {
     /// A server has refused the session. Its connection stays open if the primary has an address of its own.
     /// Otherwise the next dial of the same address may be the only way to the primary.
     fn on_hint(&mut self, mut connected: Connected, hint: Option<Endpoint>, cluster: &Cluster) {
-        if hint.as_ref().is_some_and(|hint| *hint != connected.server.endpoint && cluster.is_configured(hint))
-            && connected.on_refused(WELCOME_MAX)
-        {
+        // An address that is not configured may be unreachable, and so gets no more time.
+        let hint = hint.filter(|hint| *hint != connected.server.endpoint && cluster.is_configured(hint));
+        if hint.is_some() && connected.on_refused(WELCOME_MAX) {
             self.idle.push(connected);
         }
         if hint != self.named.0 {

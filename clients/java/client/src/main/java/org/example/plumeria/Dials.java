@@ -117,6 +117,11 @@ final class Dials {
         return all.containsKey(endpoint);
     }
 
+    /** Why the last dial of this member has failed, until {@link #has} forgets that dial. */
+    synchronized Optional<IOException> failure(Endpoint endpoint) {
+        return Optional.ofNullable(all.get(endpoint)).map(dial -> dial.failure);
+    }
+
     /** Starts a dial for which no caller waits. A later renewal repeats it if the JVM has no thread for it. */
     synchronized void open(Endpoint endpoint, long timeout) {
         try {

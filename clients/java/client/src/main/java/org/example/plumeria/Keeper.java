@@ -197,7 +197,8 @@ final class Keeper {
     private Link visit(Endpoint endpoint, int members, boolean isNamed) throws IOException {
         long timeout = route.dialTimeout(members, silences) + clerk.get(() -> clerk.pace.spread);
         // A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
-        if (isNamed && clerk.get(() -> clerk.session == null)) {
+        // An address that is not configured may be unreachable instead.
+        if (isNamed && settings.endpoints().contains(endpoint) && clerk.get(() -> clerk.session == null)) {
             timeout = Math.max(timeout, Pace.doubled(route.dialTimeout(members, 0), lateHints, SLOW_PRIMARY_MAX));
         }
         long began = Clerk.mono();

@@ -150,7 +150,7 @@ final class Route {
         return failures.values().stream().anyMatch(Route::isOfTls);
     }
 
-    private static boolean isOfTls(@Nullable IOException failure) {
+    static boolean isOfTls(@Nullable IOException failure) {
         return failure instanceof SSLException && !(failure.getCause() instanceof IOException);
     }
 

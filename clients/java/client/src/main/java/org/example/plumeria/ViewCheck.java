@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.io.IOException;
+import java.lang.System.Logger.Level;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -97,6 +98,10 @@ final class ViewCheck {
             return;
         }
         route.dials.trim(clerk.pace.keepsSpare, successor);
+        successor
+                .flatMap(route.dials::failure)
+                .filter(Route::isOfTls)
+                .ifPresent(e -> clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", e));
         if (clerk.pace.opensSpare(
                 clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
             long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;
