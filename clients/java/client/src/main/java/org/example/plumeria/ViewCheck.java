@@ -101,7 +101,8 @@ final class ViewCheck {
         successor
                 .flatMap(route.dials::failure)
                 .filter(Route::isOfTls)
-                .ifPresent(e -> clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", e));
+                .ifPresent(
+                        e -> clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", e));
         if (clerk.pace.opensSpare(
                 clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
             long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;
