@@ -54,6 +54,8 @@ type link struct {
 	successor string
 	// Signals a renewal after which the client may have to open or close its spare connection.
 	renewed chan struct{}
+	// Whether a failure of the spare connection was logged. Only keepSpare uses it.
+	hasWarned bool
 }
 
 // stayConnected serves the session on one connection after the other, until the session ends.

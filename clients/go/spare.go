@@ -22,7 +22,8 @@ func (k *link) keepSpare(others *dials) {
 	s.mu.Unlock()
 	others.trim(successor)
 	if opens {
-		if spare != nil && errors.Is(spare.err, wire.ErrTLS) {
+		if spare != nil && errors.Is(spare.err, wire.ErrTLS) && !k.hasWarned {
+			k.hasWarned = true
 			s.client.warn("plumeria: TLS fails on the spare connection, and so would a failover: %s: %v", successor, spare.err)
 		}
 		others.all[successor] = others.start(successor, s.client.dialTimeout(len(s.client.route.endpoints()), 0)+spread)

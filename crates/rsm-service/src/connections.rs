@@ -201,8 +201,7 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc
     edge.counters.turned_away(reason);
     // On a backup, nothing else shows that it could not take over the primary's clients.
     if matches!(reason, TurnedAway::Full) && edge.may_log_refusal() {
-        let limit = edge.clients_max;
-        tracing::warn!(%peer, %refused, limit, "this member has no room for a client; check its limit on open files");
+        tracing::warn!(%peer, %refused, connections_max = edge.clients_max, "this member has no room for a client");
     } else {
         tracing::debug!(%peer, %refused, "a connection was refused");
     }

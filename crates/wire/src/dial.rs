@@ -46,6 +46,12 @@ impl DialError {
         matches!(self, DialError::Io(error) if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound))
     }
 
+    /// Whether the TLS settings of the two sides do not fit. A connection that only ends does not show that.
+    #[doc(hidden)]
+    pub fn is_tls_mismatch(&self) -> bool {
+        matches!(self, DialError::Tls(problem) if !problem.starts_with(handshake::ENDED))
+    }
+
     /// Returns whether the dial had no TLS and the other side accepts only TLS.
     pub fn wants_tls(&self) -> bool {
         matches!(self, DialError::Hello(HelloError::SpeaksTls))

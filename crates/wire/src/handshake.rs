@@ -18,6 +18,8 @@ use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name};
 use crate::{HELLO_TIMEOUT, HandshakeQueue};
 
+/// Start of the error for a connection that has ended without a TLS alert.
+pub(crate) const ENDED: &str = "the connection ended within the TLS handshake";
 /// Longest time for which a refused caller's bytes are read.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
@@ -96,7 +98,7 @@ pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
 fn reason(error: &io::Error, whose: &str) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error) => words(error, whose),
-        None => format!("the connection ended within the TLS handshake ({error}): does the other side speak TLS?"),
+        None => format!("{ENDED} ({error}): does the other side speak TLS?"),
     }
 }
 

@@ -143,7 +143,7 @@ fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
-        let (backup, third) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let (third, backup) = (primary % 3 + 1, (primary + 1) % 3 + 1);
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
         while !matches!(attach(&service, Vec::new()).await, Err(Refusal::NotPrimary { hint: Some(_) })) {}
         cluster.kill(third);

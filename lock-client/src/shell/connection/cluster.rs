@@ -1,6 +1,6 @@
 //! Keeps a client with its cluster (C4). Each connection for sessions comes from [`Cluster::dial`].
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -84,11 +84,13 @@ pub(crate) struct Cluster {
     pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
     moved: Mutex<Option<String>>,
+    /// Whether a failure of TLS was logged since the last successful dial of another member.
+    has_warned: AtomicBool,
 }
 
 impl Cluster {
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None) })
+        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), has_warned: AtomicBool::new(false) })
     }
 
     /// The same cluster, for a child of `fork()`.
@@ -134,6 +136,18 @@ impl Cluster {
         }
         self.check(connected.cluster).map_err(DialError::Refused)?;
         Ok(connected)
+    }
+
+    /// Takes the result of a dial to another member than the primary. Its failure would otherwise show only in the
+    /// next failover.
+    pub(super) fn warn_of_tls(&self, endpoint: &Endpoint, error: Option<&DialError>) {
+        match error {
+            None => self.has_warned.store(false, Ordering::Relaxed),
+            Some(error) if error.is_tls_mismatch() && !self.has_warned.swap(true, Ordering::Relaxed) => {
+                tracing::warn!(%endpoint, %error, "TLS fails with another member, and so would a failover");
+            }
+            Some(_) => {}
+        }
     }
 
     pub(super) fn is_configured(&self, endpoint: &Endpoint) -> bool {

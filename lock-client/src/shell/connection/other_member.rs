@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, pending};
 use lock_protocol::{MemberStatus, ViewSummary};
 use tokio::time::timeout;
-use wire::{DialError, Endpoint, Greetings};
+use wire::{Endpoint, Greetings};
 
 use crate::core::clerk::Pause;
 use crate::shell::connection::cluster::Cluster;
@@ -68,9 +68,7 @@ impl OtherMember {
                 Some(service) => (service, None),
                 None => {
                     let opened = cluster.dial(&endpoint, limit, Some(&greetings)).await;
-                    if let Err(DialError::Tls(problem)) = &opened {
-                        tracing::warn!(%endpoint, problem, "TLS fails with another member, which endangers a failover");
-                    }
+                    cluster.warn_of_tls(&endpoint, opened.as_ref().err());
                     let opened = opened.ok()?;
                     (opened.server.service.clone(), Some(opened))
                 }

@@ -38,6 +38,7 @@ final class ViewCheck {
     /** Monotonic time of the next question. */
     private long next;
 
+    private boolean hasWarned;
     private boolean isSuspect;
     private boolean isAsking;
     // Only the thread of the current question uses these counts.
@@ -98,11 +99,11 @@ final class ViewCheck {
             return;
         }
         route.dials.trim(clerk.pace.keepsSpare, successor);
-        successor
-                .flatMap(route.dials::failure)
-                .filter(Route::isOfTls)
-                .ifPresent(
-                        e -> clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", e));
+        Optional<IOException> failure = successor.flatMap(route.dials::failure).filter(Route::isOfTls);
+        if (failure.isPresent() && !hasWarned) {
+            hasWarned = true;
+            clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", failure.get());
+        }
         if (clerk.pace.opensSpare(
                 clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
             long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;

@@ -24,7 +24,7 @@ import org.example.plumeria.Plumeria;
  */
 public final class Crowd {
     /** Timeout of a connect and of an acquire. */
-    private static final Duration ANSWER_MAX = Duration.ofSeconds(120);
+    private static final Duration ANSWER_MAX = Duration.ofMinutes(2);
 
     private static final AtomicLong NAMES = new AtomicLong();
 
