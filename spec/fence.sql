@@ -10,8 +10,15 @@
 -- 2. Begin the outermost transaction, and make an ORM forget the objects that it has loaded.
 -- 3. Raise each row, and refuse a token that is too small. Then check the locks again, because a later holder
 --    can have passed the fence in a transaction that rolled back.
+--    If the database reports a conflict in this step, roll back and begin again, for at most 100 attempts.
+--    A conflict is SQLSTATE 40001 or 40P01, or in MySQL error 1020 or 1213.
 -- 4. Mark the transaction, run the application's code, and check the mark.
 -- 5. Commit, also if the code only read. Roll back after any failure.
+--
+-- To examine a block, read the activity of the transaction after setting the mark and after checking it. Report a block
+-- that has not added to it. A strict client examines each block. Otherwise the library examines the first 100 blocks of
+-- its process and then every 101st, because these statements are slow on a busy server. SQLite needs no examination,
+-- because no other connection can write during the block.
 --
 -- A line with "name:" begins a statement, and lists its parameters.
 
@@ -52,6 +59,10 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark;
 -- It returns another mark or NULL in another transaction, and fails with SQLSTATE 25P02 in an aborted one.
 SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark;
 
+-- name: postgresql.activity
+-- A statement locks each table that it uses. The objects of users have ids from 16384.
+SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384;
+
 -- name: mysql.find
 -- CREATE fails with error 1142 for lack of the privilege, even if the table exists. This tells whether it exists.
 -- It must not run otherwise, because it can begin a transaction.
@@ -64,8 +75,9 @@ CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot I
     seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB;
 
 -- name: mysql.outermost
--- BEGIN would commit an open transaction. This fails in one with error 1568, and leaves it open.
-SET TRANSACTION READ WRITE;
+-- BEGIN would commit an open transaction. This fails in one with error 1568, and leaves it open. It keeps the
+-- session's access mode. MySQL runs only the first comment, and MariaDB only the second.
+SET /*!50720 @@transaction_read_only = @@transaction_read_only */ /*M! @@tx_read_only = @@tx_read_only */;
 
 -- name: mysql.lock (name, slot)
 -- It runs for all rows before the first SELECT makes a snapshot. It must not change a row, because a transaction
@@ -90,6 +102,10 @@ SAVEPOINT plumeria_fenced;
 -- name: mysql.check
 -- It fails with error 1305 if the transaction has ended.
 RELEASE SAVEPOINT plumeria_fenced;
+
+-- name: mysql.activity
+-- The check of the mark and this statement add 2.
+SHOW SESSION STATUS LIKE 'Questions';
 
 -- name: sqlite.create
 CREATE TABLE IF NOT EXISTS plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,

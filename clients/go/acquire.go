@@ -48,7 +48,7 @@ func (m Mode) apply(o options) options {
 	return o
 }
 
-// Option changes one acquire. It is a [Mode], a [Caching], a [MaxHold] or an [OutageGrace].
+// Option changes one acquire. It is a [Mode], a [Caching], a [MaxHold], an [OutageGrace] or a [Ticket].
 type Option interface{ apply(options) options }
 
 type options struct {
@@ -57,9 +57,11 @@ type options struct {
 	triesUntil time.Duration
 	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
 	periodLeft time.Duration
-	mode       Mode
-	caching    Caching
-	isTry      bool
+	// Nil without the option.
+	ticket  *Ticket
+	mode    Mode
+	caching Caching
+	isTry   bool
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the fields of hold.
@@ -159,7 +161,9 @@ type wantedLock struct {
 }
 
 func (c *Client) acquireOne(ctx context.Context, name string, given []Option, o options) (*Guard, error) {
-	o = o.with(c, given)
+	if o = o.with(c, given); o.ticket != nil {
+		return c.acquireWithTicket(ctx, name, o)
+	}
 	return c.acquire(ctx, []wantedLock{{name, o.mode}}, o)
 }
 
@@ -170,6 +174,8 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 	for _, option := range given {
 		if _, isMode := option.(Mode); isMode {
 			return nil, invalid("a lock set takes no Mode as an option, because its map has the modes")
+		} else if _, isTicket := option.(Ticket); isTicket {
+			return nil, invalid("a ticket belongs to one lock, and not to a lock set")
 		}
 	}
 	wanted := make([]wantedLock, 0, len(locks))
@@ -210,7 +216,7 @@ func checkName(name string) error {
 	return nil
 }
 
-// acquire claims the lock if secret is not nil.
+// acquire claims the lock if secret is not nil. With the option [Ticket], it also waits for the lock.
 func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate, secret *wire.Secret) (*Guard, error) {
 	flushed := s.lockOfHook(ctx)
 	s.enter()
@@ -227,8 +233,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 		}
 		var h *hold
 		var err error
-		if secret == nil {
-			h, err = s.take(ctx, wanted, o, flushed, g.mayPass)
+		if secret == nil || o.ticket != nil {
+			h, err = s.take(ctx, wanted, o, flushed, g.mayPass, secret)
 		} else {
 			h, err = s.claim(ctx, wanted[0].name, *secret, o)
 		}
@@ -246,7 +252,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 }
 
 // take uses a cached lock, or waits in the local queues. flushed is the lock whose hook calls, or nil.
-func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool) (*hold, error) {
+func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool,
+	secret *wire.Secret) (*hold, error) {
 	name, mode := wanted[0].name, wanted[0].mode
 	if l := s.locks[name]; l != nil && len(wanted) == 1 && s.isLive &&
 		l.waiters.Len() == 0 && l.admits(mode, o.caching) && l.grant.demand == demandNothing {
@@ -272,6 +279,9 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	if flushed != nil && !o.isTry {
 		flushed.hookWaiters = append(flushed.hookWaiters, w)
 		defer func() { flushed.hookWaiters = without(flushed.hookWaiters, w) }()
+	}
+	if secret != nil {
+		w.beginClaim(*secret)
 	}
 	w.join()
 	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)

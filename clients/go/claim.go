@@ -7,7 +7,9 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Claim takes the lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. It does
+// Claim is for a job that must start at most once. Other jobs use the option [Ticket].
+//
+// It takes the lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. It does
 // not wait for another holder. The options are a [MaxHold], an [OutageGrace] and a [Caching]. If the
 // client has no session and ctx has no deadline, Claim searches for a primary for an hour, or for a longer grace.
 //
@@ -35,6 +37,8 @@ type claim struct {
 	options options
 	// The grant for this claim, or nil.
 	grant *grant
+	// Gets the result, or is nil.
+	waiter *waiter
 	wait
 }
 
@@ -44,11 +48,25 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 		return nil, invalid("%v", err)
 	} else if o.mode != Exclusive {
 		return nil, invalid("a claimed lock is always exclusive")
-	} else if err := o.check(); err != nil {
+	} else if o.ticket != nil {
+		return nil, invalid("a claim takes no Ticket as an option")
+	}
+	return c.present(ctx, ticket, o)
+}
+
+// present is the common part of all calls with a ticket.
+func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*Guard, error) {
+	if err := o.check(); err != nil {
 		return nil, err
 	}
 	g := gate{mayPass: !o.isBlock}
-	patience := func() time.Duration { return untilDeadline(ctx, longer(o.grace, transferMax)) }
+	o.beginTry(c)
+	patience := func() time.Duration {
+		if o.isTry {
+			return o.patience(ctx, c)
+		}
+		return untilDeadline(ctx, longer(o.grace, transferMax))
+	}
 	return withSession(ctx, c, patience, func(s *session) (*Guard, error) {
 		if ticket.Cluster != s.cluster {
 			return nil, invalid("the ticket belongs to another cluster: %v, but this client uses %v", ticket.Cluster, s.cluster)
@@ -58,12 +76,16 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 }
 
 func (s *session) claim(ctx context.Context, name string, secret wire.Secret, o options) (*hold, error) {
-	l := s.lock(name)
-	c := &claim{lock: l, secret: secret, options: o, wait: newWait(false)}
-	s.claims[l], l.hasClaims = append(s.claims[l], c), true
-	s.settle(l)
+	c := s.lock(name).addClaim(secret, o)
+	s.settle(c.lock)
 	s.await(ctx, name, &c.wait, 0, func() bool { return false }, c.finish)
 	return c.hold, c.err
+}
+
+func (l *lock) addClaim(secret wire.Secret, o options) *claim {
+	c := &claim{lock: l, secret: secret, options: o, wait: newWait(false)}
+	l.session.claims[l], l.hasClaims = append(l.session.claims[l], c), true
+	return c
 }
 
 // finish answers the claim, unless it has an answer. The caller must settle the session.
@@ -74,6 +96,9 @@ func (c *claim) finish(err error) {
 			l.hasClaims = false
 		}
 		s.touch(l)
+		if c.waiter != nil {
+			c.waiter.onClaimEnded()
+		}
 	}
 }
 
@@ -91,7 +116,7 @@ func (l *lock) serveClaims() {
 		if c.grant != l.grant {
 			c.refuse()
 		} else if !l.isFlushing {
-			c.hold = new(hold)
+			c.hold = &hold{isClaimed: true}
 			c.hold.use(l, Exclusive, c.options.caching)
 			l.session.begin(c.hold, c.options)
 			c.finish(nil)

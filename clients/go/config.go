@@ -65,6 +65,9 @@ type Config struct {
 	// Logf receives one line for each change of the session and each failed hook. Default: [log.Printf],
 	// without the lines about the start and the normal end of a session.
 	Logf func(format string, arguments ...any)
+	// Strict is for tests. With it, [Database.Fenced] fails with [ErrUnsafeTransaction] if its work has not used the
+	// transaction. Otherwise that is a warning.
+	Strict bool
 	// Dial opens connections, for example through a proxy. Default: the DialContext of a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 

@@ -59,7 +59,7 @@ func (e *FenceError) Error() string {
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	claims, err := h.claims()
 	if err == nil {
-		_, err = h.passFences(ctx, sqlTransaction(tx), dialect, claims)
+		_, err = h.passFences(ctx, SQLTransaction(tx), dialect, claims)
 	}
 	if err != nil {
 		// The first error says more than a failed rollback.

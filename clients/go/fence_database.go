@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Database runs fenced transactions, whose type is Tx. Get one from [SQL], or from the modules pgxfence and
-// gormfence. Only the adapter of a driver uses the fields.
+// Database runs fenced transactions, whose type is Tx. Get one from [SQL], or from the modules pgxfence,
+// gormfence and sqlxfence. Only the adapter of a driver uses the fields.
 type Database[Tx any] struct {
 	Dialect Dialect
 	// Pool is a pointer that identifies the pool or connection, to detect nested calls.
@@ -43,13 +43,13 @@ func (r *Revocation) fencedHold() *hold { return r.hold }
 // database/sql, call its Fence first in work.
 //
 // The error is that of work, of the database, or of [Guard.Fence]. It matches [ErrUnsafeTransaction] if
-// another transaction encloses the call, or if work ends the transaction.
+// another transaction encloses the call, or if work ends the transaction. Work runs at most once.
 //
 // While the guard is suspended (see [OutageGrace]), Fenced waits outside of a transaction. A suspension during
 // work does not prevent the commit, because the fence protects it.
 func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx context.Context, tx Tx) error) error {
 	h := held.fencedHold()
-	for {
+	for conflicts := 0; ; {
 		hasBegun := false
 		err := d.attempt(ctx, h, func(ctx context.Context, tx Tx) error {
 			if hasBegun = true; h.grace > 0 {
@@ -58,6 +58,10 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 			}
 			return work(ctx, tx)
 		})
+		if !hasBegun && isConflict(err) && conflicts+1 < fenceAttemptsMax {
+			conflicts++
+			continue
+		}
 		if hasBegun || !errors.Is(err, errSuspended) {
 			return err
 		}
@@ -78,13 +82,15 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		if err == nil && d.Dialect != PostgreSQL {
 			_, err = tx.Exec(ctx, setSavepoint)
 		}
-		if err == nil {
-			err = work(ctx, handle)
+		if err != nil {
+			return withTableRemedy(err)
 		}
-		if err == nil {
-			err = d.Dialect.checkMark(ctx, tx, mark)
-		}
-		return err
+		return h.examine(ctx, tx, d.Dialect, func() error {
+			if err := work(ctx, handle); err != nil {
+				return err
+			}
+			return d.Dialect.checkMark(ctx, tx, mark)
+		})
 	})
 }
 
@@ -162,7 +168,6 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	if err = body(inner, handle, tx); err == nil {
 		err = tx.Commit(ctx)
 	}
-	var state interface{ SQLState() string }
 	switch {
 	case err == nil:
 		return nil
@@ -170,7 +175,7 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 		return ctx.Err()
 	case errors.Is(err, tx.ErrDone) || err == errMarkGone:
 		return unsafe(transactionEnded, err)
-	case errors.As(err, &state) && state.SQLState() == inFailedTransaction:
+	case sqlState(err) == inFailedTransaction:
 		return unsafe(transactionAborted, err)
 	}
 	return err

@@ -17,11 +17,12 @@ func SQL(db *sql.DB, dialect Dialect, options *sql.TxOptions) Database[*sql.Tx] 
 			return beginWithoutAutocommit(ctx, db, options)
 		}
 		tx, err := db.BeginTx(ctx, options)
-		return tx, sqlTransaction(tx), err
+		return tx, SQLTransaction(tx), err
 	}}
 }
 
-func sqlTransaction(tx *sql.Tx) Transaction {
+// SQLTransaction is for the adapter of a library that wraps database/sql.
+func SQLTransaction(tx *sql.Tx) Transaction {
 	return Transaction{
 		Exec: func(ctx context.Context, statement string, values ...any) (int64, error) {
 			result, err := tx.ExecContext(ctx, statement, values...)
@@ -53,7 +54,7 @@ func beginWithoutAutocommit(ctx context.Context, db *sql.DB, options *sql.TxOpti
 		discardConnection(conn)
 		return nil, Transaction{}, err
 	}
-	adapted := sqlTransaction(tx)
+	adapted := SQLTransaction(tx)
 	adapted.Close = func() {
 		defer conn.Close()
 		// Turning autocommit on commits. After a cancellation, the rollback runs in another goroutine, maybe later.

@@ -29,6 +29,10 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark`
 
 	postgresqlCheck = `SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark`
 
+	postgresqlActivity = `SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384`
+
+	mysqlActivity = `SHOW SESSION STATUS LIKE 'Questions'`
+
 	mysqlFind = `SELECT COUNT(*) AS found FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name = 'plumeria_fences'`
 

@@ -30,6 +30,8 @@ type hold struct {
 	isBlock bool
 	// The user is a run-once job, which needs the grant to record its end.
 	isJob bool
+	// A ticket has obtained the grant.
+	isClaimed bool
 	// The program has read the token.
 	isSeen bool
 	// A later use had the same grant before that read.

@@ -29,7 +29,7 @@ type transfer struct {
 }
 
 // Transfer ends the guard and parks its lock for the time within, from 1 ms to 1 h. Any client can take the
-// lock with the ticket, once: see [Client.Claim]. The revoke hook runs first. A later Release does nothing.
+// lock with the ticket, once: see [Ticket]. The revoke hook runs first. A later Release does nothing.
 // The guard's contexts end, including that of the work of [Client.Do], so enqueue the job with another one.
 //
 // The guard must have one exclusive lock, and must not belong to a run-once job. Otherwise the error is

@@ -23,6 +23,8 @@ type waiter struct {
 	number uint64
 	// Whether the waiter may start beside a lost block (C11).
 	mayPass bool
+	// The latest claim of a waiter with a [Ticket], or nil.
+	claim *claim
 	wait
 }
 
@@ -105,6 +107,9 @@ func (w *waiter) start() {
 func (w *waiter) finish(err error) {
 	if !w.end(err) {
 		return
+	}
+	if w.claim != nil {
+		w.claim.finish(errInterrupted)
 	}
 	for _, want := range w.wants {
 		want.lock.waiters.Remove(want.entry)

@@ -47,6 +47,8 @@ export interface ConnectOptions {
   onSessionLost?: (error: LockLostError) => unknown;
   /** Gets each change of the session. Default: `process.emitWarning`, and `NODE_DEBUG=plumeria` for the level info. */
   logger?: Logger;
+  /** For tests. With true, `fenced` rejects if its callback has not used the transaction. Otherwise that is a warning. */
+  strict?: boolean;
   /** Aborts this call. It has no effect on the client afterwards. */
   signal?: AbortSignal;
 }
@@ -112,8 +114,8 @@ export interface Client extends AsyncDisposable {
   ): Promise<T>;
 
   /**
-   * Like `request`, for the lock that {@link Lock.transfer} has parked. It gets the lock ahead of all waiters, with a new
-   * token. After a timeout or an abort, the ticket may be spent, and the client then releases the lock.
+   * Like `request` with a ticket, for a job that must start at most once. It never waits for another holder.
+   * After a timeout or an abort, the ticket may be spent, and the client then releases the lock.
    *
    * @throws {TicketSpentError} The ticket was used or has expired.
    * @throws {InvalidArgumentError} The ticket is damaged, or belongs to another cluster.
@@ -122,6 +124,16 @@ export interface Client extends AsyncDisposable {
   claim<T>(ticket: string, options: WaitOptions, callback: Callback<Lock, T>): Promise<T>;
   /** Without a callback, the lock is held until its `release`, as with `acquire`. */
   claim(ticket: string, options?: WaitOptions): Promise<Lock>;
+
+  /**
+   * Frees the lock that {@link Lock.transfer} has parked. Returns false if the ticket was used or has expired. It does not
+   * stop a queued job.
+   *
+   * Each client has this method, so write `locks.cancelTicket!(ticket)`. It is optional so that test doubles can omit it.
+   *
+   * @throws {UnavailableError} No primary answered. The lock is free at its deadline.
+   */
+  cancelTicket?(ticket: string): Promise<boolean>;
 
   /**
    * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
@@ -188,6 +200,11 @@ export interface LockOptions extends WaitOptions {
   ifAvailable?: boolean;
   /** Replaces {@link ConnectOptions.cache} for this use. */
   cache?: boolean;
+  /**
+   * The result of {@link Lock.transfer}. If it is good, the request claims the lock ahead of all waiters. Otherwise it waits
+   * as usual. A damaged ticket, or one of another lock or cluster, gives an `InvalidArgumentError`.
+   */
+  ticket?: string;
   /** This option of Web Locks is not supported. */
   steal?: false;
 }
@@ -256,6 +273,8 @@ export interface Held extends Disposable {
 
 export interface Lock extends Held {
   readonly mode: LockMode;
+  /** Whether a ticket has obtained the lock. Then no other user has had it since its transfer. */
+  readonly claimed?: boolean;
   /**
    * Shows a text of at most 1 KiB to watchers, until the lock is released.
    *
@@ -264,7 +283,7 @@ export interface Lock extends Held {
    */
   publish(value: string): Promise<void>;
   /**
-   * Ends this use like `release`, but parks the lock. Returns the ticket for {@link Client.claim}.
+   * Ends this use like `release`, but parks the lock. Returns the ticket for {@link LockOptions.ticket}.
    *
    * @throws {InvalidArgumentError} `within` is out of range, or the lock is shared or part of a set or of `runOnce`. The
    * lock stays valid.

@@ -11,8 +11,9 @@ import { type Held, PlumeriaError, type Revocation } from './index.js';
  * failed transaction has read. Only the statements on `tx` are fenced. If a lock is suspended, the call first waits for
  * its confirmation.
  *
- * @param db A pool or connection of `pg` or `mysql2/promise`, a database of `better-sqlite3`, Knex or Drizzle with one
- *   of these drivers, or an {@link Adapter}. With `better-sqlite3`, `work` must be synchronous, except under Knex.
+ * @param db A pool or connection of `pg` or `mysql2/promise`, a database of `better-sqlite3`, or Knex or Drizzle with one
+ *   of these drivers. With `better-sqlite3`, `work` must be synchronous, except under Knex. Or the client of Prisma,
+ *   Sequelize, Kysely or postgres.js, a `DataSource` of TypeORM, or an {@link Adapter}.
  * @throws {LockLostError} A lock is invalid.
  * @throws {UnsafeTransactionError}
  * @throws {TokenRegressedError}
@@ -32,6 +33,13 @@ export function fenced<D extends object, T>(
  */
 export function createTable(db: object, options?: { schema?: string }): Promise<void>;
 
+/**
+ * Returns `plumeria_fences` as a table of Drizzle. Export it from your schema, so that `drizzle-kit` does not drop it.
+ *
+ * @param core The module `drizzle-orm/pg-core`, `drizzle-orm/mysql-core` or `drizzle-orm/sqlite-core`.
+ */
+export function drizzleTable(core: object): unknown;
+
 /** A lock, a permit, a run, or the argument of a revoke hook. */
 export type Fenceable = Held | Revocation;
 
@@ -43,6 +51,11 @@ export interface FenceOptions {
 /** What `work` gets. It runs statements as `db` does, but in the transaction. */
 export type TransactionOf<D> =
   D extends Adapter<infer Tx> ? Tx
+  : D extends { $queryRawUnsafe: unknown } ? Omit<D, '$connect' | '$disconnect' | '$on' | '$use' | '$extends'>
+  : D extends { createQueryRunner: unknown; manager: infer Tx } ? Tx
+  : D extends { getQueryInterface: unknown; transaction(): Promise<infer Tx> } ? Tx
+  : D extends { selectFrom: unknown; transaction(): { execute(work: (tx: infer Tx) => never): unknown } } ? Tx
+  : D extends { unsafe: unknown; begin(options: string, work: (tx: infer Tx) => never): unknown } ? Tx
   : D extends { $client: { inTransaction: boolean } } ? D
   : D extends { $client: unknown; transaction(work: (tx: infer Tx) => never): unknown } ? Tx
   : D extends { getConnection(): Promise<infer Tx> } ? Tx

@@ -3,7 +3,8 @@
 
 const { RULES, check, checkOptions } = require('./lib/arguments.js');
 const { InvalidArgumentError, LockLostError } = require('./lib/errors.js');
-const { IN_FAILED_TRANSACTION, TokenRegressedError, UnsafeTransactionError, unsafe } = require('./lib/sql-errors.js');
+const { examined } = require('./lib/sql-activity.js');
+const { IN_FAILED_TRANSACTION, TokenRegressedError, UnsafeTransactionError, hasCode, unsafe } = require('./lib/sql-errors.js');
 const SQL = require('./lib/sql-statements.js');
 const { transact } = require('./lib/sql-transaction.js');
 
@@ -19,6 +20,14 @@ const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences')
   ${SQL.postgresql.createInSchema};
   EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$`;
 
+/** Serialization failures and deadlocks, and a missing table, in PostgreSQL and MySQL. */
+const [CONFLICTS, NO_TABLE] = [['40001', '40P01', '1020', '1213'], ['42P01', '1146']];
+/** Most attempts of a transaction in which the fence's own statements meet a conflict. */
+const ATTEMPTS_MAX = 100;
+
+/** The program's adapters that have shown a transaction. */
+const verified = new WeakSet();
+
 /** The method of `Held`, which can belong to a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
 
@@ -30,14 +39,22 @@ const fenced = async (db, held, work, options = {}) => {
   check('the callback', work, RULES.callback);
   checkOptions(options, { isolationLevel: [`one of '${LEVELS.join("', '")}'`, (level) => LEVELS.some((known) => known === level)] });
   const claims = claimsOf(held);
+  let [hasBegun, conflicts] = [false, 0];
   for (;;) {
     for (const confirm of claims.map(checkLock)) {
       if (confirm) await confirm();
     }
     try {
-      return await transact(db, options, (session) => fencedSteps(session, claims, work));
+      return await transact(db, options, (session) => fencedSteps(session, claims, work, () => (hasBegun = true)));
     } catch (error) {
-      if (!(error instanceof Suspended)) throw error;
+      if (hasBegun) throw error;
+      if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
+        // The error keeps its class and code, because programs may test those.
+        const [before, remedy] = [error.message, '; create the table plumeria_fences once, with createTable or in a migration'];
+        Reflect.set(error, 'stack', error.stack?.replace(before, () => before + remedy));
+        Reflect.set(error, 'message', before + remedy);
+      }
+      if (hasCode(error, CONFLICTS) ? ++conflicts >= ATTEMPTS_MAX : !(error instanceof Suspended)) throw error;
     }
   }
 };
@@ -46,16 +63,46 @@ const fenced = async (db, held, work, options = {}) => {
  * @param {Session} session
  * @param {Claim[]} claims
  * @param {(tx: any) => unknown} work
+ * @param {() => unknown} onBegin
  * @returns {Steps}
  */
-function* fencedSteps(session, claims, work) {
-  const { dialect, run } = session;
+function* fencedSteps(session, claims, work, onBegin) {
   const mark = yield* present(session, claims);
+  if (session.adapter && !verified.has(session.adapter)) {
+    try {
+      yield* setMark(session);
+      yield* checked(session, mark, () => {});
+    } catch (cause) {
+      throw cause instanceof UnsafeTransactionError ? unsafe('noTransaction') : cause;
+    }
+    verified.add(session.adapter);
+  }
   // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
   if (claims.some(checkLock)) throw new Suspended();
+  yield* setMark(session);
+  onBegin();
+  return yield* examined(session, claims[0].held, checked(session, mark, () => session.call(work)));
+}
+
+/**
+ * In PostgreSQL, the id of the transaction is its mark.
+ * @param {Session} session
+ * @returns {Steps}
+ */
+function* setMark({ dialect, run }) {
   if (dialect !== 'postgresql') yield run(SQL[dialect].mark);
+}
+
+/**
+ * Runs the block, and checks that the marked transaction is still open.
+ * @param {Session} session
+ * @param {unknown} mark
+ * @param {() => unknown} block
+ * @returns {Steps}
+ */
+function* checked({ dialect, run }, mark, block) {
   try {
-    const result = yield session.call(work);
+    const result = yield block();
     const rows = yield run(SQL[dialect].check);
     if (dialect === 'postgresql' && rows[0].mark !== mark) throw unsafe('ended');
     return result;
@@ -77,6 +124,23 @@ const createTable = async (db, options = {}) => {
       yield run(SQL[dialect].create);
     }
   });
+};
+
+/** @type {typeof import('./sql.js').drizzleTable} */
+const drizzleTable = (/** @type {any} */ core) => {
+  const table = core?.pgTable ?? core?.mysqlTable ?? core?.sqliteTable;
+  if (!table) throw new InvalidArgumentError('pass the module drizzle-orm/pg-core, mysql-core or sqlite-core');
+  /** @param {string} name */
+  const counter = (name) => (core.sqliteTable ? core.customType({ dataType: () => 'BIGINT' })(name) : core.bigint(name, { mode: 'number' })).notNull();
+  const columns = {
+    name: (core.mysqlTable ? core.varbinary('name', { length: 255 }) : core.text('name')).notNull(),
+    slot: (core.integer ?? core.int)('slot').notNull(),
+    seen: counter('seen'),
+    written: counter('written'),
+    ...(core.mysqlTable && { uses: counter('uses') }),
+  };
+  const keyName = core.pgTable && 'plumeria_fences_pkey';
+  return table('plumeria_fences', columns, (/** @type {any} */ { name, slot }) => [core.primaryKey({ name: keyName, columns: [name, slot] })]);
 };
 
 /**
@@ -126,22 +190,29 @@ function* present({ dialect, run }, claims) {
   for (const claim of claims) {
     const { name, slot, token, written } = claim;
     if (dialect === 'postgresql') {
-      [row] = yield run(SQL.postgresql.raise, [name, slot, token, written]);
+      row = firstOf(yield run(SQL.postgresql.raise, [name, slot, token, written]));
     } else if (dialect === 'sqlite') {
       yield run(SQL.sqlite.raise, [name, slot, token, written]);
-      [row] = yield run(SQL.sqlite.read, [name, slot]);
+      row = firstOf(yield run(SQL.sqlite.read, [name, slot]));
     } else {
       const key = [Buffer.from(name), slot];
-      [row] = yield run(SQL.mysql.read, key);
+      row = firstOf(yield run(SQL.mysql.read, key));
       if (!Number(row?.is_innodb)) throw unsafe('wrongTable');
       const { affectedRows } = yield run(SQL.mysql.raise, [token, written, ...key, row.uses]);
       if (Number(affectedRows) !== 1) throw unsafe('oldSnapshot');
     }
-    if (String(row?.name) !== name) throw unsafe('wrongTable');
+    if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== name) throw unsafe('wrongTable');
     const greatest = BigInt(written ? row.seen : row.written);
     if (greatest > token) refuse(claim, greatest);
   }
   return row.mark;
+}
+
+/** @param {any} rows */
+function firstOf(rows) {
+  const [row] = rows?.[Symbol.iterator] ? rows : [[]];
+  if (Array.isArray(row)) throw new InvalidArgumentError("the adapter's method 'run' must return an array with an object for each row");
+  return row;
 }
 
 /**
@@ -165,10 +236,10 @@ function refuse(claim, greatest) {
  * @param {any} cause
  */
 function explained(cause) {
-  // Drizzle wraps the error of its driver.
-  if ((cause?.code ?? cause?.cause?.code) === IN_FAILED_TRANSACTION) return unsafe('aborted', { cause });
-  // MySQL and SQLite name the missing savepoint. The other text is from Knex.
-  return /plumeria_fenced|^Transaction query already complete/.test(cause?.message) ? unsafe('ended', { cause }) : cause;
+  if (cause instanceof UnsafeTransactionError) return cause;
+  if (hasCode(cause, [IN_FAILED_TRANSACTION])) return unsafe('aborted', { cause });
+  // MySQL and SQLite name the missing savepoint. The other texts are from Knex and Sequelize.
+  return /plumeria_fenced|^Transaction query already complete|^\w+ has been called on this transaction/.test(cause?.message) ? unsafe('ended', { cause }) : cause;
 }
 
-module.exports = { createTable, fenced, TokenRegressedError, UnsafeTransactionError };
+module.exports = { createTable, drizzleTable, fenced, TokenRegressedError, UnsafeTransactionError };

@@ -28,9 +28,10 @@ use std::pin::pin;
 
 use futures::future::{Either, select};
 
+use crate::core::session::DEFAULT_LEASE;
 use crate::shell::background::Background;
 use crate::shell::validity;
-use crate::{FencingToken, LockClient, OnceError, Run};
+use crate::{ClaimError, FencingToken, LockClient, LockGuard, OnceError, Run, Ticket};
 
 /// Lets the client's clerk run on this thread. The client still has a connection of its own.
 #[must_use]
@@ -79,4 +80,15 @@ pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl F
 /// Reports that a run has failed. Unlike [`Run::end`], it does not wait through an outage.
 pub async fn fail_promptly(run: &Run) -> Result<(), OnceError> {
     run.fail_promptly().await
+}
+
+/// Claims the lock at once, and again as often as a waiting session renews, because the transfer can still be on its
+/// way (C13). It has no timeout. Poll it before an ordinary acquire of the same lock, and drop the slower one.
+pub async fn keep_claiming(client: &LockClient, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
+    loop {
+        match client.claim(ticket).await {
+            Err(ClaimError::Spent) => client.shared().sleep(client.lease().min(DEFAULT_LEASE) / 5).await,
+            claimed => return claimed,
+        }
+    }
 }

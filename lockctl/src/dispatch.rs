@@ -90,6 +90,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
             Some(owner) => holder::hold(&options, &owner?, &common),
         },
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
+        Action::CancelTicket(options) => run::tickets::cancel(&options, &common),
         Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
         Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),
         Action::Why(options) => on_main_thread(why::why(&options, &common)),

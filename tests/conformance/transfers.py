@@ -262,3 +262,78 @@ def c13_an_unknown_outcome_carries_the_ticket_but_hides_it(stage: Stage) -> None
     client.kill()
     stage.cluster.start()
     claim(stage.client(), ticket)
+
+
+def with_ticket(client: Driver, ticket: str, timeout_ms: int = -1) -> list[str]:
+    """Acquires and releases `a`. Returns whether the ticket has obtained it."""
+    key = client.send("ticket", "a", timeout_ms, ticket)
+    claimed = client.expect(key, "granted")[1:]
+    client.release(key)
+    return claimed
+
+
+def c13_an_acquire_claims_a_good_ticket_and_waits_with_a_spent_one(stage: Stage) -> None:
+    sender, worker, rival = stage.client(), stage.client(), stage.client()
+    ticket = park(sender)
+    waiter = rival.send("acquire", "a", "exclusive", -1)
+    wait_until("the rival waits", lambda: stage.cluster.waiters("a"))
+    assert with_ticket(worker, ticket, 0) == ["true"]
+    rival.expect(waiter, "granted")
+    for timeout_ms in (0, 300):
+        assert kinds(worker.ask("ticket", "a", timeout_ms, ticket)) == {"in-use"}
+    retry = worker.send("ticket", "a", -1, ticket)
+    wait_until("the retry waits", lambda: stage.cluster.waiters("a"))
+    rival.release(waiter)
+    assert worker.expect(retry, "granted")[1] == "false"
+
+
+def c13_two_deliveries_with_a_ticket_get_the_lock_in_turn(stage: Stage) -> None:
+    client = stage.client(cache="true")
+    ticket = park(client)
+    keys = [client.send("ticket", "a", -1, ticket) for _ in range(2)]
+    wait_until("one has it", lambda: any(map(client.has_answered, keys)))
+    first, second = sorted(keys, key=client.has_answered, reverse=True)
+    assert client.expect(first, "granted")[1] == "true"
+    assert not client.has_answered(second)
+    client.release(first)
+    assert client.expect(second, "granted")[1] == "false"
+
+
+def c13_an_acquire_repeats_its_claim_until_the_transfer_arrives(stage: Stage) -> None:
+    """The relay spoils the secret of the first claim, as if that had come too early."""
+
+    def spoil(body: bytes) -> bytes:
+        if re.search(CLAIM, body) and not spoilt:
+            spoilt.append(body)
+            return body[:-1] + bytes([body[-1] ^ 1])
+        return body
+
+    spoilt: list[bytes] = []
+    relay = stage.relay()
+    relay.change_call = spoil
+    worker = stage.client(endpoints=relay.address, lease_ms=10_000)
+    assert with_ticket(worker, park(stage.client())) == ["true"] and spoilt
+
+
+def c13_an_acquire_with_a_wrong_ticket_fails(stage: Stage) -> None:
+    client = stage.client()
+    stranger = stage.client(endpoints=stage.new_cluster().start().address)
+    ticket = park(client)
+    for claimer, name, text, cause in [
+        (client, "a", ticket[:-2], "damaged"),
+        (client, "b", ticket, "another lock"),
+        (stranger, "a", ticket, "another cluster"),
+    ]:
+        message = error(claimer, claimer.send("ticket", name, -1, text))
+        assert cause in message and not shows(message, ticket), message
+    assert with_ticket(client, ticket) == ["true"]
+
+
+def c13_a_cancel_frees_only_the_lock_of_its_own_ticket(stage: Stage) -> None:
+    client = stage.client(cache="true")
+    first = park(client)
+    assert client.ask("cancel", first) == ["cancelled", "true"]
+    wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
+    second = park(client)
+    assert client.ask("cancel", first) == ["cancelled", "false"]
+    assert with_ticket(client, second) == ["true"]

@@ -223,12 +223,50 @@ class Session(Core):
         self.loaded.balance = int(balance)
 
 
+class Tortoise(Adapter):
+    async def connect(self) -> Any:
+        import tortoise
+
+        url = URL.replace("postgresql:", "asyncpg:")
+        url += "?statement_cache_size=0" if IS_POOLED else ""
+        url += "?busy_timeout=60000&journal_mode=DELETE" if not PARTS.port else ""
+        models = {"bank": ["tortoise_models"]}
+        await tortoise.Tortoise.init(db_url=url, modules=models)
+        self.account, self.enclosing = import_module("tortoise_models").Account, None
+        self.connections = tortoise.connections
+        return self.connections.get("default")
+
+    async def isolate(self, level: str) -> None:
+        start = "SESSION" if PARTS.scheme == "mysql" else "SESSION CHARACTERISTICS AS"
+        await self.sql(f"SET {start} TRANSACTION ISOLATION LEVEL {level}")
+
+    async def sql(self, statement: str) -> None:
+        await self.connections.get("default").execute_query(statement)
+
+    async def read(self) -> Any:
+        return (await self.account.get(id=7)).balance
+
+    async def write(self, balance: str) -> None:
+        await self.account.filter(id=7).update(balance=int(balance))
+
+    async def enclose(self) -> None:
+        self.enclosing = import_module("tortoise.transactions").in_transaction()
+        await self.enclosing.__aenter__()
+
+    async def finish(self, verb: str) -> None:
+        await getattr(self.connections.get("default"), verb)()
+        if self.enclosing:
+            await self.enclosing.__aexit__(None, None, None)
+            self.enclosing = None
+
+
 ADAPTERS = {
     "asyncpg": Asyncpg,
     "django": Django,
     "sqlalchemy": Session,
     "sqlalchemy_async": Session,
     "sqlalchemy_core": Core,
+    "tortoise_async": Tortoise,
 }
 
 
@@ -236,7 +274,7 @@ class Interpreter:
     def __init__(self, name: str) -> None:
         self.adapter = ADAPTERS.get(name, Adapter)(name)
         self.is_async = "async" in name
-        self.client = plumeria.Client()
+        self.client, self.strict = plumeria.Client(), plumeria.Client(strict=True)
         self.lock = contextlib.ExitStack()
 
     async def serve(self) -> None:
@@ -257,6 +295,8 @@ class Interpreter:
                 adapter.db = await done(adapter.connect())
             case "lock":
                 self.held = self.lock.enter_context(self.client.lock(argument))
+            case "strict":
+                self.held = self.lock.enter_context(self.strict.lock(argument))
             case "unlock":
                 with contextlib.suppress(plumeria.LockLost):
                     self.lock.close()

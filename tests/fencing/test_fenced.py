@@ -18,11 +18,13 @@ from sqlalchemy.ext import asyncio as async_orm
 
 import plumeria
 from holders import ROOT
-from plumeria.sql import StaleToken, UnsafeTransaction, create_table, fence, fenced
+from plumeria.sql import Adapter, StaleToken, UnsafeTransaction, create_table, fence, fenced
 from proxy import Gate, Proxy
 from servers import PATIENCE, LockCluster, clean_environment, until
 from stores import Sql
 from test_helper import Account, Paused, engine, on, passes, url
+
+CLEAR = "UPDATE accounts SET balance = 0"
 
 
 @pytest.fixture(autouse=True)
@@ -267,8 +269,19 @@ with client.lock("accounts/7") as held:
         with fenced(connection, held):
             transaction.set_rollback(True)
 
+strict = plumeria.Client(strict=True, cache=True)
+with strict.lock("a"):
+    pass
+with transaction.atomic(), strict.lock("a", shared=True):
+    with pytest.raises(UnsafeTransaction, match="before the commit"), strict.lock("b"):
+        pass
+with transaction.atomic(), pytest.raises(UnsafeTransaction), strict.lock("a"):
+    pass
+
 class InTestCase(TestCase):
     def test(self):
+        with strict.lock("a"):
+            pass
         post(2)
         assert Account.objects.get().balance == 102
 
@@ -317,3 +330,50 @@ def test_the_sessions_of_a_connection_are_flushed(store: Sql) -> None:
     with orm.Session(connection) as session, fenced(connection, Paused(33)):
         session.get(Account, 7).balance += 1
     assert store.balance() == 101
+
+
+@on("mysql", "mariadb")
+def test_a_read_only_session_stays_read_only(store: Sql) -> None:
+    db = store.connect(autocommit=True)
+    store.run("SET SESSION TRANSACTION READ ONLY", db)
+    for attempt in (lambda: enter(db, Paused(33)), lambda: store.run(CLEAR, db)):
+        with pytest.raises(Exception, match="READ ONLY"):
+            attempt()
+
+
+@on("postgresql")
+def test_an_adapter_works_and_a_wrong_one_fails_before_its_block(store: Sql) -> None:
+    db = store.connect(autocommit=True)
+
+    def run(_: object, statement: str, values: tuple[object, ...]) -> object:
+        cursor = db.execute(statement, values)
+        return cursor.fetchall() if cursor.description else cursor.rowcount
+
+    adapter = Adapter("postgresql", db.transaction, run)
+    create_table(adapter)
+    with fenced(adapter, Paused(34)) as transaction:
+        transaction.connection.execute(CLEAR)
+    assert store.balance() == 0
+    with pytest.raises(StaleToken):
+        enter(adapter, Paused(33))
+    for message, wrong in {
+        "outside a transaction": Adapter("postgresql", contextlib.nullcontext, run),
+        "list of rows": Adapter("postgresql", db.transaction, lambda *_: None),
+        "does not suit": Adapter("postgresql", db.commit, run),
+    }.items():
+        with pytest.raises(Exception, match=message), fenced(wrong, Paused(34)):
+            pytest.fail("the block has run")
+
+
+@on("postgresql")
+def test_a_block_that_uses_another_connection_gets_one_warning(store: Sql) -> None:
+    program = f"""
+import psycopg, plumeria.sql, test_helper
+db, other = (psycopg.connect("{store.url}", autocommit=True) for _ in range(2))
+for connection in (db, other, other):
+    with plumeria.sql.fenced(db, test_helper.Paused(33, str(connection is db))):
+        connection.execute("{CLEAR}")
+"""
+    command, folder = [sys.executable, "-c", program], ROOT / "tests/fencing"
+    log = subprocess.run(command, cwd=folder, capture_output=True, text=True).stderr
+    assert log.startswith("'False': the fenced block") and log.count("\n") == 1, log

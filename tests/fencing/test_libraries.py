@@ -74,7 +74,6 @@ def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
     if open_in_view:
         assert "save them first" in post("mistakes/before")
         assert "load the entity again" in post("mistakes/inside")
-        assert "load the entity again" in post("mistakes/second")
     assert "may be stale" in post("mistakes/merge")
     post("accounts/7/increment")
     assert store.balance() == 101
@@ -83,6 +82,12 @@ def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
     assert store.balance() == 103
     post("accounts/8")
     assert store.run("SELECT balance FROM accounts WHERE id = 8") == [(0,)]
+    post("progress")
+    assert store.run("SELECT balance FROM accounts ORDER BY id") == [(106,), (3,)]
+    post("listener")
+    assert store.balance() == 108
+    store.run("SELECT 1 FROM plumeria_fences FOR UPDATE", store.connect())
+    assert post("timeout") == "timed out"
 
 
 @pytest.mark.parametrize("language", SAMPLES)

@@ -31,7 +31,6 @@ ENCLOSED = "^unsafe .*outermost"
 ENDED = "^unsafe .*remove the commit"
 # The holder's lock is valid, because the later holder uses another cluster.
 TOO_SMALL = "^regressed .*restore"
-CONFLICT = "(?i)could not serialize|40001"
 
 
 def increment(driver: Driver, begin: str = "begin") -> None:
@@ -114,6 +113,8 @@ def can_undo(pair: Pair) -> bool:
     language, adapter, server = pair.target
     if language == "java":
         return server != "sqlite"
+    if adapter in ("kysely", "prisma", "sequelize", "typeorm", "tortoise_async", "sqlx"):
+        return False
     if language != "python":
         return server in ("mysql", "mariadb")
     cannot = {("django", "sqlite"), ("sqlalchemy_async", "postgresql")}
@@ -161,6 +162,24 @@ def a_swallowed_error_is_no_silent_rollback(pair: Pair) -> None:
     both_continue(pair, 50)
 
 
+def a_block_that_ignores_its_transaction_is_reported(pair: Pair) -> None:
+    pair.old("begin", "end", "unlock", f"strict {pair.name}")
+    for _ in range(2):
+        refusal(pair.old, "begin", "end", match="^unsafe .*protected nothing")
+        increment(pair.old)
+
+
+def a_missing_table_is_named(pair: Pair) -> None:
+    pair.store.run("ALTER TABLE plumeria_fences RENAME TO scratch")
+    try:
+        error = refusal(pair.old, "begin", match="plumeria_fences")
+    finally:
+        pair.store.run("ALTER TABLE scratch RENAME TO plumeria_fences")
+    # The errors of sqlx cannot be extended, so the remedy is in the log.
+    assert "in a migration" in error or pair.target.language == "rust"
+    both_continue(pair, 100)
+
+
 def at_each_step(
     pair: Pair,
     begin: str,
@@ -190,18 +209,14 @@ def a_pause_loses_no_update(begin: str, pair: Pair) -> None:
     outcomes = set()
 
     def read() -> int:
-        while True:
-            try:
-                return pair.new(begin, "read", "end")[0]
-            except Refused as error:
-                assert re.search(CONFLICT, str(error))
+        return pair.new(begin, "read", "end")[0]
 
     def overtake(gate: Gate, old: Future[None], pool: ThreadPoolExecutor) -> None:
         new = pool.submit(read)
         until(lambda: new.done() or pair.is_blocked(), "the later holder", 0.005)
         gate.opened.set()
         error = old.exception()
-        assert not error or re.search(f"{CONFLICT}|{TOO_SMALL}", str(error))
+        assert not error or re.search(TOO_SMALL, str(error))
         pair.new(begin, f"write {new.result() + 1}", "end")
         assert pair.store.balance() == (101 if error else 102)
         outcomes.add("refused" if error else "committed")
@@ -246,7 +261,8 @@ def a_connection_that_dies_in_an_idle_block_is_reported(pair: Pair) -> None:
 
 def the_call_adds_two_round_trips(pair: Pair) -> None:
     assert pair.old.proxy
-    # Drivers prepare a statement during its first uses.
+    # Drivers prepare a statement during its first uses. After its report of an empty
+    # block, the library examines no further one.
     for _ in range(12):
         pair.old.proxy.round_trips.clear()
         pair.old("begin", "end")
@@ -282,6 +298,8 @@ TABLE: list[tuple[Any, ...]] = [
     (ALL, a_savepoint_keeps_the_fence),
     (ALL, ddl_is_fenced_or_reported),
     (ALL, a_swallowed_error_is_no_silent_rollback),
+    (NETWORK, a_block_that_ignores_its_transaction_is_reported),
+    (ALL, a_missing_table_is_named),
     (("postgresql",), the_call_adds_two_round_trips),
     (("postgresql",), the_transaction_has_the_chosen_level),
     (("pgbouncer", "sqlite"), a_pause_loses_no_update, "begin"),

@@ -18,7 +18,7 @@ LIBRARIES = {
 OPTIONAL = {
     "postgresql.create_in_schema": ".plumeria_fences (",
     "mysql.find": "AS found",
-    "mysql.outermost": "SET TRANSACTION READ",
+    "mysql.outermost": "_read_only",
 }
 
 

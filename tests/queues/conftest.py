@@ -5,11 +5,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import psycopg
 import pytest
 from redis import Redis
 
+import servers
 from harness import Processes, until
 from plumeria import Client
+from plumeria.sql import create_table
 from plumeria.testing import Cluster
 
 
@@ -31,6 +34,16 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
 def client(cluster: Cluster) -> Iterator[Client]:
     with Client(cluster.endpoints, lease=600) as client:
         yield client
+
+
+@pytest.fixture
+def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[psycopg.Connection]:
+    """`done` counts how often an order was marked."""
+    with servers.postgresql() as url, psycopg.connect(url, autocommit=True) as db:
+        monkeypatch.setenv("DATABASE_URL", url)
+        create_table(db)
+        db.execute("CREATE TABLE wanted (id INT PRIMARY KEY, done INT DEFAULT 0)")
+        yield db
 
 
 @pytest.fixture

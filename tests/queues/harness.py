@@ -21,9 +21,9 @@ class Event(NamedTuple):
     time: float
 
 
-def sample(language: str) -> str:
+def sample(language: str, page: str = "background-jobs") -> str:
     """Returns the guide's only block of code in this language."""
-    guide = (HERE.parents[1] / "docs/guides/background-jobs.md").read_text()
+    guide = (HERE.parents[1] / f"docs/guides/{page}.md").read_text()
     (code,) = re.findall(rf"```{language}\n(.*?)```", guide, re.DOTALL)
     return str(code)
 
@@ -67,6 +67,9 @@ class Processes:
             self.running[name] = subprocess.Popen(
                 command, stdout=log, stderr=log, start_new_session=True
             )
+
+    def signal(self, name: str, number: int) -> None:
+        os.killpg(self.running[name].pid, number)
 
     def kill(self, name: str) -> None:
         if process := self.running.pop(name, None):

@@ -1,47 +1,42 @@
-"""Starts one order after the other with the guide's Celery sample."""
+"""Starts one order after the other with the guide's sample, in Celery."""
 
 import contextlib
-import os
 import sys
 import time
-from types import SimpleNamespace
 from typing import cast
 
+import psycopg
 from redis import Redis
 
 import plumeria
+import shop
 from harness import record
-from shop import guide, send_twice
 
 QUEUED_JOBS_MAX = 20
 
-broker = Redis(unix_socket_path=os.environ["BROKER_SOCKET"])
-enqueue = guide["enqueue"]
+broker = Redis(unix_socket_path=shop.SOCKET)
 
 
-def recorded_enqueue(held: plumeria.Held, order: int, **options: float) -> None:
-    def transfer(within: float) -> str:
-        broker.rpush("rivals", order)
-        record("transferring", order, held.token)
-        ticket = held.transfer(within=within)
-        record("parked", order)
-        return ticket
-
-    enqueue(SimpleNamespace(transfer=transfer), order, **options)
+def mark_wanted(db: psycopg.Connection, order: int) -> None:
+    shop.mark_wanted(db, order)
+    query = "SELECT seen FROM plumeria_fences WHERE name = %s"
+    ((token,),) = db.execute(query, [f"orders/{order}"])
+    broker.rpush("rivals", order)
+    record("transferring", order, token)
 
 
-def send_most(arguments: tuple[int, int, str], **options: object) -> None:
+def enqueue(order: int, ticket: str) -> None:
     """Loses some jobs, so that each run has locks that reach their deadline."""
-    if arguments[0] % 100 != 1:
-        send_twice(arguments, **options)
+    record("parked", order)
+    for _ in range(0 if order % 100 == 1 else 2):
+        shop.send(order, ticket)
 
 
-guide["enqueue"] = recorded_enqueue
-guide["ship_order"].apply_async = send_most
-guide["QUEUE_SECONDS"] = float(sys.argv[1])
+shop.guide.update(mark_wanted=mark_wanted, enqueue=enqueue)
+shop.guide.update(QUEUE_SECONDS=float(sys.argv[1]), db=psycopg.connect(shop.URL))
 while True:
     while cast(int, broker.llen("celery")) > QUEUED_JOBS_MAX:
         time.sleep(0.02)
     order = cast(int, broker.incr("orders"))
     with contextlib.suppress(plumeria.Unavailable, plumeria.LockLost):
-        guide["start_shipping"](order)
+        shop.guide["start_shipping"](order)

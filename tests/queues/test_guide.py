@@ -1,12 +1,15 @@
-"""The samples of the guide, in Celery and in BullMQ."""
+"""The samples of the guide, in five queues with their default retries."""
 
+import json
 import re
 import shutil
+import signal
 import subprocess
 import sys
-from dataclasses import dataclass
+import time
 from pathlib import Path
 
+import psycopg
 import pytest
 from redis import Redis
 
@@ -20,86 +23,115 @@ from harness import (
     until,
 )
 from plumeria import Client
+from plumeria.testing import Cluster
+
+LEASE_SECONDS = 5
+# Longer than the lease, and than the default search for a primary.
+OUTAGE_SECONDS = 12
+RETRYING = ("dramatiq", "pg-boss", "river")
+JOB_TABLES = {"pg-boss": "pgboss.job", "river": "river_job"}
+TWICE, FAILING, LATE, INTERRUPTED, IN_OUTAGE, REFUSED = range(1, 7)
+AROUND_GO = """package main
+import ("context"; "fmt"; "time"; "github.com/jackc/pgx/v5")
+import plumeria "example.org/plumeria/clients/go"
+func init() {
+    work = shipOrder
+    start = func(ctx context.Context, order int, within time.Duration) error {
+        queueTime = within
+        return startShipping(ctx, order)
+    }
+}
+"""
 
 
-@dataclass
-class Shop:
-    sender: list[str]
-    worker: list[str]
-    processes: Processes
-    client: Client
+def commands(queue: str) -> tuple[list[str], list[str]]:
+    """Returns those of the sender and the worker."""
+    python = [sys.executable, "-m"]
+    if queue == "celery":
+        return [*python, "shop"], celery_worker("shop", "info")
+    if queue == "dramatiq":
+        # Its log has the arguments of a failed job, and so a ticket.
+        options = "shop:broker --processes 1 --threads 2 --log-file dramatiq.log"
+        return [*python, "shop"], [*python, "dramatiq", *options.split()]
+    if queue == "river":
+        guide, here = Path("guide.go").resolve(), Path.cwd()
+        guide.write_text(AROUND_GO + sample("go"))
+        added = {str(HERE / "river/guide.go"): str(guide)}
+        Path("overlay").write_text(json.dumps({"Replace": added}))
+        build = ["go", "build", "-buildvcs=false", f"-overlay={here}/overlay"]
+        subprocess.run([*build, f"-o={here}/shop"], cwd=HERE / "river", check=True)
+        return ["./shop"], ["./shop"]
+    code = re.sub(r"const QUEUE_MS = .*", "", sample("js"))
+    Path("guide.mjs").write_text(code + "export { startShipping, shipOrder };")
+    shutil.copy(HERE / "shop.mjs", ".")
+    return ["node", "shop.mjs"], ["node", "shop.mjs"]
 
-    def request(self, queue_seconds: float = 600, error: str = "") -> None:
-        command = [*self.sender, "42", str(queue_seconds)]
-        done = subprocess.run(
+
+def count(kind: str, order: int) -> int:
+    return sum(event.order == order for event in events(kind))
+
+
+@pytest.mark.parametrize("queue", ["celery", "bullmq", *RETRYING])
+def test_each_order_is_done_once_or_its_job_has_failed(
+    queue: str,
+    cluster: Cluster,
+    client: Client,
+    processes: Processes,
+    broker: Redis,
+    db: psycopg.Connection,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("QUEUE", queue)
+    monkeypatch.setenv("LEASE_SECONDS", str(LEASE_SECONDS))
+    sender, worker = commands(queue)
+
+    def request(order: int, within: float = 600, copies: int = 1, error: str = "") -> None:
+        command = [*sender, str(order), str(within), str(copies)]
+        ended = subprocess.run(
             command, capture_output=True, text=True, timeout=PATIENCE_SECONDS
         )
-        assert bool(done.returncode) == bool(error), done.stderr
-        assert error in done.stderr
+        assert bool(ended.returncode) == bool(error), ended.stderr
+        assert error in ended.stderr
 
-    def work(self, claims: int, refusals: int) -> list[int]:
-        """Runs a worker until all jobs have ended. Returns the tokens of the claims."""
-        self.processes.start("worker", self.worker)
+    def done() -> dict[int, int]:
+        return dict(db.execute("SELECT id, done FROM wanted WHERE done > 0").fetchall())
 
-        def counts() -> tuple[int, int]:
-            return len(events("claimed")), Path("log").read_text().count("too late")
+    def holders(order: int) -> object:
+        return client.inspect(f"orders/{order}").holders
 
-        until("all jobs have run", lambda: sum(counts()) >= claims + refusals)
-        self.wait_until_free()
-        assert counts() == (claims, refusals)
-        return [event.token for event in events("claimed")]
+    request(REFUSED, copies=0, error="the enqueue has failed")
+    until("the ticket is cancelled", lambda: not holders(REFUSED))
+    if queue in JOB_TABLES:
+        assert not db.execute(f"SELECT 1 FROM {JOB_TABLES[queue]}").fetchall()
+    request(TWICE, copies=2)
+    request(TWICE, error="in use")
+    Path(f"fail-{FAILING}").touch()
+    request(FAILING)
+    request(LATE, within=0.1)
+    with client.lock(f"orders/{LATE}"):
+        processes.start("worker", worker)
+        until("the late job waits", lambda: client.inspect(f"orders/{LATE}").waiters)
+    until("both deliveries have run", lambda: count("waited", TWICE) and LATE in done())
 
-    def wait_until_free(self) -> None:
-        until("the lock is free", lambda: not self.client.inspect("orders/42").holders)
+    Path(f"slow-{INTERRUPTED}").touch()
+    request(INTERRUPTED)
+    until("the work has begun", lambda: count("shipping", INTERRUPTED))
+    processes.signal("worker", signal.SIGSTOP)
+    request(IN_OUTAGE)
+    for member in (1, 2):
+        cluster.stop_member(member)
+    processes.signal("worker", signal.SIGCONT)
+    time.sleep(LEASE_SECONDS)
+    Path(f"slow-{INTERRUPTED}").unlink()
+    time.sleep(OUTAGE_SECONDS - LEASE_SECONDS)
+    for member in (1, 2):
+        cluster.start_member(member)
 
-
-@pytest.fixture(params=["celery", "bullmq"])
-def shop(
-    request: pytest.FixtureRequest, client: Client, processes: Processes, broker: Redis
-) -> Shop:
-    if request.param == "celery":
-        return Shop(
-            [sys.executable, "-m", "shop"],
-            celery_worker("shop", "info"),
-            processes,
-            client,
-        )
-    code = re.sub(r"const \w+_MS = .*", "", sample("js"))
-    Path("guide.mjs").write_text(code + "export { queue, startShipping, startWorker };")
-    shutil.copy(HERE / "shop.mjs", ".")
-    return Shop(["node", "shop.mjs"], ["node", "shop.mjs"], processes, client)
-
-
-def test_the_lock_outlives_its_sender_and_one_delivery_gets_it(shop: Shop) -> None:
-    shop.request()
-    shop.request(error="LockTimeout")
-    shop.work(claims=1, refusals=1)
-
-
-def test_a_failed_enqueue_releases_the_lock(shop: Shop, broker: Redis) -> None:
-    broker.config_set("maxmemory", 1)
-    shop.request(error="maxmemory")
-    shop.wait_until_free()
-
-
-def test_retries_keep_the_lock_until_the_last_attempt(shop: Shop) -> None:
-    Path("busy").touch()
-    shop.request()
-    record = "echo 42 $LOCK_TOKEN 0 > rival.events"
-    shop.processes.start(
-        "rival", ["lockctl", "run", "orders/42", "--", "sh", "-c", record]
-    )
-    until("the rival waits", lambda: shop.client.inspect("orders/42").waiters)
-    first, second, third = shop.work(claims=3, refusals=3)
-    assert first < second < third < events("rival")[0].token
-
-
-def test_a_late_job_leaves_a_newer_lock_alone(shop: Shop) -> None:
-    shop.request(queue_seconds=0.1)
-    shop.wait_until_free()
-    with shop.client.lock("orders/42") as held:
-        ticket = held.transfer(within=600)
-    shop.processes.start("worker", shop.worker)
-    until("both are refused", lambda: Path("log").read_text().count("too late") == 2)
-    with shop.client.claim(ticket):
-        assert not events("claimed")
+    failed = set() if queue in RETRYING else {FAILING, INTERRUPTED}
+    expected = dict.fromkeys(set(range(TWICE, REFUSED)) - failed, 1)
+    until("the work is done", lambda: done().keys() == expected.keys())
+    until("failures are known", lambda: {it.order for it in events("failed")} == failed)
+    until("all locks are free", lambda: not any(map(holders, range(TWICE, REFUSED))))
+    assert done() == expected
+    assert [count("claimed", it) for it in (TWICE, LATE, IN_OUTAGE)] == [1, 0, 1]
+    assert [count("shipping", it) for it in (TWICE, REFUSED)] == [1, 0]

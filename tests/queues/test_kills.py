@@ -9,9 +9,9 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from typing import cast
 
+import psycopg
 import pytest
 from redis import Redis
 
@@ -63,7 +63,10 @@ def test_locks_pass_under_kills_and_double_deliveries(
     client: Client,
     processes: Processes,
     broker: Redis,
+    db: psycopg.Connection,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setenv("LEASE_SECONDS", "60")
     locks: int = pytestconfig.getoption("locks")
     commands = {
         "sender": [sys.executable, "-m", "sender", str(WITHIN_SECONDS)],
@@ -92,6 +95,7 @@ def test_locks_pass_under_kills_and_double_deliveries(
     until("no lock is left", lambda: lockctl("locks") == "[]\n", pause=1)
     print(f"killed: {kills}; locks left: 0")
     check_events()
+    assert not db.execute("SELECT id FROM wanted WHERE done > 1").fetchall()
 
 
 def check_events() -> None:
@@ -107,11 +111,11 @@ def check_events() -> None:
     ]
     early += [n for n in unclaimed if rival[n].time < sent[n].time + WITHIN_SECONDS]
     contested = sum(asking[n].time < claimed[n].time for n in claimed)
-    refused = Path("log").read_text().count("too late")
+    repeated = len(events("waited"))
     print(
         f"parked: {len(parked)}; claimed: {len(claimed)}; not claimed: {len(unclaimed)}"
     )
-    print(f"refused deliveries: {refused}; rivals before the claim: {contested}")
+    print(f"repeated deliveries: {repeated}; rivals before the claim: {contested}")
     print(f"claimed twice: {twice}; rivals that got in early: {len(early)}")
     assert (twice, early) == (0, [])
-    assert unclaimed and contested and refused
+    assert unclaimed and contested and repeated

@@ -19,11 +19,12 @@ impl Acquiring {
     pub fn acquire(
         self,
         request: Request,
+        ticket: Option<Ticket>,
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Vec<Held>, Error>> {
         let patience = Patience::new(wait, self.grace);
-        async move { self.sessions.acquire(&request, purpose, patience).await }
+        async move { self.sessions.acquire(&request, ticket.as_ref(), purpose, patience).await }
     }
 
     /// See [`Sessions::claim`].
@@ -35,7 +36,12 @@ impl Acquiring {
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> {
         let patience = Patience::new(wait, self.grace);
-        async move { self.sessions.claim(&ticket, max_hold, purpose, patience).await }
+        async move { self.sessions.claim(&ticket, None, max_hold, purpose, patience).await }
+    }
+
+    /// See [`Sessions::cancel_ticket`].
+    pub async fn cancel_ticket(self, ticket: Ticket) -> Result<bool, Error> {
+        self.sessions.cancel_ticket(&ticket).await
     }
 
     /// See [`Sessions::acquire_permit`].

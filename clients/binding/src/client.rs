@@ -120,7 +120,7 @@ impl Client {
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
-        self.with_grace(Duration::ZERO).acquire(request, purpose, wait)
+        self.with_grace(Duration::ZERO).acquire(request, None, purpose, wait)
     }
 
     /// See [`Sessions::claim`].

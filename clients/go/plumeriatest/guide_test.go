@@ -107,15 +107,14 @@ func startJob(ctx context.Context, client *plumeria.Client, enqueue func(context
 }
 
 func TestTheSamplesForTransfers(t *testing.T) {
-	client, calls := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{}), 0
-	ship := func(context.Context, *plumeria.Guard) error { calls++; return nil }
+	client := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{})
+	var claims []bool
+	shipUnlessDone := func(_ context.Context, guard *plumeria.Guard) error {
+		claims = append(claims, guard.IsClaimed())
+		return nil
+	}
 	deliver := func(ctx context.Context, ticket string) error {
-		err := client.DoClaim(ctx, ticket, ship)
-		if errors.Is(err, plumeria.ErrTicketSpent) {
-			log.Print("the job is late, or was delivered twice: ", err)
-			return nil
-		}
-		return err
+		return client.Do(ctx, "orders/42", shipUnlessDone, plumeria.Ticket(ticket))
 	}
 	err := startJob(context.Background(), client, func(ctx context.Context, ticket string) error {
 		if err := deliver(ctx, ticket); err != nil {
@@ -123,8 +122,8 @@ func TestTheSamplesForTransfers(t *testing.T) {
 		}
 		return deliver(ctx, ticket)
 	})
-	if err != nil || calls != 1 {
-		t.Fatal(err, calls)
+	if err != nil || len(claims) != 2 || !claims[0] || claims[1] {
+		t.Fatal(err, claims)
 	}
 }
 
@@ -151,7 +150,7 @@ func TestTheSampleForOutages(t *testing.T) {
 
 func TestLoss(t *testing.T) {
 	cluster := plumeriatest.Start(t, 1)
-	client := cluster.Connect(t, plumeria.Config{})
+	client := cluster.Connect(t, plumeria.Config{Strict: true})
 	err := client.Do(context.Background(), "orders/42", func(context.Context, *plumeria.Guard) error {
 		cluster.LoseLocks(t, client)
 		return nil

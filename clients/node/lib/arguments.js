@@ -34,6 +34,7 @@ const RULES = {
   signal: ['an AbortSignal', (value) => value instanceof AbortSignal],
   callback: ['a function', (value) => typeof value === 'function'],
   logger: ['an object with the methods info and warn', isLogger],
+  any: ['any value', () => true],
   object: ['an object', (value) => typeof value === 'object' && value !== null && !Array.isArray(value)],
 };
 
@@ -63,6 +64,23 @@ function checkOptions(options, rules) {
     }
     check(key, value, rules[key]);
   }
+}
+
+/**
+ * The message does not show the value, which may contain a ticket.
+ * @param {unknown} ticket
+ */
+function checkTicket(ticket) {
+  if (typeof ticket !== 'string') throw new InvalidArgumentError(`the ticket must be a string, not ${ticket === null ? null : typeof ticket}`);
+}
+
+let hasWarnedOfCallback = false;
+
+/** @param {unknown} extra The argument after the options of `acquire`. */
+function warnOfCallback(extra) {
+  if (typeof extra !== 'function' || hasWarnedOfCallback) return;
+  hasWarnedOfCallback = true;
+  process.emitWarning('acquire never calls a callback, and its lock stays held; call request instead', 'PlumeriaWarning');
 }
 
 /**
@@ -109,4 +127,4 @@ function timeoutOf({ ifAvailable, timeout, signal }) {
   return ifAvailable ? 0 : timeout;
 }
 
-module.exports = { RULES, check, checkOptions, checkWork, notSupported, optionsAndCallback, timeoutOf };
+module.exports = { RULES, check, checkOptions, checkTicket, checkWork, notSupported, optionsAndCallback, timeoutOf, warnOfCallback };

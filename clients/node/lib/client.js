@@ -3,7 +3,9 @@
 
 const { basename } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
-const { RULES, check, checkOptions, checkWork, notSupported, optionsAndCallback, timeoutOf } = require('./arguments.js');
+const {
+  RULES, check, checkOptions, checkTicket, checkWork, notSupported, optionsAndCallback, timeoutOf, warnOfCallback,
+} = require('./arguments.js');
 const { Callbacks } = require('./callbacks.js');
 const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
 const { SessionEvents } = require('./events.js');
@@ -45,11 +47,12 @@ const CONNECT = {
   onRevoke: CALLBACK,
   onSessionLost: CALLBACK,
   logger,
+  strict: flag,
   signal,
 };
 const TLS = { cert: text, key: text, ca: text, cluster: text };
 const WAIT = { signal, timeout: time, maxHold: time, outageGrace: time };
-const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ...WAIT };
+const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ticket: RULES.any, ...WAIT };
 const SET = { shared: texts, ifAvailable: flag, cache: flag, ...WAIT };
 const ONCE = { period: time, offset: time, start: date, end: date, retry: flag, maxHold: time, outageGrace: time };
 const WATCH = { prefix: flag, signal };
@@ -128,8 +131,10 @@ class Client {
   /**
    * @param {string} name
    * @param {api.LockOptions} options
+   * @param {unknown} [extra]
    */
-  async acquire(name, options = {}) {
+  async acquire(name, options = {}, extra = undefined) {
+    warnOfCallback(extra);
     return await this.#acquire(name, options, GUARD);
   }
 
@@ -141,7 +146,8 @@ class Client {
   async #acquire(name, options, purpose) {
     check('the name', name, text);
     checkOptions(options, LOCK);
-    const { mode = 'exclusive', cache, maxHold, outageGrace, signal } = options;
+    const { mode = 'exclusive', cache, maxHold, outageGrace, signal, ticket } = options;
+    if (ticket !== undefined) checkTicket(ticket);
     if (options.steal) throw notSupported('steal is not supported; an operator can use lockctl force-release');
     timeoutOf(options);
     signal?.throwIfAborted();
@@ -150,12 +156,13 @@ class Client {
     const client = this.#client;
     const isShared = mode === 'shared';
     const key = --this.#key;
-    const token = maxHold === undefined && !outageGrace ? client.acquireCached(key, name, isShared, cache, purpose) : null;
+    const isPlain = maxHold === undefined && !outageGrace && ticket === undefined;
+    const token = isPlain ? client.acquireCached(key, name, isShared, cache, purpose) : null;
     try {
       if (token === null && purpose === BLOCK && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
       const grant = token !== null
         ? { key, token, name, mode }
-        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose), options))?.[0];
+        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose, ticket), options))?.[0];
       const lock = grant ? new Lock(client, grant, this.#uses.count(grant, cache)) : null;
       if (grant && lock && purpose === GUARD) this.#uses.expectRelease(lock, grant);
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
@@ -173,8 +180,7 @@ class Client {
    * @param {[api.WaitOptions?] | Work<T>} rest
    */
   async claim(ticket, ...rest) {
-    // The message must not show the value, which may contain a ticket.
-    if (typeof ticket !== 'string') throw new InvalidArgumentError(`the ticket must be a string, not ${typeof ticket}`);
+    checkTicket(ticket);
     const [first = {}] = rest;
     const isGuard = rest.length < 2 && typeof first !== 'function';
     const [options, callback] = isGuard ? [first] : optionsAndCallback(/** @type {Work<T>} */ (rest));
@@ -191,6 +197,13 @@ class Client {
     if (callback) return await this.#callbacks.run([lock], options.signal, () => callback(lock));
     this.#uses.expectRelease(lock, grant);
     return lock;
+  }
+
+  /** @param {string} ticket */
+  async cancelTicket(ticket) {
+    checkTicket(ticket);
+    this.#hook?.refuseInside();
+    return await wait(() => this.#client.cancelTicket(ticket));
   }
 
   /**

@@ -15,6 +15,12 @@ const DEFAULT_LOGGER = {
   warn: (message) => process.emitWarning(message, 'PlumeriaWarning'),
 };
 
+/**
+ * The events of each native client.
+ * @type {WeakMap<object, SessionEvents>}
+ */
+const eventsOf = new WeakMap();
+
 class SessionEvents {
   #client;
   #logger;
@@ -25,7 +31,9 @@ class SessionEvents {
    * @param {import('./native.js').Client} client
    * @param {api.ConnectOptions} options
    */
-  constructor(client, { logger = DEFAULT_LOGGER, onSessionLost }) {
+  constructor(client, { logger = DEFAULT_LOGGER, onSessionLost, strict = false }) {
+    eventsOf.set(client, this);
+    this.isStrict = strict;
     this.#client = client;
     this.#logger = logger;
     this.#onSessionLost = onSessionLost;
@@ -69,4 +77,4 @@ async function shielded(what, call) {
   }
 }
 
-module.exports = { SessionEvents };
+module.exports = { SessionEvents, eventsOf };

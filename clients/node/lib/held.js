@@ -5,6 +5,7 @@ const { inspect } = require('node:util');
 const { RULES, check, checkOptions } = require('./arguments.js');
 const { mustBeAwaited } = require('./awaited.js');
 const { LockLostError, lostError, typed } = require('./errors.js');
+const { eventsOf } = require('./events.js');
 const { openCalls } = require('./transactions.js');
 const { keepAlive, wait } = require('./waiting.js');
 
@@ -15,6 +16,7 @@ const { keepAlive, wait } = require('./waiting.js');
 const [BY_PROGRAM, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
 /** sql.js can belong to a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
+const REPORTER = Symbol.for('plumeria.reporter');
 
 /** @implements {Omit<api.Held, 'token'>} */
 class Held {
@@ -176,6 +178,11 @@ class Held {
     return () => this.#confirm(BEFORE_STEP);
   }
 
+  /** Where the fence reports a mistake. */
+  get [REPORTER]() {
+    return eventsOf.get(this.#client);
+  }
+
   lost() {
     if (!this.#lost) {
       keepAlive(1);
@@ -249,6 +256,7 @@ class Held {
 class Lock extends Held {
   #client;
   #key;
+  #isClaimed;
 
   /**
    * @param {Client} client
@@ -259,7 +267,12 @@ class Lock extends Held {
     super(client, grant, readLate);
     this.#client = client;
     this.#key = grant.key;
+    this.#isClaimed = grant.isClaimed ?? false;
     this.mode = grant.mode;
+  }
+
+  get claimed() {
+    return this.#isClaimed;
   }
 
   /** @param {string} value */

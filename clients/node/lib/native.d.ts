@@ -40,6 +40,7 @@ export interface Grant {
   mode: LockMode;
   token: number;
   hasGrace?: boolean;
+  isClaimed?: boolean;
 }
 
 export interface Period {
@@ -79,7 +80,9 @@ export class Client {
     maxHold: number | undefined,
     outageGrace: number | undefined,
     purpose: Purpose,
+    ticket?: string,
   ): Operation<Grant[]>;
+  cancelTicket(ticket: string): Operation<boolean>;
   nameIn(ticket: string): string;
   claim(
     ticket: string,

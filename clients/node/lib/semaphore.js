@@ -1,7 +1,7 @@
 // Semaphores. index.d.ts describes the class.
 'use strict';
 
-const { RULES, checkOptions, optionsAndCallback } = require('./arguments.js');
+const { RULES, checkOptions, optionsAndCallback, warnOfCallback } = require('./arguments.js');
 const { Permit } = require('./held.js');
 const { waitForGrant } = require('./waiting.js');
 
@@ -37,8 +37,12 @@ class Semaphore {
     return await this.#callbacks.run(permit ? [permit] : [], options.signal, () => callback(permit));
   }
 
-  /** @param {PermitOptions} options */
-  async acquire(options = {}) {
+  /**
+   * @param {PermitOptions} options
+   * @param {unknown} [extra]
+   */
+  async acquire(options = {}, extra = undefined) {
+    warnOfCallback(extra);
     checkOptions(options, PERMIT);
     const { weight = 1, maxHold, outageGrace } = options;
     const { name, limit } = this;

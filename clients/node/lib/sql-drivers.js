@@ -56,7 +56,10 @@ function driverOf(connection) {
 }
 
 function unknownDriver() {
-  return new InvalidArgumentError('a fence needs pg, mysql2 or better-sqlite3, also under Knex or Drizzle, or an Adapter');
+  return new InvalidArgumentError(
+    'a fence needs pg, postgres.js, mysql2, better-sqlite3, Knex, Drizzle, Kysely, Sequelize, a client of Prisma, ' +
+      'a DataSource of TypeORM, or an Adapter with a dialect of postgresql, mysql or sqlite',
+  );
 }
 
 /**

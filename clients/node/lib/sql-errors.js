@@ -31,6 +31,11 @@ const MESSAGES = {
   asynchronous:
     'the callback must be synchronous with better-sqlite3, because other code would share its transaction; statements ' +
     'after an await have no fence',
+  unused:
+    'the fenced block has used no table in its transaction, so the fence has protected nothing; run its statements on ' +
+    'the argument of the callback, and not on the pool or another connection',
+  noTransaction: "the adapter runs its statements outside a transaction; its method 'transaction' must begin one, and 'run' must use it",
+  notAwaited: "the adapter's method 'transaction' must call its first argument, and wait for the result",
   oldSnapshot: 'the transaction has read before the fence; the adapter must begin a new one',
   wrongTable:
     'the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use ' +
@@ -45,4 +50,19 @@ function unsafe(reason, options) {
   return new UnsafeTransactionError(MESSAGES[reason], options);
 }
 
-module.exports = { IN_FAILED_TRANSACTION, TokenRegressedError, UnsafeTransactionError, unsafe };
+/** Properties in which ORMs keep the driver's error, and most levels of them. */
+const [WRAPPERS, DEPTH_MAX] = [['cause', 'driverError', 'original', 'meta', 'driverAdapterError'], 5];
+
+/**
+ * Whether the database's error has one of these SQLSTATEs or numbers of MySQL.
+ * @param {any} error
+ * @param {string[]} codes
+ * @returns {boolean}
+ */
+function hasCode(error, codes, depth = 0) {
+  if (!error || depth > DEPTH_MAX) return false;
+  const own = [error.code, error.errno, error.originalCode];
+  return own.some((code) => codes.includes(String(code))) || WRAPPERS.some((key) => hasCode(error[key], codes, depth + 1));
+}
+
+module.exports = { IN_FAILED_TRANSACTION, TokenRegressedError, UnsafeTransactionError, hasCode, unsafe };

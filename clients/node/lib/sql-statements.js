@@ -26,13 +26,15 @@ module.exports = {
         written = GREATEST(f.written, excluded.written)
       RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark`,
     check: `SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark`,
+    activity: `SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384`,
   },
   mysql: {
     find: `SELECT COUNT(*) AS found FROM information_schema.tables
       WHERE table_schema = DATABASE() AND table_name = 'plumeria_fences'`,
     create: `CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
         seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB`,
-    outermost: `SET TRANSACTION READ WRITE`,
+    outermost: `SET /*!50720 @@transaction_read_only = @@transaction_read_only */ /*M! @@tx_read_only = @@tx_read_only */`,
+    activity: `SHOW SESSION STATUS LIKE 'Questions'`,
     lock: `INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)
       ON DUPLICATE KEY UPDATE slot = slot`,
     read: `SELECT name, seen, written, uses, @@autocommit AS autocommit,

@@ -1,9 +1,10 @@
-// Runs steps in the outermost transaction of a driver, Knex or Drizzle. It imports none of them, so their types are `any`.
+// Runs steps in the outermost transaction of a driver or an ORM. It imports none of them, so their types are `any`.
 'use strict';
 
 const { isAsyncFunction } = require('node:util').types;
 const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
 const { unsafe } = require('./sql-errors.js');
+const { adapterOfOrm } = require('./sql-orms.js');
 const { InvalidArgumentError } = require('./errors.js');
 const { enclosing, openCalls } = require('./transactions.js');
 
@@ -15,6 +16,7 @@ const { enclosing, openCalls } = require('./transactions.js');
 /**
  * @typedef {object} Session
  * @property {Adapter<unknown>['dialect']} dialect
+ * @property {object} [adapter] The program's own adapter.
  * @property {(statement: string, values?: unknown[]) => unknown} run
  * @property {(work: (tx: any) => unknown) => unknown} call Calls the program's code with the transaction.
  */
@@ -44,6 +46,7 @@ async function transact(db, options, steps) {
     const body = (tx) =>
       (outcome = awaitEach(steps({
         dialect: adapter.dialect,
+        adapter: adapter === db ? adapter : undefined,
         run: (statement, values = []) => adapter.run(tx, statement, values),
         call: (work) => enclosing.run([...outer, call], async () => await work(tx)).finally(() => (call.isOpen = false)),
       })));
@@ -53,9 +56,12 @@ async function transact(db, options, steps) {
       // The error of the body takes precedence over a failed rollback. Knex also resolves early after an inner commit.
       await outcome;
     }
+    if (!outcome) throw unsafe('notAwaited');
     return await outcome;
   };
   if (['postgresql', 'mysql', 'sqlite'].includes(db?.dialect) && db.run) return await use(db);
+  const orm = adapterOfOrm(db);
+  if (orm) return await use(orm);
 
   const [connection, giveBack] = await borrow(call.source);
   if (busy.has(connection)) throw unsafe('enclosed');

@@ -12,6 +12,7 @@
 const url = String(process.env.DATABASE_URL);
 const { protocol, pathname } = new URL(url);
 const nativeDriver = { 'postgresql:': 'pg', 'mysql:': 'mysql2' }[protocol] ?? 'better_sqlite3';
+const isMysql = protocol === 'mysql:';
 const ignore = () => {};
 
 /** @type {Library['run']} */
@@ -19,11 +20,25 @@ const queryPg = async (tx, statement) => (await tx.query(statement)).rows;
 /** @type {Library['run']} */
 const queryMysql = async (tx, statement) => (await tx.query(statement))[0];
 /** @param {any} result */
-const rowsOf = (result) => (protocol === 'mysql:' ? result[0] : (result.rows ?? result));
+const rowsOf = (result) => (isMysql ? result[0] : (result.rows ?? result));
 /** @param {string} statement */
 const sqliteMethod = (statement) => (statement.startsWith('SELECT') ? 'all' : 'run');
 /** @param {{ query(statement: string): Promise<unknown> }} connection */
 const begin = (connection) => connection.query('BEGIN').then(() => connection);
+
+/**
+ * Keeps a transaction open that ends with its callback, and gives it the methods `commit` and `rollback`.
+ * @param {(work: (tx: any) => Promise<unknown>) => PromiseLike<unknown>} transaction
+ */
+const held = (transaction) =>
+  new Promise((begun) => {
+    const hold = (/** @type {object} */ tx) =>
+      new Promise((resolve, reject) => {
+        const end = (/** @type {string} */ verb) => ((verb === 'commit' ? resolve : reject)(verb), ended);
+        begun(Object.assign(tx, { commit: () => end('commit'), rollback: () => end('rollback') }));
+      });
+    const ended = transaction(hold).then(ignore, ignore);
+  });
 
 /** @type {Record<string, () => Promise<Library>>} */
 export const ADAPTERS = {
@@ -64,15 +79,45 @@ export const ADAPTERS = {
     const { drizzle } = await import(`drizzle-orm/${nativeDriver.replace('pg', 'node-postgres').replace('_', '-')}`);
     const db = drizzle(native.db);
     if (native.isSynchronous) return { ...native, db, run: (tx, sql) => tx[sqliteMethod(sql)](sql) };
-    const enclose = () =>
-      new Promise((begun) => {
-        const hold = (/** @type {object} */ tx) =>
-          new Promise((resolve, reject) => {
-            const end = (/** @type {string} */ verb) => ((verb === 'commit' ? resolve : reject)(verb), ended);
-            begun(Object.assign(tx, { commit: () => end('commit'), rollback: () => end('rollback') }));
-          });
-        const ended = db.transaction(hold).catch(ignore);
-      });
+    const enclose = () => held((work) => db.transaction(work));
     return { ...native, db, run: (tx, sql) => tx.execute(sql).then(rowsOf), enclose };
+  },
+
+  async kysely() {
+    const { Kysely, MysqlDialect, PostgresDialect, sql } = await import('kysely');
+    const { db: pool } = await ADAPTERS[nativeDriver]();
+    if (!isMysql) pool.on('connect', (/** @type {any} */ client) => client.on('error', ignore));
+    const db = new Kysely({ dialect: isMysql ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool }) });
+    /** @type {Library['run']} */
+    const run = async (tx, statement) => (await sql.raw(statement).execute(tx)).rows;
+    return { db, run, close: () => db.destroy(), enclose: () => held((work) => db.transaction().execute(work)) };
+  },
+
+  async postgres_js() {
+    const db = (await import('postgres')).default(url, { prepare: !process.env.PGBOUNCER, onnotice: ignore });
+    return { db, run: (tx, sql) => tx.unsafe(sql).execute(), close: () => db.end(), enclose: () => held((work) => db.begin(work)) };
+  },
+
+  async prisma() {
+    const { PrismaClient } = await import(`./prisma-${protocol.slice(0, -1)}/index.js`);
+    const adapter = isMysql
+      ? new (await import('@prisma/adapter-mariadb')).PrismaMariaDb(`${url.replace('mysql', 'mariadb')}?connectionLimit=1`)
+      : new (await import('@prisma/adapter-pg')).PrismaPg({ connectionString: url });
+    const db = new PrismaClient({ adapter, transactionOptions: { timeout: 600_000, maxWait: 60_000 } });
+    /** @type {Library['run']} */
+    const run = async (tx, sql) => (sql.startsWith('SELECT') ? tx.$queryRawUnsafe(sql) : tx.$executeRawUnsafe(sql));
+    return { db, run, close: () => db.$disconnect(), enclose: () => held((work) => db.$transaction(work)) };
+  },
+
+  async sequelize() {
+    const db = new (await import('sequelize')).Sequelize(url, { logging: false });
+    /** @type {Library['run']} */
+    const run = async (tx, sql) => (await db.query(sql, { transaction: tx === db ? undefined : tx }))[0];
+    return { db, run, close: () => db.close(), enclose: () => db.transaction() };
+  },
+
+  async typeorm() {
+    const db = await new (await import('typeorm')).DataSource(isMysql ? { type: 'mysql', url } : { type: 'postgres', url }).initialize();
+    return { db, run: (tx, sql) => tx.query(sql), close: () => db.destroy(), enclose: () => held((work) => db.transaction(work)) };
   },
 };

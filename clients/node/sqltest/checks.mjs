@@ -6,7 +6,11 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { integer, pgTable } from 'drizzle-orm/pg-core';
 import knex from 'knex';
+import { Kysely, PostgresDialect } from 'kysely';
 import pg from 'pg';
+import postgres from 'postgres';
+import { Sequelize } from 'sequelize';
+import { DataSource } from 'typeorm';
 import { InvalidArgumentError, LockLostError, UnavailableError, connect } from '../index.js';
 import { createTable, fenced } from '../sql.js';
 import { startCluster } from '../testing.js';
@@ -20,6 +24,17 @@ after(() => pool.end());
 
 const nothing = () => {};
 const items = async () => (await pool.query('SELECT items FROM orders')).rows[0].items;
+
+test('a block that uses the pool gets one warning', async (t) => {
+  /** @type {string[]} */
+  const warnings = [];
+  const logged = await connect({ logger: { info: nothing, warn: (line) => warnings.push(line) } });
+  const lock = await logged.acquire(t.name);
+  await fenced(pool, lock, (tx) => tx.query('SELECT * FROM orders'));
+  assert.equal(warnings.length, 0);
+  for (let left = 2; left > 0; left--) await fenced(pool, lock, () => pool.query('SELECT * FROM orders'));
+  assert.match(warnings.join('\n'), /^[^\n]*protected nothing[^\n]*$/);
+});
 
 test('the sample of the guide changes the row', async () => {
   await createTable(pool);
@@ -57,8 +72,27 @@ test('an adapter connects another library', async (t) => {
     run: async (tx, statement, values) => (await tx.query(statement, values)).rows,
   };
   assert.equal((await fenced(adapter, lock, (tx) => tx.query('SELECT 1'))).rowCount, 1);
+  const fails = () => assert.fail('the callback runs');
+  await assert.rejects(fenced({ ...adapter, transaction: (/** @type {any} */ body) => body(client) }, lock, fails), /outside a transaction/);
+  await assert.rejects(fenced({ ...adapter, transaction: async () => {} }, lock, fails), /must call its first argument/);
+  await assert.rejects(fenced({ ...adapter, run: () => client.query('SELECT 1') }, lock, fails), /an object for each row/);
   adapter.transaction = (body) => body(client);
   await assert.rejects(fenced(adapter, lock, nothing), /had no fence/);
+});
+
+test('the transactions of the ORMs have their types', async (t) => {
+  const [lock, sql] = [await locks.acquire(t.name), postgres(String(url))];
+  const [source, models] = [await new DataSource({ type: 'postgres', url }).initialize(), new Sequelize(String(url), { logging: false })];
+  /** @type {Kysely<{ orders: { id: number } }>} */
+  const builder = new Kysely({ dialect: new PostgresDialect({ pool }) });
+  t.after(() => Promise.all([sql.end(), source.destroy(), models.close()]));
+  const results = [
+    await fenced(sql, lock, (tx) => tx.savepoint((inner) => inner`SELECT id FROM orders`)),
+    await fenced(source, lock, (manager) => manager.createQueryBuilder().select('id').from('orders', 'o').getRawMany()),
+    await fenced(models, lock, (transaction) => models.query('SELECT id FROM orders', { transaction }).then(([rows]) => rows)),
+    await fenced(builder, lock, (tx) => tx.selectFrom('orders').select('id').execute()),
+  ];
+  for (const rows of results) assert.deepEqual([...rows], [{ id: 42 }]);
 });
 
 test('a nested call, a concurrent one on one connection, and a late statement are refused', async (t) => {

@@ -6,7 +6,11 @@ import { LockLostError, connect } from '../index.js';
 import { TokenRegressedError, UnsafeTransactionError, fenced } from '../sql.js';
 import { ADAPTERS } from './adapters.mjs';
 
-const locks = await connect();
+// Some libraries log to the standard output.
+const answer = console.log;
+console.log = console.error;
+
+const [locks, strict] = await Promise.all([connect(), connect({ strict: true })]);
 const open = ADAPTERS[process.argv[2]];
 let library = await open();
 /** @type {import('../index.js').Lock} */
@@ -37,7 +41,7 @@ function statement(tx, { verb, argument }) {
 }
 
 /** @param {any} [rows] */
-const confirm = (rows) => console.log(`ok ${rows?.[0]?.balance ?? ''}`);
+const confirm = (rows) => answer(`ok ${rows?.[0]?.balance ?? ''}`);
 
 /** @param {unknown} tx */
 async function block(tx) {
@@ -70,6 +74,8 @@ async function obey(line) {
       return (library = await open());
     case 'lock':
       return (lock = await locks.acquire(line.argument));
+    case 'strict':
+      return (lock = await strict.acquire(line.argument));
     case 'unlock':
       return lock.valid && lock.release();
     case 'enclose':
@@ -92,6 +98,6 @@ const KINDS = Object.entries({ lost: LockLostError, regressed: TokenRegressedErr
 for (;;) {
   await obey(await nextLine()).then(confirm, (error) => {
     const kind = KINDS.find(([, Class]) => error instanceof Class)?.[0] ?? 'other';
-    console.log(`error ${kind} ${error} ${error.cause ?? ''}`.replaceAll('\n', ' '));
+    answer(`error ${kind} ${error} ${error.cause ?? ''}`.replaceAll('\n', ' '));
   });
 }

@@ -89,6 +89,7 @@ impl Client {
 
     /// A timeout of 0 is a try.
     #[napi]
+    #[allow(clippy::too_many_arguments, reason = "an object would slow down each acquire")]
     pub fn acquire(
         &self,
         names: Vec<(String, bool)>,
@@ -97,14 +98,16 @@ impl Client {
         max_hold_ms: Option<f64>,
         grace_ms: Option<f64>,
         purpose: u32,
+        ticket: Option<String>,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
+            let ticket = ticket.map(|text| text.parse()).transpose().map_err(Error::invalid)?;
             let request = Request { locks: Request::set(&names)?, cache, max_hold: from_ms(max_hold_ms)? };
             let table = self.held.clone();
             let keep =
                 move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
             let client = self.client.with_grace(outage_grace(grace_ms)?);
-            Ok(client.acquire(request, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
+            Ok(client.acquire(request, ticket, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
         })
     }
 
@@ -130,6 +133,12 @@ impl Client {
                 client.claim(ticket, from_ms(max_hold_ms)?, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?));
             Ok(claimed.map_ok(move |lock| Grant::keep(lock, &table)))
         })
+    }
+
+    #[napi]
+    pub fn cancel_ticket(&self, ticket: String) -> napi::Result<Key, Code> {
+        let client = self.client.with_grace(Duration::ZERO);
+        self.try_start(|| Ok(client.cancel_ticket(ticket.parse().map_err(Error::invalid)?)))
     }
 
     /// Ends the use, unless it throws. The result is the ticket.

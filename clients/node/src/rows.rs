@@ -16,6 +16,7 @@ pub struct Grant {
     pub mode: &'static str,
     pub token: f64,
     pub has_grace: bool,
+    pub is_claimed: bool,
     pub slot: Option<u32>,
     pub period_start: Option<f64>,
     pub period_end: Option<f64>,
@@ -27,7 +28,8 @@ impl Grant {
         let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.peek_token() as f64);
         let (slot, period_start) = (held.slot(), held.period().map(|period| period.from_ms() as f64));
         let period_end = held.period().map(|period| period.until_ms() as f64);
-        Grant { has_grace: held.has_grace(), key: table.add(held), name, mode, token, slot, period_start, period_end }
+        let (has_grace, is_claimed) = (held.has_grace(), held.is_claimed());
+        Grant { has_grace, is_claimed, key: table.add(held), name, mode, token, slot, period_start, period_end }
     }
 }
 

@@ -158,6 +158,16 @@ const COMMANDS = {
     return `granted ${lock.token}`;
   },
 
+  async ticket(id, name, ms, ticket) {
+    const lock = await (await client).acquire(name, { ticket, timeout: ms === '-1' ? undefined : Number(ms), outageGrace });
+    uses.set(id, lock);
+    return `granted ${lock.token} ${lock.claimed}`;
+  },
+
+  async cancel(_id, ticket) {
+    return `cancelled ${await (await client).cancelTicket?.(ticket)}`;
+  },
+
   async once(_id, name, period) {
     let answer = 'skipped';
     try {

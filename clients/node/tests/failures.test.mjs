@@ -131,6 +131,14 @@ test('a dropped lock causes a warning, and a released one does not', async ({ na
   assert.match((await program.finish()).join('\n'), /^.*kept' was dropped.*$/);
 });
 
+test('a callback for acquire causes one warning', async ({ program }) => {
+  const lines = await program(`
+    process.removeAllListeners('warning').on('warning', ({ message }) => message.includes('never calls') && console.log('warned'));
+    const locks = await connect();
+    for (const left of [1, 2]) (await locks.acquire(NAME, {}, () => console.log(left))).release();`).finish();
+  assert.deepEqual(lines, ['warned']);
+});
+
 test('a generator function as a callback causes a warning', async ({ program }) => {
   const lines = await program(`
     process.removeAllListeners('warning').on('warning', ({ message }) => message.includes('generator') && console.log(message.split(' is ')[0]));

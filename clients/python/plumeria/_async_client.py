@@ -5,22 +5,24 @@ from __future__ import annotations
 import asyncio
 import datetime
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
+from typing import Any, TypeVar, overload
 
 from plumeria._async_locks import (
     AsyncClaim,
     AsyncLock,
     AsyncLockSet,
+    AsyncTicketLock,
     current_task,
     finish,
     task_of_block,
 )
+from plumeria._decorators import AsyncLockDecorator
 from plumeria._functions import has_run
 from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
 from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
-from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
+from plumeria._session import BaseClient, check_claim, check_terms, check_ticket, name_pairs
 from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
 from plumeria.errors import Unavailable
@@ -38,6 +40,7 @@ class AsyncClient(BaseClient):
     _hook_runner = HookTask
     _reporter = LoopReporter
 
+    @overload
     def lock(
         self,
         name: str,
@@ -47,13 +50,43 @@ class AsyncClient(BaseClient):
         cache: bool | None = None,
         max_hold: float | None = None,
         outage_grace: float | None = None,
-    ) -> AsyncLock:
+        ticket: str | None = None,
+    ) -> AsyncLock: ...
+
+    @overload
+    def lock(
+        self,
+        name: Callable[..., str],
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+    ) -> AsyncLockDecorator: ...
+
+    def lock(
+        self,
+        name: Any,
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+        ticket: str | None = None,
+    ) -> AsyncLock | AsyncLockDecorator:
         """Like `Client.lock`, for `async with`."""
         terms = (timeout, cache, max_hold, outage_grace)
+        if ticket is not None:
+            check_claim(ticket, terms)
+            return AsyncTicketLock(self._session, name, shared, terms, ticket)
         try:
             return AsyncLock(self._session, name, shared, terms)
         except TypeError:
             check_terms(terms)
+            if callable(name):
+                return AsyncLockDecorator(name, lambda it: AsyncLock(self._session, it, shared, terms))
             raise
 
     def lock_all(
@@ -87,6 +120,12 @@ class AsyncClient(BaseClient):
         terms = (timeout, None, max_hold, outage_grace)
         check_claim(ticket, terms)
         return AsyncClaim(self._session, ticket, terms)
+
+    async def cancel_ticket(self, ticket: str) -> bool:
+        """Like `Client.cancel_ticket`."""
+        check_ticket(ticket)
+        self._session.prepare(takes_lock=True)
+        return await wait_async(self._session.cancel_ticket(ticket))
 
     def semaphore(
         self,

@@ -13,8 +13,9 @@ from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
+from plumeria._decorators import warn_of_template
 from plumeria._exit import all_sessions
-from plumeria._functions import has_run
+from plumeria._functions import check_is_coroutine, has_run
 from plumeria._locks import describe, means_in_use, timeout_of
 from plumeria._outages import confirmed_async
 from plumeria._waiting import finishes_within, wait_async
@@ -176,10 +177,8 @@ class Awaiting(_native.Request, Generic[H]):
         self, function: Callable[P, Awaitable[R]]
     ) -> Callable[P, Coroutine[Any, Any, R]]:
         """Decorates a coroutine function, so that each call holds the lock."""
-        if not any(
-            map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))
-        ):
-            raise TypeError(f"{function!r} is not a coroutine function; use Client")
+        check_is_coroutine(function)
+        warn_of_template(self._names, function)
 
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -215,6 +214,12 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
 
 class AsyncClaim(_native.ClaimRequest, AsyncLock):
     """A parked lock, from `AsyncClient.claim`."""
+
+    __slots__ = ()
+
+
+class AsyncTicketLock(_native.TicketRequest, AsyncLock):
+    """A lock with a ticket, from `AsyncClient.lock`."""
 
     __slots__ = ()
 

@@ -5,16 +5,18 @@ from __future__ import annotations
 import datetime
 import threading
 from collections.abc import Callable, Iterable
-from typing import TypeVar
+from typing import Any, TypeVar, overload
 
 from plumeria._background import has_other_threads
+from plumeria._decorators import LockDecorator
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
-from plumeria._locks import Claim, Lock, LockSet, RLock
+from plumeria._locks import Claim, Lock, LockSet, RLock, TicketLock
+from plumeria._mistakes import check_blocking_call
 from plumeria._once import OnceResult, Run, check_job, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
-from plumeria._session import BaseClient, check_claim, check_terms, name_pairs
+from plumeria._session import BaseClient, check_claim, check_terms, check_ticket, name_pairs
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
 from plumeria.errors import Unavailable
@@ -32,6 +34,7 @@ class Client(BaseClient):
     _hook_runner = HookThread
     _reporter = Reporter
 
+    @overload
     def lock(
         self,
         name: str,
@@ -41,11 +44,37 @@ class Client(BaseClient):
         cache: bool | None = None,
         max_hold: float | None = None,
         outage_grace: float | None = None,
-    ) -> Lock:
+        ticket: str | None = None,
+    ) -> Lock: ...
+
+    @overload
+    def lock(
+        self,
+        name: Callable[..., str],
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+    ) -> LockDecorator: ...
+
+    def lock(
+        self,
+        name: Any,
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+        ticket: str | None = None,
+    ) -> Lock | LockDecorator:
         """Returns an object for a `with` block, a decorator or `acquire`.
 
         Args:
-            name: 1 to 255 bytes of UTF-8 without control characters.
+            name: 1 to 255 bytes of UTF-8 without control characters. For a decorator,
+                it can be a function that makes the name from the call's arguments.
             shared: Whether other shared users can hold the lock at the same time.
             timeout: Longest wait in seconds. With 0, the client waits only for the
                 cluster's answer. Default: no limit. This is `blocking_timeout` in
@@ -57,14 +86,27 @@ class Client(BaseClient):
                 has run out: 1 s to 24 hours. `Held.confirm` and the end of a block
                 then wait for the cluster. Another client may have the lock meanwhile,
                 so confirm it before each step, or use a fence. Default: none.
+            ticket: The result of `Held.transfer`. If it is good, the acquire claims the
+                lock ahead of all waiters. Otherwise it waits as usual. `Held.claimed`
+                says which happened.
+
+        Raises:
+            InvalidArgument: The ticket is damaged, or belongs to another lock. For a
+                ticket of another cluster, the block or `acquire` raises this.
         """
         terms = (timeout, cache, max_hold, outage_grace)
+        if ticket is not None:
+            check_claim(ticket, terms)
+            return TicketLock(self._session, name, shared, terms, ticket)
         try:
             return Lock(self._session, name, shared, terms)
         except TypeError:
             check_terms(terms)
+            if callable(name):
+                return LockDecorator(name, lambda it: Lock(self._session, it, shared, terms))
             raise
 
+    @overload
     def rlock(
         self,
         name: str,
@@ -74,13 +116,38 @@ class Client(BaseClient):
         cache: bool | None = None,
         max_hold: float | None = None,
         outage_grace: float | None = None,
-    ) -> RLock:
+    ) -> RLock: ...
+
+    @overload
+    def rlock(
+        self,
+        name: Callable[..., str],
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+    ) -> LockDecorator: ...
+
+    def rlock(
+        self,
+        name: Any,
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool | None = None,
+        max_hold: float | None = None,
+        outage_grace: float | None = None,
+    ) -> RLock | LockDecorator:
         """Like `lock`, but the thread that holds the lock can acquire it again."""
         terms = (timeout, cache, max_hold, outage_grace)
         try:
             return RLock(self._session, name, shared, terms)
         except TypeError:
             check_terms(terms)
+            if callable(name):
+                return LockDecorator(name, lambda it: RLock(self._session, it, shared, terms))
             raise
 
     def lock_all(
@@ -114,7 +181,7 @@ class Client(BaseClient):
         max_hold: float | None = None,
         outage_grace: float | None = None,
     ) -> Lock:
-        """Like `lock`, for the lock that `Held.transfer` has parked.
+        """Like `lock` with a ticket, for a job that must start at most once.
 
         The `with` block or `acquire` gets the lock ahead of all waiters, with a new
         token. It raises `TicketSpent` if the ticket was used or has expired. After a
@@ -127,6 +194,18 @@ class Client(BaseClient):
         terms = (timeout, None, max_hold, outage_grace)
         check_claim(ticket, terms)
         return Claim(self._session, ticket, terms)
+
+    def cancel_ticket(self, ticket: str) -> bool:
+        """Frees the lock that `Held.transfer` has parked. A queued job still runs.
+
+        Returns False if the ticket was used or has expired.
+
+        Raises:
+            Unavailable: No primary answered. The lock is free at its deadline.
+        """
+        check_ticket(ticket)
+        self._session.prepare(takes_lock=True)
+        return wait(self._session.cancel_ticket(ticket))
 
     def semaphore(
         self,
@@ -187,6 +266,7 @@ class Client(BaseClient):
             name, cache=False, max_hold=max_hold, outage_grace=outage_grace
         )
         run = Run()
+        check_blocking_call(lock, is_block=False)
         self._session.prepare(takes_lock=True)
         try:
             status, by = wait(

@@ -40,3 +40,9 @@ def has_run(function: Callable[..., object], result: R) -> R:
             result.close()
         raise TypeError(_UNPROTECTED.format(function))
     return result
+
+
+def check_is_coroutine(function: Callable[..., object]) -> None:
+    """Refuses a function that an asynchronous decorator cannot await."""
+    if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
+        raise TypeError(f"{function!r} is not a coroutine function; use Client")

@@ -10,8 +10,10 @@ from types import FrameType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
+from plumeria._decorators import warn_of_template
 from plumeria._exit import all_sessions
 from plumeria._functions import check_runs_at_once, has_run
+from plumeria._mistakes import check_blocking_call
 from plumeria._outages import confirmed
 from plumeria._waiting import wait, wait_at_most
 from plumeria.errors import (
@@ -52,7 +54,7 @@ class Held(_native.Held):
         wait(self._publish(value))
 
     def transfer(self, within: float) -> str:
-        """Ends this use, parks the lock, and returns the ticket for `Client.claim`.
+        """Ends this use, parks the lock, and returns the ticket for `Client.lock`.
 
         The end of the block then has no effect, and an `acquire` needs no `release`.
 
@@ -119,6 +121,7 @@ class Blocking(_native.Request, Generic[H]):
     def _wait(
         self, locks: list[H], timeout: float | None, frame: FrameType | None
     ) -> list[H]:
+        check_blocking_call(self, frame is not None)
         self._client.prepare(takes_lock=self._takes_lock)
         wait(self._begin(locks, timeout, threading.get_ident(), frame))
         return locks
@@ -172,6 +175,7 @@ class Blocking(_native.Request, Generic[H]):
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a function, so that each call holds the lock."""
         check_runs_at_once(function)
+        warn_of_template(self._names, function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -247,6 +251,12 @@ class RLock(_native.ReentrantRequest, Lock):
 
 class Claim(_native.ClaimRequest, Lock):
     """A parked lock, from `Client.claim`."""
+
+    __slots__ = ()
+
+
+class TicketLock(_native.TicketRequest, Lock):
+    """A lock with a ticket, from `Client.lock`."""
 
     __slots__ = ()
 

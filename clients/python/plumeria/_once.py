@@ -11,6 +11,7 @@ from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, T
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
 from plumeria._locks import Held
+from plumeria._mistakes import warn_once
 from plumeria.errors import InvalidArgument
 
 R = TypeVar("R")
@@ -62,6 +63,14 @@ class OnceResult(Generic[R]):
     client: str | None = None
     host: str | None = None
     pid: int | None = None
+
+    def __bool__(self) -> bool:
+        if self.status != "ran":
+            warn_once(
+                "the result of run_once is true even if the job was skipped; "
+                'test `result.status == "ran"`'
+            )
+        return True
 
 
 class Every(NamedTuple):

@@ -38,6 +38,7 @@ class Settings:
     on_revoke: Callable[[_native.Revocation], object] | None
     cache: bool | None = None
     on_session_lost: Callable[[LockLost], object] | None = None
+    strict: bool = False
 
 
 class Session(_native.Client):
@@ -105,6 +106,7 @@ class BaseClient:
         on_revoke: Callable[[_native.Revocation], object] | None = None,
         cache: bool | None = None,
         on_session_lost: Callable[[LockLost], object] | None = None,
+        strict: bool = False,
     ) -> None:
         """Checks the settings. The client connects at its first use.
 
@@ -133,6 +135,8 @@ class BaseClient:
                 a lock only while it is used in a tight loop.
             on_session_lost: Called once for each lost session, with the cause. All
                 locks of that session are invalid. The next call opens a new one.
+            strict: For tests. With True, a transaction that its lock does not protect
+                raises `plumeria.sql.UnsafeTransaction`. Otherwise that is a warning.
 
         Raises:
             InvalidArgument: An argument, a variable or a TLS file is wrong.
@@ -158,6 +162,7 @@ class BaseClient:
             on_revoke,
             cache,
             on_session_lost,
+            bool(strict),
         )
         try:
             self.__setstate__(settings)
@@ -211,10 +216,15 @@ def check_terms(terms: _native.Terms) -> None:
 
 
 def check_claim(ticket: object, terms: _native.Terms) -> None:
-    """Names a wrong argument of `claim` without showing the ticket."""
+    """Names a wrong argument of a call with a ticket."""
+    check_ticket(ticket)
+    check_terms(terms)
+
+
+def check_ticket(ticket: object) -> None:
+    """The message does not show the value, which may contain a ticket."""
     if not isinstance(ticket, str):
         raise TypeError(f"the ticket must be a str, not {type(ticket).__name__}")
-    check_terms(terms)
 
 
 def _check_times(**times: object) -> None:

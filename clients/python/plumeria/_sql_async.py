@@ -1,4 +1,4 @@
-"""Runs the steps of the SQL fence on an asynchronous connection to PostgreSQL."""
+"""Runs the steps of the SQL fence on an asynchronous connection."""
 
 from __future__ import annotations
 
@@ -15,10 +15,14 @@ from plumeria._sql_drivers import (
     positional,
     refuse_pipeline,
 )
-from plumeria._sql_fence import ENCLOSED, ENDED, Result, Steps, T, UnsafeTransaction
+from plumeria._sql_fence import ENCLOSED, ENDED, Dialect, Passage, Result, Steps, T, UnsafeTransaction, mark
 
 
 class AsyncDatabase(abc.ABC):
+    dialect: Dialect = "postgresql"
+    # What `fenced` gives its block.
+    handle: Any = None
+
     def __init__(self, connection: Any) -> None:
         self.connection = connection
 
@@ -32,6 +36,9 @@ class AsyncDatabase(abc.ABC):
         A cancellation during BEGIN closes the connection. Both drivers would otherwise
         stay in that transaction, and never commit the program's later statements.
         """
+
+    def mark(self, passage: Passage) -> Steps[None]:
+        return mark(self.dialect)
 
     async def perform(self, work: Steps[T]) -> T:
         try:
@@ -114,8 +121,8 @@ def async_driver(connection: object) -> AsyncDatabase:
     if "psycopg" in packages and is_async and hasattr(connection, "transaction"):
         return _Psycopg(connection)
     raise TypeError(
-        "pass one asynchronous connection of psycopg, asyncpg or SQLAlchemy, or an "
-        f"AsyncSession, not {type(connection).__name__}"
+        "pass one asynchronous connection of psycopg, asyncpg, Tortoise or SQLAlchemy, "
+        f"an AsyncSession or an Adapter, not {type(connection).__name__}"
     )
 
 

@@ -32,6 +32,9 @@ DIALECTS: dict[str, Dialect] = {
 class Database:
     """A DB-API connection. The subclasses can also own a transaction."""
 
+    # What `fenced` gives its block.
+    handle: Any = None
+
     def __init__(self, connection: Any, dialect: Dialect) -> None:
         self.connection = connection
         self.dialect = dialect

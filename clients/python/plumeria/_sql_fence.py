@@ -12,6 +12,7 @@ from collections.abc import Generator, Iterable, Mapping
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from plumeria import _sql_statements as sql
+from plumeria._mistakes import UnsafeTransaction as UnsafeTransaction
 from plumeria._native import Held, Revocation
 from plumeria.errors import InvalidArgument, LockLost, PlumeriaError, Unavailable
 
@@ -36,12 +37,6 @@ class TokenRegressed(PlumeriaError):
     greatest: int
 
 
-class UnsafeTransaction(PlumeriaError):
-    """A fence would not protect this transaction. The message names the remedy."""
-
-    __module__ = "plumeria.sql"
-
-
 class Suspended(Unavailable):
     """A lock became suspended before the program's block. `fenced` begins again."""
 
@@ -60,10 +55,14 @@ Steps = Generator[tuple[str, Mapping[str, object]], Result, T]
 _NO_SLOT = -1
 # Error numbers of MySQL.
 _ACCESS_DENIED = 1142
+_NO_SUCH_TABLE = 1146
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
 # SQLSTATE of PostgreSQL for a statement after a failed one.
 _IN_FAILED_TRANSACTION = "25P02"
+_UNDEFINED_TABLE = "42P01"
+# Serialization failures and deadlocks, in both databases.
+_CONFLICTS = ("40001", "40P01", 1020, 1213)
 # IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
 _IF_ABSENT = f"""DO $$ BEGIN
     IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
@@ -88,6 +87,7 @@ _OLD_SNAPSHOT = (
     "this transaction has read before the fence, and its snapshot lacks a later "
     "transaction under the lock; roll back, and call fence() first in a new transaction"
 )
+_CREATE_IT = "create it once, with plumeria.sql.create_table() or in a migration"
 _WRONG_TABLE = (
     "the table plumeria_fences must keep names of 255 bytes apart byte by byte, have "
     "the primary key (name, slot), and in MySQL use InnoDB; "
@@ -166,10 +166,17 @@ def _lost(held: Held | Revocation, reason: str) -> LockLost:
 
 def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
     """Locks and raises the rows. Raises unless all claims pass and are still valid."""
-    if dialect == "mysql":
-        passage = yield from _present_in_mysql(claims)
-    else:
-        passage = yield from _present_by_upsert(dialect, claims)
+    try:
+        if dialect == "mysql":
+            passage = yield from _present_in_mysql(claims)
+        else:
+            passage = yield from _present_by_upsert(dialect, claims)
+    except Exception as error:
+        is_missing = _has_code(error, _UNDEFINED_TABLE, _NO_SUCH_TABLE)
+        if error.args and (is_missing or "no such table" in str(error)):
+            # The error keeps its class, because programs may catch that.
+            error.args = (*error.args[:-1], f"{error.args[-1]}; {_CREATE_IT}")
+        raise
     # A later holder may have read in a transaction whose rollback removed its token.
     for claim in claims:
         if not isinstance(claim.held, Revocation):
@@ -308,9 +315,17 @@ def create(dialect: Dialect, schema: str | None) -> Steps[None]:
                 raise
 
 
-def _has_code(error: BaseException, code: int | str) -> bool:
-    """Django and SQLAlchemy keep the driver's error as the cause of their own."""
+def is_conflict(error: BaseException) -> bool:
+    """Whether the transaction has failed only because of a concurrent one."""
+    return _has_code(error, *_CONFLICTS)
+
+
+def _has_code(error: BaseException, *codes: int | str) -> bool:
+    """Frameworks keep the driver's error as the cause or the argument of their own."""
     states = (getattr(error, name, None) for name in ("sqlstate", "pgcode"))
-    if code in (*error.args[:1], *states):
+    if any(own in codes for own in (*error.args[:1], *states)):
         return True
-    return error.__cause__ is not None and _has_code(error.__cause__, code)
+    return any(
+        isinstance(inner, BaseException) and _has_code(inner, *codes)
+        for inner in (error.__cause__, *error.args[:1])
+    )

@@ -32,6 +32,10 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark"""
 
 POSTGRESQL_CHECK = "SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark"
 
+POSTGRESQL_ACTIVITY = """\
+SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks
+WHERE pid = pg_backend_pid() AND relation >= 16384"""
+
 MYSQL_FIND = """\
 SELECT COUNT(*) AS found FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name = 'plumeria_fences'"""
@@ -42,7 +46,11 @@ CREATE TABLE IF NOT EXISTS plumeria_fences (
     seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL,
     PRIMARY KEY (name, slot)) ENGINE=InnoDB"""
 
-MYSQL_OUTERMOST = "SET TRANSACTION READ WRITE"
+MYSQL_OUTERMOST = """\
+SET /*!50720 @@transaction_read_only = @@transaction_read_only */
+    /*M! @@tx_read_only = @@tx_read_only */"""
+
+MYSQL_ACTIVITY = "SHOW SESSION STATUS LIKE 'Questions'"
 
 MYSQL_LOCK = """\
 INSERT INTO plumeria_fences (name, slot, seen, written, uses)

@@ -36,8 +36,8 @@ class TransferUnknown(Unavailable):
     """A transfer got no answer, so the lock may be parked.
 
     Attributes:
-        ticket: Claim it with the same client to get the lock back. The message does
-            not contain it.
+        ticket: Pass it to the job, or to `cancel_ticket` of the same client. The
+            message does not contain it.
     """
 
     ticket: str

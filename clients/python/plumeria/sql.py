@@ -12,20 +12,25 @@ locked until the transaction ends, so fenced transactions run in the order of gr
 from __future__ import annotations
 
 import contextlib
+import importlib
 import inspect
+import itertools
 import warnings
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
+from plumeria import _sql_activity as activity
 from plumeria import _sql_fence as steps
 from plumeria._native import Held, Revocation
 from plumeria._outages import FencedBlock, confirmed, confirmed_async
+from plumeria._sql_adapters import Adapted, Adapter, async_adapted
 from plumeria._sql_async import async_driver, async_sqlalchemy
 from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packages_of
 from plumeria._sql_fence import Dialect, StaleToken, TokenRegressed, UnsafeTransaction
 from plumeria._sql_frameworks import Alchemy, Django
 
 __all__ = [
+    "Adapter",
     "Dialect",
     "StaleToken",
     "TokenRegressed",
@@ -34,8 +39,11 @@ __all__ = [
     "create_table_async",
     "fence",
     "fenced",
+    "sqlalchemy_table",
 ]
 
+# Most attempts of a transaction in which the fence's own statements meet a conflict.
+_ATTEMPTS_MAX = 100
 _AUTOCOMMIT = (
     "the connection commits each statement at once, so a fence would protect nothing; "
     "begin a transaction first, for example with db.transaction() or Django's atomic()"
@@ -54,9 +62,10 @@ class fenced:
 
     Args:
         connection: A connection of psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient,
-            sqlite3 or Django, or a connection or session of SQLAlchemy. The block must
-            use this connection. The objects of a session expire, so that it reads them
-            again. Django's objects do not, so load them in the block.
+            sqlite3, Django or Tortoise, a connection or session of SQLAlchemy, or an
+            `Adapter`. The block must use this connection. The objects of a session
+            expire, so that it reads them again. Those of Django and Tortoise do not,
+            so load them in the block.
         held: A lock, a permit, a run, or the argument of a revoke hook.
         others: Further locks.
 
@@ -83,31 +92,39 @@ class fenced:
         self._is_unused = False
         return steps.claims_of(self._locks)
 
-    def __enter__(self) -> None:
-        claims = self._use()
+    def __enter__(self) -> Any:
+        claims, conflicts = self._use(), itertools.count(1)
         while True:
             for held in steps.with_grace(claims):
                 confirmed(held._confirm_step())
             self._block = _block(self._connection, claims)
-            with contextlib.suppress(steps.Suspended):
-                self._block.__enter__()
+            try:
+                handle = self._block.__enter__()
                 break
+            except Exception as error:
+                if not _begins_again(error, conflicts):
+                    raise
         self._mark = FencedBlock()
+        return handle
 
     def __exit__(self, *error: Any) -> None:
         self._mark.is_open = False
         self._block.__exit__(*error)
 
-    async def __aenter__(self) -> None:
-        claims = self._use()
+    async def __aenter__(self) -> Any:
+        claims, conflicts = self._use(), itertools.count(1)
         while True:
             for held in steps.with_grace(claims):
                 await confirmed_async(held._confirm_step())
             self._async_block = _async_block(self._connection, claims)
-            with contextlib.suppress(steps.Suspended):
-                await self._async_block.__aenter__()
+            try:
+                handle = await self._async_block.__aenter__()
                 break
+            except Exception as error:
+                if not _begins_again(error, conflicts):
+                    raise
         self._mark = FencedBlock()
+        return handle
 
     async def __aexit__(self, *error: Any) -> None:
         self._mark.is_open = False
@@ -119,20 +136,29 @@ class fenced:
             warnings.warn(message, RuntimeWarning, stacklevel=2)
 
 
+def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
+    """Takes an error from before the program's block."""
+    if steps.is_conflict(error):
+        return next(conflicts) < _ATTEMPTS_MAX
+    return isinstance(error, steps.Suspended)
+
+
 @contextlib.contextmanager
-def _block(connection: object, claims: list[steps.Claim]) -> Iterator[None]:
-    database = _open(connection, None)
+def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
+    database = Adapted(connection) if isinstance(connection, Adapter) else _open(connection, None)
     with database.transaction():
         passage = database.present(claims)
         database.before_block(passage)
-        yield
+        idle = database.perform(activity.before_block(database.dialect, claims))
+        yield database.handle
         database.after_block(passage)
+        database.perform(activity.after_block(database.dialect, claims, idle))
 
 
 @contextlib.asynccontextmanager
 async def _async_block(
     connection: object, claims: list[steps.Claim]
-) -> AsyncIterator[None]:
+) -> AsyncIterator[Any]:
     if owner := async_sqlalchemy(connection):
         block = await owner.run_sync(_block, claims)
         async with contextlib.AsyncExitStack() as stack:
@@ -140,14 +166,18 @@ async def _async_block(
             stack.push_async_exit(
                 lambda *error: owner.run_sync(lambda _: block.__exit__(*error))
             )
-            yield
+            yield None
         return
-    database = async_driver(connection)
+    database = async_adapted(connection) or async_driver(connection)
+    dialect = database.dialect
     async with database.transaction():
-        passage = await database.perform(steps.present("postgresql", claims))
-        yield
-        if not await database.perform(steps.has_mark("postgresql", passage)):
+        passage = await database.perform(steps.present(dialect, claims))
+        await database.perform(database.mark(passage))
+        idle = await database.perform(activity.before_block(dialect, claims))
+        yield database.handle
+        if not await database.perform(steps.has_mark(dialect, passage)):
             raise UnsafeTransaction(steps.ENDED)
+        await database.perform(activity.after_block(dialect, claims, idle))
 
 
 def fence(
@@ -204,6 +234,9 @@ def create_table(
     table exists in a schema that the connection does not search. For a tenant with
     separate data, pass the `schema` that gets a table of its own.
     """
+    if isinstance(connection, Adapter):
+        with (adapted := Adapted(connection)).transaction():
+            return adapted.perform(steps.create(adapted.dialect, schema))
     database = _open(connection, dialect)
     database.perform(steps.create(database.dialect, schema))
 
@@ -214,14 +247,35 @@ async def create_table_async(
     """Like `create_table`, for an asynchronous connection."""
     if owner := async_sqlalchemy(connection):
         await owner.run_sync(create_table, schema=schema)
+    elif adapted := async_adapted(connection):
+        async with adapted.transaction():
+            await adapted.perform(steps.create(adapted.dialect, schema))
     else:
         await async_driver(connection).perform(steps.create("postgresql", schema))
+
+
+def sqlalchemy_table(metadata: Any, dialect: Dialect, /) -> Any:
+    """Adds `plumeria_fences` to a `MetaData` of SQLAlchemy, and returns the `Table`.
+
+    Alembic's autogenerate then creates the table, and does not propose to drop it.
+    """
+    sa = importlib.import_module("sqlalchemy")
+    is_mysql = dialect_of(dialect) == "mysql"
+    counters = ["seen", "written", "uses"] if is_mysql else ["seen", "written"]
+    return sa.Table(
+        "plumeria_fences",
+        metadata,
+        sa.Column("name", sa.VARBINARY(255) if is_mysql else sa.Text, primary_key=True),
+        sa.Column("slot", sa.Integer, primary_key=True, autoincrement=False),
+        *(sa.Column(name, sa.BigInteger, nullable=False) for name in counters),
+        **({"mysql_engine": "InnoDB"} if is_mysql else {}),
+    )
 
 
 def _open(connection: Any, dialect: Dialect | None) -> Database:
     kind, packages = connection.__class__.__name__, packages_of(connection)
     commit = getattr(connection, "commit", None)
-    if "asyncpg" in packages or inspect.iscoroutinefunction(commit):
+    if {"asyncpg", "tortoise"} & {*packages} or inspect.iscoroutinefunction(commit):
         raise TypeError(
             f"{kind} is asynchronous; use `async with fenced(db, held)` and "
             "`await create_table_async(db)`"
@@ -238,7 +292,7 @@ def _open(connection: Any, dialect: Dialect | None) -> Database:
     name = dialect or known
     if name is None:
         raise TypeError(
-            f"{kind} is from an unknown driver; use it through SQLAlchemy, or pass "
+            f"{kind} is from an unknown driver; use SQLAlchemy or an Adapter, or pass "
             "dialect= to fence() and create_table()"
         )
     return DRIVERS.get(name, Database)(connection, dialect_of(name))

@@ -45,6 +45,7 @@ pub(crate) fn take(
     block: Option<Site>,
 ) -> PyResult<Option<Py<Held>>> {
     let (request, py) = (this.get(), this.py());
+    request.is_used.store(true, Ordering::Relaxed);
     match request.kind {
         Kind::Permit(_) => return Ok(None),
         Kind::Locks if request.ticket.is_some() => return Ok(None),
@@ -60,7 +61,7 @@ pub(crate) fn take(
         }
     }
     let client = request.client.get();
-    if client.is_hook_running.load(Ordering::Relaxed) || !request.grace.is_zero() {
+    if client.is_hook_running.load(Ordering::Relaxed) || client.is_strict || !request.grace.is_zero() {
         return Ok(None);
     }
     let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
@@ -77,8 +78,9 @@ pub(crate) fn begin(
     caller: Caller,
     block: Option<Site>,
 ) -> PyResult<Operation> {
-    if timeout.is_none() && this.get().ticket.is_none() {
-        check_no_deadlock(this)?;
+    this.get().is_used.store(true, Ordering::Relaxed);
+    if timeout.is_none() && this.get().waits {
+        check_no_deadlock(this, caller)?;
     }
     warn_of_dropped(this)?;
     let purpose = if block.is_some() { purpose_of_block(this, caller) } else { Purpose::Guard };
@@ -91,8 +93,9 @@ pub(crate) fn begin(
         Ok(py.None())
     };
     let (client, wait) = (request.client.get().client.with_grace(request.grace), Wait::of(timeout));
-    if let Some(ticket) = request.ticket.clone() {
-        let claimed = client.claim(*ticket, request.request.max_hold, purpose, wait);
+    let ticket = request.ticket.as_deref();
+    if let Some(ticket) = ticket.filter(|_| !request.waits) {
+        let claimed = client.claim(ticket.clone(), request.request.max_hold, purpose, wait);
         return Ok(Operation::converting(claimed.map_ok(|lock| vec![lock]), record));
     }
     Ok(match request.kind {
@@ -101,7 +104,7 @@ pub(crate) fn begin(
             Operation::converting(acquired.map_ok(|permit| vec![permit]), record)
         }
         Kind::Locks | Kind::Reentrant => {
-            Operation::converting(client.acquire(request.request.clone(), purpose, wait), record)
+            Operation::converting(client.acquire(request.request.clone(), ticket.cloned(), purpose, wait), record)
         }
     })
 }
@@ -187,6 +190,7 @@ fn add(
     caller: Caller,
     block: Option<Site>,
 ) -> PyResult<()> {
+    held.get().is_strict.store(this.get().client.get().is_strict, Ordering::Relaxed);
     let hold = Hold { caller, block, held, unused, request: this.clone().into_any().unbind(), kind: this.get().kind };
     let may_begin = hold.block.is_none() || hold.lock().begin_block();
     this.get().holds().add(hold);
@@ -224,22 +228,28 @@ pub(crate) fn confirm_outer(this: &Bound<'_, Request>, caller: Caller) -> PyResu
     Ok(Some(waiting.unwrap_or_else(|| Operation::new(async { Ok(()) }))))
 }
 
-/// A deadlock is certain only if the request conflicts with blocks that cannot end before this call returns.
-fn check_no_deadlock(this: &Bound<'_, Request>) -> PyResult<()> {
+/// A deadlock is certain only if the request conflicts with blocks that cannot end before this call returns. These
+/// are the enclosing blocks, and those of coroutines whose thread the call blocks.
+fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> {
     let (request, py) = (this.get(), this.py());
     for (name, mode) in &request.request.locks {
         if request.holds().of(name).is_empty() {
             continue;
         }
         let stack = Stack::current(py);
+        let is_enclosing = |hold: &Hold| hold.block.as_ref().is_some_and(|site| stack.contains(site));
         let may_stay = |hold: &&Hold| {
-            hold.block.as_ref().is_some_and(|site| stack.contains(site))
+            (hold.caller == caller || is_enclosing(hold))
                 && Request::of(py, hold).request.max_hold.is_none()
                 && !hold.lock().is_lost()
         };
         let mut enclosing: Vec<_> =
             request.holds().of(name).iter().filter(may_stay).map(|hold| hold.clone_ref(py)).collect();
-        enclosing.retain(|hold| hold.ends_in_its_frame(py));
+        let blocks_thread = || py.import("threading")?.call_method0("get_ident")?.eq(caller);
+        let is_stopped = |site: &Site| site.is_coroutine(py).unwrap_or(false) && blocks_thread().unwrap_or(false);
+        enclosing.retain(|hold| {
+            hold.ends_in_its_frame(py) && (is_enclosing(hold) || hold.block.as_ref().is_some_and(is_stopped))
+        });
         let cause = if let Kind::Permit(size) = request.kind {
             let used: u64 = enclosing.iter().map(|hold| weight(hold.kind)).sum();
             let limit = size.limit();
@@ -249,7 +259,11 @@ fn check_no_deadlock(this: &Bound<'_, Request>) -> PyResult<()> {
             let conflicts = |hold: &Hold| *mode == Mode::Exclusive || hold.lock().mode() == Mode::Exclusive;
             enclosing.iter().any(conflicts).then(|| "which it holds in an enclosing with block".to_owned())
         };
-        if let Some(cause) = cause {
+        if let Some(mut cause) = cause {
+            if !enclosing.iter().all(is_enclosing) {
+                "because it blocks the event loop on which another task holds it; use AsyncClient"
+                    .clone_into(&mut cause);
+            }
             let message = format!("this thread or task would wait forever for '{name}', {cause}");
             return Err(about(name, Deadlock::new_err(message)));
         }

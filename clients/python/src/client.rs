@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures::TryFutureExt;
 use lock_binding::v2::{Mutex, Options, ProcessLocal, Settings};
@@ -25,6 +26,9 @@ pub(crate) struct Client {
     pub(crate) permits: Mutex<Holds>,
     /// While the revoke hook runs, each acquire takes the slow path, which refuses those of the hook.
     pub(crate) is_hook_running: AtomicBool,
+    /// A strict client checks the code around each block, so it takes the slow path, too.
+    #[pyo3(get)]
+    pub(crate) is_strict: bool,
     /// The module `threading`.
     pub(crate) threading: Py<PyModule>,
 }
@@ -43,6 +47,7 @@ struct Arguments {
     tls_cluster: Option<String>,
     on_revoke: Option<Py<PyAny>>,
     cache: Option<bool>,
+    strict: bool,
 }
 
 #[pymethods]
@@ -68,12 +73,17 @@ impl Client {
             holds: Mutex::default(),
             permits: Mutex::default(),
             is_hook_running: AtomicBool::new(false),
+            is_strict: arguments.strict,
             threading: py.import("threading")?.unbind(),
         })
     }
 
     fn connect(&self) -> Operation {
         Operation::new(self.client.connect())
+    }
+
+    fn cancel_ticket(&self, ticket: &str) -> PyResult<Operation> {
+        Ok(Operation::new(self.client.with_grace(Duration::ZERO).cancel_ticket(ticket.parse().map_err(invalid)?)))
     }
 
     fn inspect(&self, name: &str) -> PyResult<Operation> {

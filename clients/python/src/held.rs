@@ -18,6 +18,8 @@ pub(crate) struct Held {
     lock: OnceLock<binding::Held>,
     /// Whether the attribute `held` of a lock object has returned this object.
     pub(crate) is_shown: AtomicBool,
+    /// Whether its client is strict.
+    pub(crate) is_strict: AtomicBool,
     /// Whether the log has the warning of a token that was read too late.
     has_warned: AtomicBool,
 }
@@ -40,7 +42,8 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        Held { lock: OnceLock::new(), is_shown: AtomicBool::new(false), has_warned: AtomicBool::new(false) }
+        let (lock, is_shown, is_strict, has_warned) = Default::default();
+        Held { lock, is_shown, is_strict, has_warned }
     }
 
     /// Name of the lock.
@@ -69,6 +72,17 @@ impl Held {
     #[getter]
     fn shared(&self) -> PyResult<bool> {
         Ok(self.get()?.mode() == Mode::Shared)
+    }
+
+    /// Whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+    #[getter]
+    fn claimed(&self) -> PyResult<bool> {
+        Ok(self.get()?.is_claimed())
+    }
+
+    #[getter]
+    fn _is_strict(&self) -> bool {
+        self.is_strict.load(Ordering::Relaxed)
     }
 
     /// Whether the lock is still held. An invalid lock stays invalid, unless it has an `outage_grace`. If you

@@ -38,7 +38,7 @@ mod _native {
         confirm_request::Ending,
         doorbell::Doorbell,
         held::Held,
-        lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest},
+        lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest, TicketRequest},
         operation::Operation,
         request::Request,
         revocation::{Revocation, Revocations},

@@ -1,5 +1,7 @@
 //! The bases of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
 
+use std::sync::atomic::Ordering;
+
 use lock_binding::v2::{self as binding, duration};
 use lock_client::{LockName, Mode, PermitSize, Ticket};
 use pyo3::prelude::*;
@@ -48,6 +50,28 @@ impl ClaimRequest {
     fn new(client: Py<Client>, ticket: &str, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
         let ticket: Ticket = ticket.parse().map_err(invalid)?;
         let mut request = Request::new(client, vec![(ticket.name().clone(), Mode::Exclusive)], Kind::Locks, terms)?;
+        (request.ticket, request.waits) = (Some(Box::new(ticket)), false);
+        Ok(PyClassInitializer::from(request).add_subclass(LockRequest).add_subclass(Self))
+    }
+}
+
+#[pyclass(frozen, subclass, extends = LockRequest, module = "plumeria._native")]
+pub(crate) struct TicketRequest;
+
+#[pymethods]
+impl TicketRequest {
+    #[new]
+    fn new(
+        client: Py<Client>,
+        name: &str,
+        shared: bool,
+        terms: Terms,
+        ticket: &str,
+    ) -> PyResult<PyClassInitializer<Self>> {
+        let (lock, ticket) =
+            (binding::Request::lock(name, shared).map_err(exception)?, ticket.parse().map_err(invalid)?);
+        let mut request = Request::new(client, vec![lock], Kind::Locks, terms)?;
+        request.request.check_ticket(&ticket).map_err(exception)?;
         request.ticket = Some(Box::new(ticket));
         Ok(PyClassInitializer::from(request).add_subclass(LockRequest).add_subclass(Self))
     }
@@ -103,6 +127,17 @@ impl Request {
     #[getter]
     fn _names(&self) -> Vec<&str> {
         self.names().map(LockName::as_str).collect()
+    }
+
+    /// Whether one of the locks is exclusive.
+    #[getter]
+    fn _is_exclusive(&self) -> bool {
+        self.request.locks.iter().any(|(_, mode)| *mode == Mode::Exclusive)
+    }
+
+    fn __bool__(&self) -> bool {
+        self.is_tested.store(true, Ordering::Relaxed);
+        true
     }
 
     /// Acquires a single lock without waiting, if it is cached and free or its owner may reenter.

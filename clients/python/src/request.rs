@@ -30,6 +30,12 @@ pub(crate) struct Request {
     pub(crate) has_released_block: AtomicBool,
     /// Set if the object claims its lock.
     pub(crate) ticket: Option<Box<Ticket>>,
+    /// Whether it also waits for the lock like an object without a ticket.
+    pub(crate) waits: bool,
+    /// Whether the program has asked for the truth value of this object.
+    pub(crate) is_tested: AtomicBool,
+    /// Whether the program has tried to acquire through this object.
+    pub(crate) is_used: AtomicBool,
     /// The callers of `acquire` whose holds a transfer has ended. Each may still call `release`, which must not
     /// end the hold of another caller.
     pub(crate) transferred: Mutex<BTreeSet<Caller>>,
@@ -65,7 +71,7 @@ impl Request {
         let request = binding::Request { locks, cache, max_hold };
         let grace = grace_s.map(|seconds| duration("outage_grace", seconds).and_then(outage_grace));
         let grace = grace.transpose().map_err(exception)?.unwrap_or_default();
-        let (has_joined_grace, has_released_block, ticket, transferred) = Default::default();
+        let (has_joined_grace, has_released_block, ticket, is_tested, is_used, transferred) = Default::default();
         Ok(Request {
             client,
             request,
@@ -75,6 +81,9 @@ impl Request {
             has_joined_grace,
             has_released_block,
             ticket,
+            waits: true,
+            is_tested,
+            is_used,
             transferred,
         })
     }
@@ -96,5 +105,21 @@ impl Request {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
         self.request.locks.iter().map(|(name, _)| name)
+    }
+}
+
+/// A test alone is no mistake, as in `if self.lock: self.lock.acquire()`.
+impl Drop for Request {
+    fn drop(&mut self) {
+        if *self.is_tested.get_mut() && !*self.is_used.get_mut() {
+            let problem = "a lock object is always true, and takes no lock without a with statement or acquire()";
+            Python::try_attach(|py| {
+                // An exception can be on its way.
+                let raised = PyErr::take(py);
+                let mistakes = py.import("plumeria._mistakes");
+                drop(mistakes.and_then(|it| it.call_method1("warn_once", (problem, self.name().as_str()))));
+                raised.into_iter().for_each(|raised| raised.restore(py));
+            });
+        }
     }
 }

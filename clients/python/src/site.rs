@@ -16,6 +16,8 @@ use pyo3::sync::PyOnceLock;
 const WITH: [&str; 4] = ["SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"];
 /// The instructions that then call and await that method.
 const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_FROM"];
+/// `CO_COROUTINE` and `CO_ASYNC_GENERATOR`.
+const ASYNC_FLAGS: u32 = 0x80 | 0x200;
 /// Length of an instruction in bytes.
 const INSTRUCTION_BYTES: usize = 2;
 
@@ -66,6 +68,12 @@ impl Site {
     /// as `ExitStack` makes it.
     pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
         self.offset.is_none_or(|offset| self.is_with_statement(py, offset).unwrap_or(false))
+    }
+
+    /// Whether the frame belongs to an `async def`.
+    pub(crate) fn is_coroutine(&self, py: Python<'_>) -> PyResult<bool> {
+        let flags: u32 = self.frame.bind(py).getattr("f_code")?.getattr("co_flags")?.extract()?;
+        Ok(flags & ASYNC_FLAGS != 0)
     }
 
     fn is_with_statement(&self, py: Python<'_>, offset: usize) -> PyResult<bool> {

@@ -140,6 +140,16 @@ def claim(key: str, ticket_hex: str) -> str:
     return take(key, client.claim(bytes.fromhex(ticket_hex).decode(), **options()))
 
 
+def with_ticket(key: str, name: str, timeout_ms: str, ticket: str) -> str:
+    lock = client.lock(name, ticket=ticket, timeout=seconds(timeout_ms), **options())
+    answer = take(key, lock)
+    return f"{answer} {str(lock.held.claimed).lower()}" if lock.held else answer
+
+
+def cancel(_key: str, ticket: str) -> str:
+    return f"cancelled {str(client.cancel_ticket(ticket)).lower()}"
+
+
 def once(_key: str, name: str, period_ms: str) -> str:
     runs: list[plumeria.Run] = []
     try:
@@ -271,6 +281,8 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
     "finish": finish,
     "transfer": transfer,
     "claim": claim,
+    "ticket": with_ticket,
+    "cancel": cancel,
     "once": once,
     "job": job,
     "use": use,

@@ -151,6 +151,13 @@ impl Driver {
                 let ticket: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
                 self.keep(id, Use::One(client.lock(Claim::new(String::from_utf8_lossy(&ticket)).outage_grace(grace))?))
             }
+            ("ticket", &[name, timeout_ms, ticket]) => {
+                let lock = Lock::new(name).outage_grace(grace).ticket(ticket);
+                let guard = client.lock(limited(lock, timeout_ms, Claim::timeout))?;
+                let is_claimed = guard.is_claimed();
+                format!("{} {is_claimed}", self.keep(id, Use::One(guard)))
+            }
+            ("cancel", &[ticket]) => format!("cancelled {}", client.cancel_ticket(ticket)?),
             ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)).outage_grace(grace))?,
             ("job", &[name, period_ms]) => {
                 let (job, mut reports) = (Job::every(name, ms(period_ms)).retry(true).outage_grace(grace), None);

@@ -76,6 +76,11 @@ impl Client {
         self.lock(Claim::new(ticket))
     }
 
+    /// See [`crate::Client::cancel_ticket`].
+    pub fn cancel_ticket(&self, ticket: impl AsRef<str>) -> Result<bool, Error> {
+        block_on(self.0.cancel_ticket(ticket))
+    }
+
     /// See [`crate::Client::with_lock`].
     pub fn with_lock<R: Request, T>(
         &self,

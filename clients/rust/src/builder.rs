@@ -21,13 +21,19 @@ pub struct Builder {
     options: Options,
     on_revoke: Option<Arc<dyn Fn(HookId) -> Hook + Send + Sync>>,
     on_session_lost: Option<Notice>,
+    is_strict: bool,
 }
 
 impl Builder {
     pub(crate) fn new() -> Self {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Builder { options: Options { name, ..Options::default() }, on_revoke: None, on_session_lost: None }
+        Builder {
+            options: Options { name, ..Options::default() },
+            on_revoke: None,
+            on_session_lost: None,
+            is_strict: false,
+        }
     }
 
     /// Addresses of the members, each as `HOST:PORT` or `unix:PATH`. Default: `LOCK_ENDPOINTS`, or else the
@@ -128,17 +134,24 @@ impl Builder {
         self
     }
 
+    /// For tests. With `true`, a [fenced block](crate::sql) fails if it has not used its transaction. Otherwise that is
+    /// a warning.
+    pub fn strict(mut self, strict: bool) -> Self {
+        self.is_strict = strict;
+        self
+    }
+
     /// Makes the client. It connects at its first use.
     ///
     /// # Errors
     /// A setting or a variable is wrong or out of range, or a TLS file cannot be read.
     pub fn build(self) -> Result<Client, Error> {
-        let Builder { options, on_revoke, on_session_lost } = self;
+        let Builder { options, on_revoke, on_session_lost, is_strict } = self;
         let settings = Arc::new(Settings::new(&options)?);
         let hook_id = on_revoke.as_ref().map(|_| HookId::new());
         let hook = on_revoke.zip(hook_id).map(|(make, id)| make(id));
         let listener = Box::new(move |event| on_event(&event, on_session_lost.as_ref()));
-        Ok(Client::of(Sessions::new(settings, hook, listener), hook_id))
+        Ok(Client::of(Sessions::new(settings, hook, listener), hook_id, is_strict))
     }
 
     /// Like [`Builder::build`], for programs without async.

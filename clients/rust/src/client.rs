@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, WatchedLock};
 
-use crate::engine::{self, Patience, ProcessLocal, Purpose, Session, Sessions, Wait};
+use crate::engine::{self, Held, Patience, ProcessLocal, Purpose, Session, Sessions, Wait};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::request::{Plan, Terms, What};
@@ -25,6 +25,7 @@ struct Inner {
     /// The first session, which is usually the only one. Threads reach its cache without sharing a mutex.
     first: OnceLock<Arc<Session>>,
     hook: Option<HookId>,
+    is_strict: bool,
 }
 
 impl Client {
@@ -41,8 +42,13 @@ impl Client {
         Builder::new()
     }
 
-    pub(crate) fn of(sessions: Sessions, hook: Option<HookId>) -> Self {
-        Client(Arc::new(ProcessLocal::new(Inner { sessions: Arc::new(sessions), first: OnceLock::new(), hook })))
+    pub(crate) fn of(sessions: Sessions, hook: Option<HookId>, is_strict: bool) -> Self {
+        Client(Arc::new(ProcessLocal::new(Inner {
+            sessions: Arc::new(sessions),
+            first: OnceLock::new(),
+            hook,
+            is_strict,
+        })))
     }
 
     #[inline]
@@ -55,6 +61,10 @@ impl Client {
     #[inline]
     pub(crate) fn sessions(&self) -> Result<&Arc<Sessions>, Error> {
         Ok(&self.inner()?.sessions)
+    }
+
+    pub(crate) fn guard<F: Form>(&self, held: Held) -> Guard<F> {
+        Guard::held(held, self.inner().is_ok_and(|inner| inner.is_strict))
     }
 
     /// For calls that can wait for the revoke hook.
@@ -106,6 +116,8 @@ impl Client {
         self.try_acquire(request.plan()).await
     }
 
+    /// For a job that must start at most once. Other jobs use [`Lock::ticket`](crate::Lock::ticket).
+    ///
     /// Takes the lock that [`Guard::transfer`] has parked, ahead of all waiters and with a new token. For a block, a
     /// timeout or a maximum hold, pass a [`Claim`] to [`Client::with_lock`] or [`Client::lock`].
     ///
@@ -117,6 +129,16 @@ impl Client {
     /// belongs to another cluster.
     pub async fn claim(&self, ticket: impl AsRef<str>) -> Result<Guard, Error> {
         self.lock(Claim::new(ticket)).await
+    }
+
+    /// Frees the lock that [`Guard::transfer`] has parked. Returns false if the ticket was used or has expired. It does
+    /// not stop a queued job.
+    ///
+    /// # Errors
+    /// The ticket is damaged or belongs to another cluster, or no primary answered.
+    pub async fn cancel_ticket(&self, ticket: impl AsRef<str>) -> Result<bool, Error> {
+        let ticket = ticket.as_ref().parse().map_err(Error::invalid)?;
+        self.sessions_outside_hook()?.cancel_ticket(&ticket).await
     }
 
     /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
@@ -216,7 +238,7 @@ impl Client {
             inner.first.get_or_init(|| Arc::clone(&current));
             acquire(&current)
         });
-        guard.map(Guard::cached)
+        guard.map(|guard| Guard::cached(guard, inner.is_strict))
     }
 
     pub(crate) async fn try_acquire<F: Form, G: Guards<F>>(&self, plan: Plan<'_>) -> Result<Option<G>, Error> {
@@ -237,27 +259,32 @@ impl Client {
     ) -> Result<Vec<Guard<F>>, Error> {
         let Terms { cache, max_hold, grace, .. } = plan.terms;
         let (sessions, patience) = (self.sessions_outside_hook()?, Patience::new(wait, engine::outage_grace(grace)?));
+        let mut ticket = None;
         let locks = match plan.what {
             What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
             What::Set(names) => engine::Request::set(names)?,
-            What::Claim(ticket) => {
+            What::Claim(Claim { ticket: parsed, fallback: Some((name, mode)), .. }) => {
+                ticket = Some(parsed.as_ref().map_err(Error::invalid)?);
+                vec![(LockName::new(name).map_err(Error::invalid)?, *mode)]
+            }
+            What::Claim(Claim { ticket, .. }) => {
                 let ticket = ticket.as_ref().map_err(Error::invalid)?;
                 if purpose == Purpose::Block {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
                 }
-                return Ok(vec![Guard::held(sessions.claim(ticket, max_hold, purpose, patience).await?)]);
+                return Ok(vec![self.guard(sessions.claim(ticket, None, max_hold, purpose, patience).await?)]);
             }
             What::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
-                return Ok(vec![Guard::held(sessions.acquire_permit(&name, size, max_hold, patience).await?)]);
+                return Ok(vec![self.guard(sessions.acquire_permit(&name, size, max_hold, patience).await?)]);
             }
         };
         if purpose == Purpose::Block {
             purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
         }
-        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, purpose, patience).await?;
-        Ok(held.into_iter().map(Guard::held).collect())
+        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, ticket, purpose, patience).await?;
+        Ok(held.into_iter().map(|held| self.guard(held)).collect())
     }
 }
 

@@ -11,7 +11,7 @@ use lock_client::cores::{LockId, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
 use crate::engine::{Held, Sessions, transfer};
-use crate::nesting::is_in_transaction;
+use crate::sql::is_in_transaction;
 use crate::{Error, Loss};
 
 /// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
@@ -38,6 +38,8 @@ pub struct Guard<F: Form = Async> {
     using: Option<Use>,
     /// Set if a block runs under a [`Use::Cached`].
     block: Option<RunningBlock>,
+    /// See [`Builder::strict`](crate::Builder::strict).
+    pub(crate) is_strict: bool,
     form: PhantomData<F>,
 }
 
@@ -49,12 +51,12 @@ enum Use {
 
 impl<F: Form> Guard<F> {
     #[inline]
-    pub(crate) fn cached(guard: LockGuard) -> Self {
-        Guard { using: Some(Use::Cached(guard)), block: None, form: PhantomData }
+    pub(crate) fn cached(guard: LockGuard, is_strict: bool) -> Self {
+        Guard { using: Some(Use::Cached(guard)), block: None, is_strict, form: PhantomData }
     }
 
-    pub(crate) fn held(held: Held) -> Self {
-        Guard { using: Some(Use::Held(Box::new(held))), block: None, form: PhantomData }
+    pub(crate) fn held(held: Held, is_strict: bool) -> Self {
+        Guard { using: Some(Use::Held(Box::new(held))), block: None, is_strict, form: PhantomData }
     }
 
     /// Turns the guard of a cached lock into that of a block. Returns `None` if a lost block may be in the way.
@@ -105,6 +107,11 @@ impl<F: Form> Guard<F> {
             Use::Cached(guard) => guard.mode(),
             Use::Held(held) => held.mode(),
         }
+    }
+
+    /// Whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+    pub fn is_claimed(&self) -> bool {
+        matches!(self.using(), Use::Held(held) if held.is_claimed())
     }
 
     /// For a permit, the lowest number from 0 that no other permit of its semaphore had.

@@ -19,7 +19,7 @@
 //! | work that survives an outage | [`Lock::outage_grace`], [`Guard::confirm`] |
 //! | several locks in one step | the same methods with a [`LockSet`] |
 //! | a permit | the same methods with a [`Semaphore`] |
-//! | a lock that passes to another process | [`Guard::transfer`], [`Client::claim`] |
+//! | a lock that passes to another process | [`Guard::transfer`], [`Lock::ticket`] |
 //! | one run of a job per period | [`Client::run_once`] |
 //! | the leader's address | [`Guard::publish`], [`Client::value`], [`Client::watch`] |
 //! | a cluster for tests | [`testing::Cluster`] |
@@ -40,7 +40,6 @@ mod hook;
 mod nesting;
 mod once;
 mod request;
-#[cfg(feature = "sqlx")]
 pub mod sql;
 pub mod testing;
 mod watch;

@@ -23,14 +23,6 @@ pub(crate) fn purpose<'a>(sessions: &Sessions, names: impl IntoIterator<Item = &
     Purpose::block(!enclosing.is_empty() && blocked.any(|lock| enclosing.contains(&lock.id())))
 }
 
-/// Whether the calling task is inside a fenced transaction, where the library must not wait (C14).
-pub(crate) fn is_in_transaction() -> bool {
-    #[cfg(feature = "sqlx")]
-    return crate::sql::is_open();
-    #[cfg(not(feature = "sqlx"))]
-    false
-}
-
 /// Runs the code of a block.
 #[inline]
 pub(crate) fn run<F: Form, T>(guards: &[Guard<F>], block: impl FnOnce() -> T) -> T {

@@ -29,7 +29,7 @@ pub(crate) enum What<'a> {
     Lock(&'a str, Mode),
     /// Each name, and whether its mode is shared.
     Set(&'a [(String, bool)]),
-    Claim(&'a Result<Ticket, TicketError>),
+    Claim(&'a Claim),
     Permit {
         name: &'a str,
         limit: u32,
@@ -105,6 +105,15 @@ impl<N: AsRef<str>> Lock<N> {
         self.terms.cache = Some(cache);
         self
     }
+
+    /// Adds the result of [`Guard::transfer`]. If the ticket is good, the request claims the lock ahead of all waiters.
+    /// Otherwise it waits as usual, so a queue can repeat the job. [`Guard::is_claimed`] says which happened.
+    ///
+    /// If the ticket is damaged or belongs to another lock or cluster, the call that gets this request fails.
+    #[must_use]
+    pub fn ticket(self, ticket: impl AsRef<str>) -> Claim {
+        Claim { fallback: Some((self.name.as_ref().to_owned(), self.mode)), terms: self.terms, ..Claim::new(ticket) }
+    }
 }
 
 /// Up to 64 locks that are acquired in one step. Their order causes no deadlock. A name that occurs twice
@@ -172,17 +181,19 @@ impl<N: AsRef<str>> Semaphore<N> {
     options_of_a_use!();
 }
 
-/// The lock that a transfer has parked; see [`Client::claim`](crate::Client::claim).
+/// The lock that a transfer has parked; see [`Lock::ticket`] and [`Client::claim`](crate::Client::claim).
 #[derive(Clone, Debug)]
 pub struct Claim {
-    ticket: Result<Ticket, TicketError>,
+    pub(crate) ticket: Result<Ticket, TicketError>,
+    /// The lock for which the request waits if the ticket is spent.
+    pub(crate) fallback: Option<(String, Mode)>,
     terms: Terms,
 }
 
 impl Claim {
     /// Ignores spaces and line ends around the ticket. If the ticket is damaged, the call that gets this request fails.
     pub fn new(ticket: impl AsRef<str>) -> Self {
-        Claim { ticket: ticket.as_ref().parse(), terms: Terms::default() }
+        Claim { ticket: ticket.as_ref().parse(), fallback: None, terms: Terms::default() }
     }
 
     options_of_a_use!();
@@ -192,7 +203,7 @@ impl Request for Claim {
     type Guard<F: Form> = Guard<F>;
 
     fn plan(&self) -> Plan<'_> {
-        Plan { what: What::Claim(&self.ticket), terms: self.terms }
+        Plan { what: What::Claim(self), terms: self.terms }
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct HeldLocks {
     pub(super) run: Option<Run>,
     /// Whether the guards have an outage grace.
     pub(super) has_outage_grace: bool,
+    /// Whether a ticket has obtained the lock.
+    pub(crate) is_claimed: bool,
     /// Time from the request to the last grant.
     pub(crate) waited: Duration,
 }

@@ -13,6 +13,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, select_all};
+use lock_client::cores::keep_claiming;
 use lock_client::{
     AcquireError, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize,
     PublishError, QueryError, TRANSFER_MAX, Ticket,
@@ -62,6 +63,8 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) value: Option<&'a LockValue>,
     /// If set, the only lock is claimed with this ticket.
     pub(crate) ticket: Option<&'a Ticket>,
+    /// Whether a spent ticket is a failure. Otherwise the request then waits for the lock.
+    pub(crate) must_claim: bool,
     /// The wait is not reported, except at a terminal.
     pub(crate) is_quiet: bool,
 }
@@ -86,6 +89,7 @@ impl<'a> LockRequest<'a> {
             period_end: None,
             value: how.value.as_ref(),
             ticket: None,
+            must_claim: false,
             is_quiet: false,
         })
     }
@@ -93,7 +97,7 @@ impl<'a> LockRequest<'a> {
     /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
     fn patience(&self, waited: Duration) -> Duration {
         let patience = match self.limit {
-            _ if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
+            WaitLimit::None if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
             WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
             WaitLimit::For(_) | WaitLimit::Try => self.outage_grace.saturating_sub(waited),
             // Its wait for other holders does not count.
@@ -158,7 +162,7 @@ pub(crate) async fn acquire(
 ) -> Result<HeldLocks, Failure> {
     let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
         // If an outer run holds the lock, the ticket is spent.
-        let status = if request.ticket.is_some() { exit::LOST } else { exit::NOT_HAD };
+        let status = if request.must_claim { exit::LOST } else { exit::NOT_HAD };
         let never = |reason| NotAcquired::Failed(Failure::new(status, reason));
         nesting::enter(client, request, common).await.map_err(never)?;
         match (request.permit, request.names) {
@@ -166,14 +170,14 @@ pub(crate) async fn acquire(
                 let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
                 permit.set_outage_grace(request.outage_grace);
                 let is_fresh = is_fresh(client, permit.lost()).await;
-                if is_fresh { Ok((Vec::new(), Some(permit))) } else { Err(NotAcquired::Again) }
+                if is_fresh { Ok(((Vec::new(), false), Some(permit))) } else { Err(NotAcquired::Again) }
             }
             _ => Ok((acquire_locks(client, request, waiting).await?, None)),
         }
     };
-    let (client, (guards, permit), waited) = in_session(request, common, interrupted, attempt).await?;
+    let (client, ((guards, is_claimed), permit), waited) = in_session(request, common, interrupted, attempt).await?;
     let has_outage_grace = !request.outage_grace.is_zero();
-    let held = HeldLocks { client, guards, permit, run: None, has_outage_grace, waited };
+    let held = HeldLocks { client, guards, permit, run: None, has_outage_grace, is_claimed, waited };
     let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
     tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
     Ok(held)
@@ -244,13 +248,24 @@ async fn acquire_permit(
     }
 }
 
-/// Acquires the locks of the request, and publishes its value.
+/// Acquires the locks of the request, and publishes its value. Also returns whether a ticket has obtained them.
 pub(super) async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
-) -> Result<Vec<LockGuard>, NotAcquired> {
-    let mut guards = acquire_in(client, request, waiting).await?;
+) -> Result<(Vec<LockGuard>, bool), NotAcquired> {
+    let (mut guards, is_claimed) = match request.ticket {
+        Some(ticket) if request.must_claim => {
+            let limit = request.patience(waiting.elapsed()).max(client.lease());
+            (vec![claimed(ticket, client.claim_timeout(ticket, limit).await)?], true)
+        }
+        Some(ticket) => tokio::select! {
+            biased;
+            guard = keep_claiming(client, ticket) => (vec![claimed(ticket, guard)?], true),
+            guards = acquire_in(client, request, waiting) => (guards?, false),
+        },
+        None => (acquire_in(client, request, waiting).await?, false),
+    };
     guards.iter_mut().for_each(|guard| guard.set_outage_grace(request.outage_grace));
     if let Some(value) = request.value {
         for guard in &guards {
@@ -258,10 +273,10 @@ pub(super) async fn acquire_locks(
         }
     }
     let lost = select_all(guards.iter().map(|guard| guard.lost().boxed())).map(drop);
-    match (is_fresh(client, lost).await, request.ticket) {
-        (true, _) => Ok(guards),
-        (false, None) => Err(NotAcquired::Again),
-        (false, Some(_)) => Err(NotAcquired::Failed(Failure::new(
+    match (is_fresh(client, lost).await, request.must_claim) {
+        (true, _) => Ok((guards, is_claimed)),
+        (false, false) => Err(NotAcquired::Again),
+        (false, true) => Err(NotAcquired::Failed(Failure::new(
             exit::LOST,
             "the lock was claimed, but lost before the command began",
         ))),
@@ -293,9 +308,6 @@ async fn acquire_in(
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
-    if let Some(ticket) = request.ticket {
-        return Ok(vec![claim(client, ticket, request.patience(waiting.elapsed())).await?]);
-    }
     if let ([name], WaitLimit::Try) = (request.names, request.limit) {
         return match client.try_acquire(name.as_str(), request.mode).await {
             Ok(Some(guard)) => Ok(vec![guard]),
@@ -311,8 +323,8 @@ async fn acquire_in(
 }
 
 /// A claim never waits for another holder, so its timeout means an outage.
-async fn claim(client: &LockClient, ticket: &Ticket, patience: Duration) -> Result<LockGuard, NotAcquired> {
-    client.claim_timeout(ticket, patience.max(client.lease())).await.map_err(|error| {
+fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<LockGuard, NotAcquired> {
+    result.map_err(|error| {
         let status = match error {
             ClaimError::Acquire(AcquireError::Timeout { .. }) => exit::UNAVAILABLE,
             ClaimError::Acquire(error) => return error.into(),

@@ -100,7 +100,10 @@ pub(crate) async fn begin(
     match in_session(request, common, interrupted, attempt).await? {
         (client, Ok((run, previous)), waited) => {
             let (guards, has_outage_grace) = (Vec::new(), !request.outage_grace.is_zero());
-            Ok(Ok((HeldLocks { client, guards, permit: None, run: Some(run), has_outage_grace, waited }, previous)))
+            Ok(Ok((
+                HeldLocks { client, guards, permit: None, run: Some(run), has_outage_grace, is_claimed: false, waited },
+                previous,
+            )))
         }
         (client, Err(skip), _) => {
             close(&client).await;
@@ -123,7 +126,7 @@ async fn begin_in(
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {
             Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await?,
-            guards => break guards?.remove(0),
+            guards => break guards?.0.remove(0),
         };
         let Some(held_for) = skip.undecided_for(once) else { return Ok(Err(skip)) };
         if held_for.max(first_look.get_or_insert_with(Instant::now).elapsed()) >= BEGIN_MAX {

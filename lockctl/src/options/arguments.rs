@@ -10,7 +10,7 @@ use lock_client::{Endpoint, LockName, Tls};
 use rustix::process::Pid;
 
 use crate::options::help;
-use crate::options::locking::{Acquire, Run};
+use crate::options::locking::{Acquire, CancelTicket, Run};
 use crate::options::operating::{self, DeleteMark, EndSession, Marks};
 use crate::options::serve::{self, Serve};
 use crate::options::values::{bench_prefix, duration, endpoint, interval, lock_name, member_address, process};
@@ -127,6 +127,8 @@ pub(crate) enum Action {
         #[arg(value_parser = lock_name)]
         name: LockName,
     },
+    /// Free the lock that 'run --transfer' has parked, unless its ticket is spent
+    CancelTicket(CancelTicket),
     /// Show why clients wait: who holds a lock, and what that holder waits for
     #[command(after_help = help::WHY)]
     Why(Why),

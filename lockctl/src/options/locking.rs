@@ -90,13 +90,32 @@ pub(crate) struct TicketOptions {
     /// With --transfer: release the lock if it is not claimed in this time, at most 1h
     #[arg(long, value_name = "TIME", value_parser = within, requires = "transfer", conflicts_with_all = NOT_PASSED)]
     pub(crate) within: Option<Duration>,
-    /// Take the lock with the ticket in this file
+    /// Take the lock with the ticket in this file. If the ticket is spent, wait for the lock as usual
+    #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["claim", "claim_env"])]
+    pub(crate) ticket: Option<PathBuf>,
+    /// Like --ticket, with the ticket in the environment variable of this name
+    #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
+    #[arg(conflicts_with_all = ["ticket", "claim", "claim_env"])]
+    pub(crate) ticket_env: Option<String>,
+    /// Like --ticket, but exit with status 76 if the ticket is spent
     #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["wait", "try_only"])]
     pub(crate) claim: Option<PathBuf>,
-    /// Take the lock with the ticket in the environment variable of this name
+    /// Like --claim, with the ticket in the environment variable of this name
     #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
     #[arg(conflicts_with_all = ["wait", "try_only", "claim"])]
     pub(crate) claim_env: Option<String>,
+}
+
+/// `lockctl cancel-ticket`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct CancelTicket {
+    /// File with the ticket
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// Read the ticket from the environment variable of this name
+    #[arg(long, value_name = "VARIABLE")]
+    pub(crate) env: Option<String>,
 }
 
 /// `lockctl acquire`.

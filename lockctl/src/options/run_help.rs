@@ -11,6 +11,7 @@ The command gets these variables:
                            several
   LOCK_SLOT                with --limit: the lowest number from 0 that no other
                            holder has, for example to choose a GPU or a port
+  LOCK_CLAIMED             with a ticket: 1 if it has obtained the lock, else 0
   LOCK_PERIOD              scheduled jobs: start of the period, in RFC 3339
 
 If the lease cannot be renewed, lockctl ends the command before another client
@@ -44,9 +45,10 @@ With --value, others see the text while the lock is held, for example the
 address of a leader.
 
 With --transfer, the lock stays taken after the command has succeeded. A later
-run on any host takes it over with --claim or --claim-env, ahead of all waiters
-and with a new token. A ticket works once. If the command fails, the lock is
-released. To cancel a transfer, claim the lock for the command 'true'.
+run on any host takes it over with --ticket, ahead of all waiters and with a new
+token. A ticket works once. After that, --ticket waits for the lock as usual,
+and --claim fails. If the command fails, the lock is released. To free a parked
+lock early, use 'lockctl cancel-ticket FILE'.
 
 With --limit, NAME is a semaphore, which is independent of the lock of that
 name. Clients get their permits in the order in which they asked. If their
@@ -86,7 +88,7 @@ Exit status: that of the command, 128 + N if signal N ended it, or
   71   an operation of this host failed
   75   the lock was in use for too long, or a run around this one holds it
   76   the command was ended: its lock was lost or about to be lost, or it ran
-       longer than --max-hold; or the ticket was already used or has expired
+       longer than --max-hold; or the ticket of --claim is spent
   77   the access rules of the cluster do not allow it
   78   the job was skipped because of a run with another schedule
   126  the command is not executable
@@ -106,5 +108,5 @@ Examples:
   lockctl run --once-per 1d --offset 12h report -- ./report.sh
   lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh
   lockctl run --transfer ticket --within 10m deploy/web -- ./build.sh
-  lockctl run --claim ticket deploy/web -- ./deploy.sh
+  lockctl run --ticket ticket deploy/web -- ./deploy.sh
   lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";

@@ -9,7 +9,7 @@ mod program;
 mod schedule;
 mod supervisor;
 mod terminal;
-mod tickets;
+pub(crate) mod tickets;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeSet;
@@ -58,6 +58,7 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
         request.limit = WaitLimit::Try;
     }
     request.ticket = ticket.as_ref();
+    request.must_claim = options.tickets.claim.is_some() || options.tickets.claim_env.is_some();
     request.outage_grace = options.outage_grace.unwrap_or(common.default_outage_grace);
     request.is_quiet = options.once.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
@@ -109,6 +110,7 @@ async fn run_locked(
     let mut environment = environment(&options.names, &tokens);
     environment.extend(slot.map(|slot| ("LOCK_SLOT", slot.to_string())));
     environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
+    environment.extend(request.ticket.map(|_| ("LOCK_CLAIMED", u8::from(held.is_claimed).to_string())));
     environment.push(nesting::variable(&held.client, request, common));
     let mut ending = Ending::default();
     let mut ended = run_command(options, request, &held, environment, &mut signals, &mut ending).await;

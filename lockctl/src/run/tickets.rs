@@ -4,45 +4,86 @@
 
 use std::ffi::OsStr;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use daemon::files::NewFile;
-use lock_client::{LockName, Ticket, TicketError, TransferError, input};
+use lock_client::{AcquireError, ClaimError, LockName, Ticket, TicketError, TransferError, input};
+use serde_json::json;
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::options::locking::TicketOptions;
+use crate::cluster::session::{close, connect};
+use crate::options::arguments::Common;
+use crate::options::locking::{CancelTicket, TicketOptions};
 use crate::output::failure::{Failure, exit};
+use crate::output::text::quoted;
+use crate::output::{print, print_json};
+use crate::process::on_main_thread;
 
+/// Lease of the session that cancels a ticket, and the longest wait for its answer.
+const CANCEL_LEASE: Duration = Duration::from_secs(15);
 /// Largest file with a ticket. The ticket for the longest name has about 400 bytes.
 const FILE_MAX_BYTES: u64 = 4096;
 
 /// Checks the options before a lock is taken or a ticket is used. Returns the ticket to claim.
 pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Option<Ticket>, Failure> {
-    let TicketOptions { transfer, claim, claim_env, .. } = options;
-    for argument in transfer.iter().chain(claim).map(OsStr::new).chain(claim_env.iter().map(OsStr::new)) {
-        if is_ticket(&argument.to_string_lossy()) {
-            return Err(Failure::usage(
-                "other users can see a ticket in the command line: name its file, or its variable without '$'",
-            ));
-        }
-        if names.len() > 1 {
-            return Err(Failure::usage("a ticket passes only one lock: write one name"));
-        }
+    let TicketOptions { transfer, ticket, ticket_env, claim, claim_env, .. } = options;
+    let (file, variable) = (ticket.as_ref().or(claim.as_ref()), ticket_env.as_ref().or(claim_env.as_ref()));
+    transfer.iter().try_for_each(refuse_ticket)?;
+    if names.len() > 1 && (transfer.is_some() || file.is_some() || variable.is_some()) {
+        return Err(Failure::usage("a ticket passes only one lock: write one name"));
     }
     transfer.as_deref().map(|path| new_file(path, names)).transpose().map_err(Failure::usage)?;
-    let (source, text) = match (claim, claim_env) {
-        (Some(path), _) => (format!("--claim {}", path.display()), input::read_text(path, FILE_MAX_BYTES)),
+    match read(file, variable)? {
+        Some((source, ticket)) if !names.contains(ticket.name()) => {
+            Err(Failure::usage(format!("{source}: the ticket is for another lock, '{}'", ticket.name())))
+        }
+        found => Ok(found.map(|(_, ticket)| ticket)),
+    }
+}
+
+/// Also returns a description of the ticket's source.
+fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(String, Ticket)>, Failure> {
+    let (source, text) = match (file, variable) {
+        (Some(path), _) => {
+            refuse_ticket(path)?;
+            (format!("the file {}", path.display()), input::read_text(path, FILE_MAX_BYTES))
+        }
         (None, Some(name)) => {
+            refuse_ticket(name)?;
             let text = input::variable(name).map(|value| value.to_string_lossy().into_owned());
             (format!("the variable {name}"), text.ok_or_else(|| "it is empty or not exported".to_owned()))
         }
         (None, None) => return Ok(None),
     };
     match text.and_then(|text| text.parse::<Ticket>().map_err(|error| error.to_string())) {
-        Ok(ticket) if names.contains(ticket.name()) => Ok(Some(ticket)),
-        Ok(ticket) => Err(Failure::usage(format!("{source}: the ticket is for another lock, '{}'", ticket.name()))),
+        Ok(ticket) => Ok(Some((source, ticket))),
         Err(problem) => Err(Failure::usage(format!("{source}: {problem}"))),
     }
+}
+
+/// `lockctl cancel-ticket`. A spent ticket is no failure, because its lock is not parked either.
+pub(crate) fn cancel(options: &CancelTicket, common: &Common) -> Result<u8, Failure> {
+    let (_, ticket) = read(options.file.as_ref(), options.env.as_ref())?.expect("the parser requires one of them");
+    on_main_thread(async {
+        let client = connect(common, CANCEL_LEASE, common.connect_timeout()).await?;
+        let claimed = client.claim_timeout(&ticket, CANCEL_LEASE).await.map(drop);
+        close(&client).await;
+        let name = ticket.name().as_str();
+        match claimed {
+            Ok(()) | Err(ClaimError::Spent) if common.json => {
+                print_json(&json!({ "name": name, "cancelled": claimed.is_ok() }))?;
+            }
+            Ok(()) => print(&format!("freed {}\n", quoted(name)))?,
+            Err(ClaimError::Spent) => print("the ticket was already used or has expired\n")?,
+            Err(ClaimError::Acquire(error @ AcquireError::Timeout { .. })) => {
+                return Err(Failure::new(exit::UNAVAILABLE, error.to_string()));
+            }
+            Err(ClaimError::Acquire(error)) => return Err(error.into()),
+            Err(error) => return Err(Failure::usage(error)),
+        }
+        Ok(exit::OK)
+    })
 }
 
 /// Parks the lock and writes its ticket, if the options ask for that.
@@ -84,6 +125,11 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
     NewFile::new(path, 0o600).map_err(|error| refused(&error.to_string()))
 }
 
-fn is_ticket(text: &str) -> bool {
-    matches!(text.parse::<Ticket>(), Ok(_) | Err(TicketError::Damaged))
+fn refuse_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
+    match argument.as_ref().to_string_lossy().parse::<Ticket>() {
+        Ok(_) | Err(TicketError::Damaged) => Err(Failure::usage(
+            "other users can see a ticket in the command line: name its file, or its variable without '$'",
+        )),
+        Err(_) => Ok(()),
+    }
 }

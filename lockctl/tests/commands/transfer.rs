@@ -101,3 +101,16 @@ fn an_operator_sees_the_sender_and_the_deadline_and_ends_a_parked_lock() {
     let is_recorded = |line: &str| line.contains("held, forced") && line.contains("parked for 10m by build");
     until("the history has it", || server.text(&["history", "a"]).lines().any(is_recorded));
 }
+
+#[test]
+fn a_spent_ticket_waits_for_the_lock_and_a_cancelled_one_frees_it() {
+    let (server, _client) = Server::serving();
+    let run = "lockctl run --ticket ticket --try a -- sh -c 'echo claimed $LOCK_CLAIMED'";
+    assert_eq!(shell(&server, &format!("{PARK}; {run}; {run}"), 0), "claimed 1\nclaimed 0\n");
+    shell(&server, &format!("mv ticket old; {PARK}; lockctl run --ticket old --wait 1s a -- true"), 75);
+    assert!(shell(&server, "lockctl cancel-ticket old", 0).contains("already used"));
+    assert!(shell(&server, "T=$(cat ticket) lockctl --json cancel-ticket --env T", 0).contains("true"));
+    assert_eq!(shell(&server, run, 0), "claimed 0\n");
+    assert!(shell(&server, "lockctl cancel-ticket $(cat ticket)", 2).contains("command line"));
+    assert!(shell(&server, "lockctl run --ticket ticket b -- true", 2).contains("another lock"));
+}

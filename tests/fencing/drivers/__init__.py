@@ -9,6 +9,7 @@ unsafe and other. An error leaves the block, so its answer is that of the fenced
 
     reset             Replace the connection or session.
     lock NAME         Acquire a lock exclusively.
+    strict NAME       Like `lock`, with a strict client.
     unlock            Release it, and ignore a loss.
     begin [LEVEL]     Make the fenced call, and answer from inside its block.
     read, write N     Use the balance of account 7, through an ORM's entity if possible.

@@ -13,6 +13,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "pgx": ("postgresql",),
     "pgxpool": ("postgresql",),
     "gorm": ALL,
+    "sqlx": ALL,
 }
 
 

@@ -18,6 +18,11 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "better_sqlite3": ("sqlite",),
     "knex": ALL,
     "drizzle": ALL,
+    "kysely": ("postgresql", "mysql"),
+    "postgres_js": ("postgresql",),
+    "prisma": ("postgresql", "mysql"),
+    "sequelize": ("postgresql", "mysql"),
+    "typeorm": ("postgresql", "mysql"),
 }
 APPLICATIONS = ("express",)
 
@@ -46,7 +51,21 @@ def build() -> Path:
     return tests
 
 
+@functools.cache
+def generate_prisma_clients() -> None:
+    schema = (build() / "schema.prisma").read_text()
+    # Only migrations need the engine, which the program would download.
+    variables = {"PRISMA_SCHEMA_ENGINE_BINARY": find("true"), "CHECKPOINT_DISABLE": "1"}
+    for provider in ("postgresql", "mysql"):
+        own = build() / f"{provider}.prisma"
+        own.write_text(schema.replace("postgresql", provider))
+        generate = ["node_modules/.bin/prisma", "generate", f"--schema={own}"]
+        subprocess.run(generate, cwd=build(), env=os.environ | variables, check=True)
+
+
 def command(adapter: str) -> list[str]:
+    if adapter == "prisma":
+        generate_prisma_clients()
     return [find("node"), str(build() / "driver.mjs"), adapter]
 
 

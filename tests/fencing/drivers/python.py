@@ -16,6 +16,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "sqlalchemy": ALL,
     "sqlalchemy_core": ALL,
     "sqlalchemy_async": ("postgresql", "sqlite"),
+    "tortoise_async": ALL,
 }
 APPLICATIONS = ("django", "fastapi")
 

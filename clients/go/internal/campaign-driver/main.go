@@ -165,6 +165,11 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 		return d.transfer(id, milliseconds(arguments[0]))
 	case "claim":
 		return d.claim(id, strings.Join(arguments, ""))
+	case "ticket":
+		return d.acquireWithTicket(id, arguments[0], milliseconds(arguments[1]), arguments[2])
+	case "cancel":
+		isFreed, err := d.client.CancelTicket(context.Background(), arguments[0])
+		return fmt.Sprint("cancelled ", isFreed), err
 	case "once":
 		return d.runOnce(arguments[0], milliseconds(arguments[1]))
 	case "use":

@@ -39,3 +39,20 @@ func (d *driver) claim(id, digits string) (string, error) {
 	d.held.Store(id, guard)
 	return fmt.Sprint("granted ", guard.Token()), nil
 }
+
+func (d *driver) acquireWithTicket(id, name string, timeout time.Duration, ticket string) (string, error) {
+	ctx, acquire := context.Background(), d.client.Acquire
+	if timeout == 0 {
+		acquire = d.client.TryAcquire
+	} else if timeout > 0 {
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		ctx = limited
+	}
+	guard, err := acquire(ctx, name, append(d.options(), plumeria.Ticket(ticket))...)
+	if err != nil {
+		return "", err
+	}
+	d.held.Store(id, guard)
+	return fmt.Sprint("granted ", guard.Token(), " ", guard.IsClaimed()), nil
+}

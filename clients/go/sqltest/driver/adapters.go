@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"net/url"
@@ -13,9 +14,11 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 	"example.org/plumeria/clients/go/gormfence"
 	"example.org/plumeria/clients/go/pgxfence"
+	"example.org/plumeria/clients/go/sqlxfence"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jmoiron/sqlx"
 	"gorm.io/driver/mysql"
 	"gorm.io/driver/postgres"
 	"gorm.io/driver/sqlite"
@@ -55,6 +58,9 @@ func connect(adapter string) (handle, func()) {
 	case "pgxpool":
 		pool := must(pgxpool.New(ctx, source))
 		return pgxHandle{pool, pool}, pool.Close
+	case "sqlx":
+		db := must(sqlx.Open(driver, source))
+		return sqlxHandle{sqlHandle{db, dialect}}, func() { db.Close() }
 	case "gorm":
 		db := must(gorm.Open(open(source), &gorm.Config{PrepareStmt: canPrepare, Logger: logger.Discard}))
 		return gormHandle{db}, func() { must(db.DB()).Close() }
@@ -85,9 +91,9 @@ func (h sqlHandle) exec(statement string) error {
 
 func (h sqlHandle) finish(commits bool) error {
 	if commits {
-		return h.db.(*sql.Tx).Commit()
+		return h.db.(driver.Tx).Commit()
 	}
-	return h.db.(*sql.Tx).Rollback()
+	return h.db.(driver.Tx).Rollback()
 }
 
 func (h sqlHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
@@ -95,6 +101,20 @@ func (h sqlHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
 func (h sqlHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
 	return plumeria.SQL(h.db.(*sql.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sql.Tx) error {
 		return block(sqlHandle{tx, h.dialect})
+	})
+}
+
+type sqlxHandle struct{ sqlHandle }
+
+func (h sqlxHandle) write(balance string) error {
+	values := map[string]any{"balance": must(strconv.Atoi(balance))}
+	_, err := sqlx.NamedExec(h.db.(sqlx.Ext), fmt.Sprintf(writeBalance, ":balance"), values)
+	return err
+}
+
+func (h sqlxHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
+	return sqlxfence.New(h.db.(*sqlx.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sqlx.Tx) error {
+		return block(sqlxHandle{sqlHandle{tx, h.dialect}})
 	})
 }
 

@@ -39,6 +39,8 @@ func must[T any](value T, err error) T {
 func main() {
 	client := must(plumeria.Connect(context.Background(), plumeria.Config{}))
 	defer client.Close()
+	strict := must(plumeria.Connect(context.Background(), plumeria.Config{Strict: true}))
+	defer strict.Close()
 	var guard *plumeria.Guard
 	var root, current handle
 	disconnect := func() {}
@@ -55,6 +57,8 @@ func main() {
 			current = root
 		case "lock":
 			guard, err = client.Acquire(ctx, argument)
+		case "strict":
+			guard, err = strict.Acquire(ctx, argument)
 		case "unlock":
 			if guard != nil {
 				_ = guard.Release()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use plumeria::sql::{Fenceable, create_table, create_table_in, fenced};
+use plumeria::sql::{Adapter, Fenceable, create_table, create_table_in, fenced, fenced_by};
 use plumeria::testing::Cluster;
 use plumeria::{Client, ErrorKind, Lock, LockSet, Semaphore};
 use sqlx::{Executor, PgPool, Row};
@@ -13,6 +13,7 @@ pub(crate) async fn run(client: Client, pool: PgPool) -> Result<(), Failure> {
     pool.execute("CREATE TABLE orders AS SELECT 42 AS id, 0 AS items").await?;
     the_sample_of_the_guide_changes_the_row(&client, pool.clone()).await?;
     a_nested_call_is_refused(&client, &pool).await?;
+    an_adapter_without_a_transaction_is_refused_before_its_block(&client, &pool).await?;
     sets_readers_and_permits_have_their_own_rows(&client, &pool).await?;
     a_lock_that_is_lost_during_the_wait_for_its_row_is_refused(&pool).await?;
     an_outage_delays_a_transaction_and_no_wait_is_inside_it(&pool).await?;
@@ -40,6 +41,39 @@ async fn a_nested_call_is_refused(client: &Client, pool: &PgPool) -> Result<(), 
     let guard = client.lock("nested").await?;
     let error = fenced(pool, &guard, async |_| pass(&pool.clone(), &guard).await).await.expect_err("it is nested");
     assert!(error.to_string().contains("outermost"), "{error}");
+    Ok(())
+}
+
+struct Autocommit(PgPool);
+
+impl Adapter for Autocommit {
+    type Transaction = ();
+    type Error = sqlx::Error;
+
+    async fn begin(&self) -> sqlx::Result<()> {
+        Ok(())
+    }
+
+    async fn value(&self, (): &mut (), statement: String) -> sqlx::Result<Option<String>> {
+        self.0.fetch_one(sqlx::AssertSqlSafe(statement)).await?.try_get(0)
+    }
+
+    async fn commit(&self, (): ()) -> sqlx::Result<()> {
+        Ok(())
+    }
+
+    fn sqlstate(_: &sqlx::Error) -> Option<String> {
+        None
+    }
+}
+
+async fn an_adapter_without_a_transaction_is_refused_before_its_block(
+    client: &Client,
+    pool: &PgPool,
+) -> Result<(), Failure> {
+    let guard = client.lock("wrong").await?;
+    let outcome = fenced_by(&Autocommit(pool.clone()), &guard, async |()| Err::<(), Failure>("it ran".into())).await;
+    assert!(outcome.is_err_and(|error| error.to_string().contains("outside a transaction")));
     Ok(())
 }
 

@@ -27,11 +27,13 @@ async fn main() -> Result<(), Failure> {
         // A spawned future must be Send, like the handler of a web server.
         return tokio::spawn(checks::run(client, pool)).await?;
     }
+    let strict = Client::builder().strict(true).build()?;
     while let Some((verb, argument)) = next_line().await {
         let step = async {
             match verb.as_str() {
                 "reset" => pool = connect()?,
                 "lock" => guard = Some(client.lock(argument.as_str()).await?),
+                "strict" => guard = Some(strict.lock(argument.as_str()).await?),
                 "unlock" => guard = None,
                 "begin" => block(&pool, guard.as_ref().ok_or("no lock")?, &argument).await?,
                 "enclose" => return Ok("unsupported".to_owned()),

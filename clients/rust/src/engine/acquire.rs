@@ -4,10 +4,11 @@ use std::pin::pin;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use lock_client::cores::{after_losses, end_grant};
+use futures::future::OptionFuture;
+use lock_client::cores::{after_losses, end_grant, keep_claiming};
 use lock_client::{
-    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, TRANSFER_MAX,
-    Ticket, WatchedLock,
+    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
+    WatchedLock,
 };
 
 use super::guard::Guard;
@@ -32,19 +33,30 @@ impl Sessions {
     }
 
     /// Acquires the locks, ordered by name. If the session is lost meanwhile, the wait goes on in
-    /// a new session. Dropping the future leaves the queue.
+    /// a new session. Dropping the future leaves the queue. With a ticket, a claim runs beside the wait.
     ///
     /// # Errors
     /// The kind is `Timeout` if the wait has ended, and after a try only if a lock is in use.
-    pub async fn acquire(&self, request: &Request, purpose: Purpose, patience: Patience) -> Result<Vec<Held>, Error> {
+    pub async fn acquire(
+        &self,
+        request: &Request,
+        ticket: Option<&Ticket>,
+        purpose: Purpose,
+        mut patience: Patience,
+    ) -> Result<Vec<Held>, Error> {
+        if let Some(ticket) = ticket {
+            request.check_ticket(ticket)?;
+            patience = patience.with_ticket();
+        }
         let (Patience { wait, started, grace, .. }, warning) = (patience, &Once::new());
         let attempt = |session: Arc<Session>| async move {
             if purpose == Purpose::MaybeNestedBlock {
                 self.after_lost_blocks_or_lease(&session, request, wait, started, warning).await?;
             }
             loop {
-                let acquire = pin!(locks(session.caching(request.cache), &request.locks, wait, started));
-                let guards = if purpose == Purpose::Block {
+                let client = session.caching(request.cache);
+                let acquire = pin!(claim_or(client, ticket, locks(client, &request.locks, wait, started)));
+                let (guards, is_claimed) = if purpose == Purpose::Block {
                     self.after_lost_blocks(&request.locks, wait, started, warning).await?;
                     // A block that is ahead in the queue can lose the lock during this wait.
                     let warn = || drop(self.warn_if_excluded(&request.locks, warning));
@@ -55,7 +67,7 @@ impl Sessions {
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
                 let held =
                     guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold, grace));
-                let held = held.collect::<Result<Vec<_>, _>>()?;
+                let held = held.map(|held| held.map(|held| held.claimed(is_claimed))).collect::<Result<Vec<_>, _>>()?;
                 let is_kept = || held.iter().all(|held| held.keep_for_block(|block| !block.is_lost()));
                 let may_begin = match purpose {
                     Purpose::Guard => true,
@@ -77,14 +89,13 @@ impl Sessions {
     pub async fn claim(
         &self,
         ticket: &Ticket,
+        cache: Option<bool>,
         max_hold: Option<Duration>,
         purpose: Purpose,
         patience: Patience,
     ) -> Result<Held, Error> {
-        let Patience { wait, started, grace, search } = patience;
-        // The time of a parked lock stands still during an outage.
-        let search = if wait == Wait::Unlimited { search.max(TRANSFER_MAX) } else { search };
-        let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache: None, max_hold };
+        let Patience { wait, started, grace, .. } = patience;
+        let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
             match purpose {
@@ -94,7 +105,7 @@ impl Sessions {
                 }
                 Purpose::Guard | Purpose::NestedBlock => {}
             }
-            let client = session.caching(None);
+            let client = session.caching(cache);
             let claimed = match wait {
                 Wait::Unlimited => client.claim(ticket).await,
                 Wait::AtMost(limit) => client.claim_timeout(ticket, limit.saturating_sub(started.elapsed())).await,
@@ -106,13 +117,28 @@ impl Sessions {
                 ClaimError::Acquire(error) => wait.error(error),
                 error => error.into(),
             })?;
-            self.hold(Guard::Lock(guard), &session, max_hold, grace)
+            Ok(self.hold(Guard::Lock(guard), &session, max_hold, grace)?.claimed(true))
         };
-        let held =
-            self.call_within(Patience { search, ..patience }, attempt).await.map_err(|error| request.named(error))?;
+        let held = self.call_within(patience.with_ticket(), attempt).await.map_err(|error| request.named(error))?;
         // Unlike an acquire, a claim cannot start again if it has lost the lock already.
         let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| !block.is_lost());
         if may_begin { Ok(held) } else { Err(held.loss()) }
+    }
+
+    /// Frees a parked lock. Returns false if the ticket is spent.
+    ///
+    /// # Errors
+    /// Like a claim with a timeout of 0.
+    pub async fn cancel_ticket(&self, ticket: &Ticket) -> Result<bool, Error> {
+        let patience = Patience::new(Wait::Try, Duration::ZERO);
+        let held = match self.claim(ticket, Some(false), None, Purpose::Guard, patience).await {
+            Err(error) if error.is_spent() => return Ok(false),
+            held => held?,
+        };
+        // A loss has freed the lock, too.
+        held.release().ok();
+        held.sent().await;
+        Ok(true)
     }
 
     /// The wait of a [`Purpose::MaybeNestedBlock`].
@@ -188,6 +214,21 @@ impl Sessions {
 /// Whether the lease ran out after the grant, and before the use got its grace. The caller then acquires again.
 fn has_missed_grace(held: &Held) -> bool {
     held.has_grace() && held.is_lost() && held.loss().loss() == Some(Loss::LeaseEnded)
+}
+
+/// Also returns whether the ticket has obtained the lock. Only `acquire` limits the wait.
+async fn claim_or(
+    client: &LockClient,
+    ticket: Option<&Ticket>,
+    acquire: impl Future<Output = Result<Option<Vec<LockGuard>>, Error>>,
+) -> Result<(Option<Vec<LockGuard>>, bool), Error> {
+    // The box keeps the future small for an acquire without a ticket.
+    let claim = OptionFuture::from(ticket.map(|ticket| Box::pin(keep_claiming(client, ticket))));
+    tokio::select! {
+        biased;
+        Some(claimed) = claim => Ok((Some(vec![claimed?]), true)),
+        guards = acquire => Ok((guards?, false)),
+    }
 }
 
 /// Returns `None` if a try found a lock in use.

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PermitError};
+use lock_client::{
+    AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PermitError, TRANSFER_MAX, Ticket,
+};
 
 use super::settings::DURATION_MAX;
 use super::{Error, ErrorKind};
@@ -42,6 +44,20 @@ impl Request {
         }
     }
 
+    /// Checks that a ticket belongs to the only lock.
+    ///
+    /// # Errors
+    /// It does not, or the lock is shared.
+    #[doc(hidden)]
+    pub fn check_ticket(&self, ticket: &Ticket) -> Result<(), Error> {
+        let problem = match self.locks.as_slice() {
+            [(name, Mode::Exclusive)] if name == ticket.name() => return Ok(()),
+            [(_, Mode::Exclusive)] => format!("the ticket is for another lock, '{}'", ticket.name()),
+            _ => "a ticket needs an exclusive lock".to_owned(),
+        };
+        Err(self.named(Error::invalid(problem)))
+    }
+
     /// Begins the message of an error with the names of the locks.
     pub(crate) fn named(&self, error: Error) -> Error {
         match self.locks.split_first() {
@@ -77,6 +93,11 @@ impl Patience {
     /// The patience of a call that begins now. Check the grace with [`outage_grace`] first.
     pub fn new(wait: Wait, grace: Duration) -> Self {
         Patience { wait, started: Instant::now(), grace, search: grace }
+    }
+
+    /// The time of a parked lock stands still during an outage, so a call without a timeout searches longer.
+    pub(super) fn with_ticket(self) -> Self {
+        if self.wait == Wait::Unlimited { Patience { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
     }
 }
 

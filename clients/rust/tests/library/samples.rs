@@ -47,11 +47,8 @@ async fn transfer(client: &Client) -> Result<(), Error> {
     let ticket = guard.transfer(Duration::from_secs(600)).await?;
 
     // In the worker:
-    match client.claim(&ticket).await {
-        Ok(guard) => ship(guard.token()).await,
-        Err(error) if error.is_spent() => println!("the job is a duplicate, or too late"),
-        Err(error) => return Err(error),
-    }
+    let request = plumeria::Lock::new("orders/42").ticket(&ticket);
+    client.with_lock(request, async |guard| ship(guard.token()).await).await?;
     Ok(())
 }
 
@@ -136,7 +133,7 @@ async fn follower(client: &Client) -> Result<(), Error> {
 
 fn test_cluster() -> Result<(), Error> {
     let cluster = plumeria::testing::Cluster::start(3)?;
-    let client = cluster.builder().build_blocking()?;
+    let client = cluster.builder().strict(true).build_blocking()?;
     let guard = client.lock("orders/42")?;
     cluster.stop_member(1)?;
     assert!(guard.is_valid());

@@ -62,6 +62,8 @@ pub(crate) struct Clerk<L> {
     endpoint: Endpoint,
     /// Revision of the server. The shell sets it before that server attaches sessions.
     pub(crate) revision: u32,
+    /// Whether the server is still the one that has opened the first session.
+    is_opener: bool,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
     /// Last measured round trip to a server.
@@ -85,6 +87,7 @@ impl<L: SharedSession> Clerk<L> {
             route,
             endpoint,
             revision: wire::REVISION,
+            is_opener: true,
             view: None,
             round_trip: Duration::ZERO,
             crowd: Crowd::default(),
@@ -256,11 +259,13 @@ impl<L: SharedSession> Clerk<L> {
         }
         let until_ns = |connection: &Connection| {
             let timeout = self.route.dial_timeout(lease) + self.round_trip * DIAL_ROUND_TRIPS + spread;
-            now_ns.saturating_add(nanoseconds(if connection.is_primary() {
-                timeout.max(SUBMIT_TIMEOUT)
-            } else {
-                timeout
-            }))
+            let least = match connection.is_primary() {
+                true => SUBMIT_TIMEOUT,
+                // No spread is known yet, and a new dial could wait behind a crowd for the whole lease.
+                false if self.is_opener => self.crowd.welcome_timeout(lease),
+                false => Duration::ZERO,
+            };
+            now_ns.saturating_add(nanoseconds(timeout.max(least)))
         };
         if let Some(sessions) = connection.next_attach(now_ns, until_ns) {
             let proof = |&session| self.sessions.get(session).map(|entry| SessionProof { session, nonce: entry.nonce });
@@ -437,6 +442,7 @@ impl<L: SharedSession> Clerk<L> {
         let (answer, cause) = (departure.answer.clone(), departure.cause);
         let connection = self.connection.take().filter(Connection::is_primary);
         let successor = connection.as_ref().and_then(|connection| connection.view_check.successor_of(&self.endpoint));
+        self.is_opener = false;
         self.crowd.on_departure();
         let is_crowd = self.crowd.keeps_spare();
         // Another address may lead to another member next time.

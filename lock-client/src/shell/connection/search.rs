@@ -83,9 +83,7 @@ impl Search {
                         continue;
                     }
                     route.on_success();
-                    // A primary that took long to reach may be slow to attach the session, too. The clerk
-                    // measures the round trip after that.
-                    route.on_dialled(self.started.elapsed());
+                    route.on_dialled(dial_time);
                     return Ok(((session, nonce), connected));
                 }
                 OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),

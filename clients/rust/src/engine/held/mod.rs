@@ -28,6 +28,7 @@ pub struct Held {
     /// End of the maximum hold.
     deadline: Option<Instant>,
     has_grace: bool,
+    is_claimed: bool,
     state: ProcessLocal<Arc<Mutex<State>>>,
 }
 
@@ -75,7 +76,18 @@ impl Held {
         let guard = Ok(Arc::new(guard));
         let state = State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
-        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, state }
+        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, is_claimed: false, state }
+    }
+
+    pub(super) fn claimed(mut self, is_claimed: bool) -> Self {
+        self.is_claimed = is_claimed;
+        self
+    }
+
+    /// Whether a ticket has obtained the grant.
+    #[doc(hidden)]
+    pub fn is_claimed(&self) -> bool {
+        self.is_claimed
     }
 
     /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).

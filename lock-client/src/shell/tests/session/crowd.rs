@@ -140,3 +140,19 @@ fn a_client_stays_with_a_primary_that_is_too_busy_for_a_renewal() {
         assert_eq!(script.stamps().len(), 2);
     });
 }
+
+#[test]
+fn l32_a_new_session_waits_for_half_of_its_lease_before_it_leaves_the_server_that_has_opened_it() {
+    let run = || {
+        let mut script = Script::unattached(LIMITS, true, 15_000);
+        script.run(7_400);
+        assert!(!script.has_left_server());
+        script.run(200);
+        assert!(script.has_left_server());
+        script.effects.clear();
+        script.event(ClerkEvent::Connected);
+        script.run(1_100);
+        assert!(script.has_left_server(), "another server may not be the primary");
+    };
+    shuttle::check_random(run, 1);
+}

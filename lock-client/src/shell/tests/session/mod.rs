@@ -76,6 +76,12 @@ impl Script {
     }
 
     fn with_lease(limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
+        let mut script = Script::unattached(limits, flushes, lease_ms);
+        script.attach();
+        script
+    }
+
+    fn unattached(limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
         let now = Clocks { boot_ns: 100_000 * MS, real_ns: 0 };
         let opened = Opened { session: SESSION, lease_ms };
         let session = Session::opened(opened, now).expect("a lease that the protocol allows");
@@ -90,7 +96,6 @@ impl Script {
             errors: BTreeMap::new(),
         };
         script.settle();
-        script.attach();
         script
     }
 

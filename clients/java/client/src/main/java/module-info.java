@@ -7,4 +7,6 @@ module org.example.plumeria {
     requires transitive java.sql;
 
     exports org.example.plumeria;
+
+    uses org.example.plumeria.TransactionProbe;
 }

@@ -7,9 +7,15 @@ import org.example.plumeria.Plumeria;
 import org.example.plumeria.spring.FencedTransactions;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.dao.DataAccessException;
 import org.springframework.dao.RecoverableDataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.TransactionTimedOutException;
+import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
@@ -22,8 +28,15 @@ class Bank {
     private final FencedTransactions fenced;
     private final EntityManager entities;
     private final JdbcTemplate jdbc;
+    private final TransactionTemplate plain;
 
-    Bank(Plumeria client, FencedTransactions fenced, EntityManager entities, JdbcTemplate jdbc) {
+    Bank(
+            Plumeria client,
+            FencedTransactions fenced,
+            EntityManager entities,
+            JdbcTemplate jdbc,
+            TransactionTemplate plain) {
+        this.plain = plain;
         this.client = client;
         this.fenced = fenced;
         this.entities = entities;
@@ -93,15 +106,54 @@ class Bank {
         }
     }
 
-    /** Merges an entity from before the lock, or changes it before a fenced transaction, in it, or in a second one. */
+    /** Changes an entity of the first block in later ones, and saves it between them. */
+    @PostMapping("/progress")
+    void progress() throws InterruptedException {
+        try (var guard = client.acquire("accounts/7")) {
+            Account progress = entities.find(Account.class, 8);
+            for (int step = 0; step < 3; step++) {
+                fenced.run(guard, () -> entities.find(Account.class, 7).balance += 1);
+                progress.balance += 1;
+                plain.executeWithoutResult(status -> entities.merge(progress));
+            }
+        }
+    }
+
+    /** Runs two fenced transactions after the commit of another one, as a transactional event listener does. */
+    @PostMapping("/listener")
+    void listen() throws InterruptedException {
+        try (var guard = client.acquire("accounts/7")) {
+            Runnable increment = () -> fenced.run(guard, () -> entities.find(Account.class, 7).balance += 1);
+            plain.executeWithoutResult(status ->
+                    TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                        @Override
+                        public void afterCompletion(int outcome) {
+                            increment.run();
+                            increment.run();
+                        }
+                    }));
+        }
+    }
+
+    /** Waits for the row of the fence, which the test has locked. */
+    @PostMapping("/timeout")
+    String timeout() throws InterruptedException {
+        var definition = new DefaultTransactionDefinition();
+        definition.setTimeout(1);
+        try (var guard = client.acquire("accounts/7")) {
+            new FencedTransactions(plain.getTransactionManager(), definition).run(guard, () -> {});
+            return "committed";
+        } catch (DataAccessException | TransactionTimedOutException e) {
+            return "timed out";
+        }
+    }
+
+    /** Merges an entity from before the lock, or changes it before a fenced transaction or in it. */
     @PostMapping("/mistakes/{when}")
     String mistake(@PathVariable String when) throws InterruptedException {
         Account early = entities.find(Account.class, 7);
         early.balance += when.equals("before") ? 1 : 0;
         try (var guard = client.acquire("accounts/7")) {
-            if (when.equals("second")) {
-                fenced.run(guard, () -> {});
-            }
             fenced.run(guard, () -> {
                 if (when.equals("merge")) {
                     entities.merge(early);

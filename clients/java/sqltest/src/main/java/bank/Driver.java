@@ -26,6 +26,7 @@ final class Driver {
             "serializable", Connection.TRANSACTION_SERIALIZABLE);
 
     private final Plumeria client;
+    private final Plumeria strict = Plumeria.builder().strict(true).build();
     private final Adapter adapter;
     private Guard guard;
 
@@ -93,6 +94,7 @@ final class Driver {
         switch (verb) {
             case "reset" -> adapter.reset();
             case "lock" -> guard = client.acquire(argument);
+            case "strict" -> guard = strict.acquire(argument);
             case "enclose" -> adapter.enclose();
             case "begin" -> adapter.fenced(guard, LEVELS.getOrDefault(argument, -1), this::block);
             case "commit", "rollback" -> adapter.finish(verb.equals("commit"));

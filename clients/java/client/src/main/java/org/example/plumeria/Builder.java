@@ -36,6 +36,7 @@ public final class Builder {
     private @Nullable String tlsCluster;
     private @Nullable RevokeHook onRevoke;
     private Runnable onSessionLost = () -> {};
+    private boolean isStrict;
     /** Tests replace it. */
     LongSupplier timeOfDayMs = System::currentTimeMillis;
 
@@ -186,6 +187,18 @@ public final class Builder {
         return this;
     }
 
+    /**
+     * For tests: turns two warnings into a {@link FenceException}. One is for a fenced block that has not used its
+     * transaction. The other is for a release before the commit of a transaction of Spring, which then rolls back.
+     *
+     * @param strict false by default
+     * @return this builder
+     */
+    public Builder strict(boolean strict) {
+        isStrict = strict;
+        return this;
+    }
+
     /** {@return a client that connects at its first use} */
     public Plumeria build() {
         Caching chosen = caching != null ? caching : onRevoke != null ? Caching.EXPLICIT : Caching.HOT;
@@ -203,6 +216,7 @@ public final class Builder {
                 tlsSettings(),
                 onRevoke,
                 onSessionLost,
+                isStrict,
                 timeOfDayMs));
     }
 

@@ -10,19 +10,28 @@ import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A local user with a ticket. It is not among the lock's waiters, and starts only with a grant that the cluster has
- * made for its secret (C13).
+ * A local user with a ticket. It gets a grant that the cluster has made for its secret, ahead of all waiters (C13). If
+ * it {@link #waits}, it is also among the lock's waiters, and repeats a refused claim as often as a renewal.
  */
 final class Claim extends LockWaiter implements Outbox.Handler {
     /** Longest time for which a lock can be parked. */
     private static final long PATIENCE = 3600 * Clerk.SECOND;
 
     private final Ticket ticket;
+    private final boolean waits;
     private @Nullable Grant own;
+    private @Nullable Timer repetition;
 
-    Claim(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold, Ticket ticket) {
+    Claim(
+            Clerk clerk,
+            SortedMap<String, Mode> modes,
+            Caching caching,
+            @Nullable Duration maxHold,
+            Ticket ticket,
+            boolean waits) {
         super(clerk, modes, caching, maxHold);
         this.ticket = ticket;
+        this.waits = waits;
     }
 
     @Override
@@ -32,18 +41,53 @@ final class Claim extends LockWaiter implements Outbox.Handler {
 
     @Override
     void enqueue() {
-        blocksCaller = false; // It never waits for a user of the lock.
-        LocalLock lock = clerk.lock(name);
         locks.clear();
-        locks.add(lock);
-        clerk.claims.computeIfAbsent(lock, unused -> new ArrayList<>()).add(this);
-        clerk.touch(lock);
-        clerk.blocks.excludeIfNeeded(this);
+        locks.add(clerk.lock(name));
+        beginClaim();
+        if (waits) {
+            super.enqueue();
+        } else {
+            blocksCaller = false; // It never waits for a user of the lock.
+            clerk.blocks.excludeIfNeeded(this);
+        }
+    }
+
+    private void beginClaim() {
+        repetition = null;
+        clerk.claims.computeIfAbsent(locks.get(0), unused -> new ArrayList<>()).add(this);
+        clerk.touch(locks.get(0));
+    }
+
+    @Override
+    boolean hasClaimed() {
+        return own == locks.get(0).grant;
     }
 
     @Override
     void leave() {
         super.leave();
+        endClaim();
+    }
+
+    private void onSpent() {
+        if (!waits) {
+            fail(new TicketSpentException(name));
+        } else if (locks.get(0).waiters.contains(this)) {
+            endClaim();
+            // A timer that is due can run after its cancellation.
+            repetition = clerk.after(clerk.pace.renewalInterval(true, false), () -> {
+                if (repetition != null) {
+                    beginClaim();
+                }
+            });
+        }
+    }
+
+    private void endClaim() {
+        if (repetition != null) {
+            repetition.cancel();
+            repetition = null;
+        }
         clerk.claims.computeIfPresent(locks.get(0), (lock, all) -> all.remove(this) && all.isEmpty() ? null : all);
     }
 
@@ -57,7 +101,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
             if (lock.grant == own) {
                 tryStart();
             } else {
-                fail(new TicketSpentException(name));
+                onSpent();
             }
         }
     }
@@ -93,7 +137,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
             // A release confirms the end of the forced grant. The claim is then sent again.
             case ALREADY_HELD -> lock.onForced(outcome.token());
             case DENIED, LIMIT_REACHED -> fail(RefusedException.of(name, outcome));
-            default -> fail(new TicketSpentException(name));
+            default -> onSpent();
         }
     }
 }

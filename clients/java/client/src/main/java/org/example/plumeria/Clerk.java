@@ -67,6 +67,7 @@ final class Clerk {
     final Queries queries = new Queries(this);
     final Cache cache = new Cache(this);
     final Blocks blocks = new Blocks(this);
+    final Mistakes mistakes = new Mistakes(this);
     final Hooks hooks;
     final Pace pace;
     final Keeper keeper;

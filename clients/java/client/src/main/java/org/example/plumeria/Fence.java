@@ -199,7 +199,7 @@ public final class Fence {
 
     /**
      * For the adapter of a transaction manager: waits while the hold is suspended, and then runs the transaction. It
-     * does both again if {@link #within} has found the hold suspended before its work.
+     * does both again if {@link #within} has found the hold suspended, or has met a conflict, before its work.
      *
      * @param <T> type of the result
      * @param hold a guard, a permit, or the argument of a revoke hook
@@ -229,12 +229,15 @@ public final class Fence {
         FenceConnection db = inTransaction(connection, hold);
         String mark = FenceAttempts.present(db, hold);
         db.mark();
+        Mistakes mistakes = hold.state.clerk.mistakes;
+        long idle = mistakes.beforeBlock(db);
         FenceAttempts.onWorkBegins();
         try {
             T result = work.call(connection);
             if (!db.hasMark(mark)) {
                 throw new FenceException(hold.name(), ENDED);
             }
+            mistakes.afterBlock(db, hold.name(), idle);
             return result;
         } catch (SQLException | RuntimeException e) {
             Throwable cause = e;
@@ -261,7 +264,8 @@ public final class Fence {
     }
 
     /**
-     * Creates the table unless it is visible. Call it from a migration, because MySQL commits at each {@code CREATE}.
+     * Creates the table unless it is visible. The call commits, unless the connection has an open transaction. MySQL
+     * commits even then.
      *
      * @param connection the database
      * @throws SQLException if the database fails, or if only a schema outside PostgreSQL's search path has the table
@@ -269,7 +273,7 @@ public final class Fence {
     public static void createTable(Connection connection) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         try {
-            db.execute(
+            db.executeAlone(
                     switch (db.dialect) {
                         case POSTGRESQL -> FenceSql.POSTGRESQL_CREATE;
                         case MYSQL -> FenceSql.MYSQL_CREATE;
@@ -300,7 +304,7 @@ public final class Fence {
         String create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; "
                 + FenceSql.POSTGRESQL_CREATE_IN_SCHEMA
                 + "; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$";
-        db.execute(create.replace("{schema}", '"' + schema + '"'));
+        db.executeAlone(create.replace("{schema}", '"' + schema + '"'));
     }
 
     /**

@@ -1,6 +1,8 @@
 package org.example.plumeria;
 
 import java.sql.SQLException;
+import java.sql.SQLSyntaxErrorException;
+import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -10,6 +12,15 @@ import org.jspecify.annotations.Nullable;
 final class FenceAttempts {
     /** Number of fenced transactions that the thread is in. */
     private static final ThreadLocal<Integer> DEPTH = ThreadLocal.withInitial(() -> 0);
+    /** Whether the thread's current attempt has met a conflict before the program's work. */
+    private static final ThreadLocal<Boolean> HAS_CONFLICT = ThreadLocal.withInitial(() -> false);
+
+    /** Most attempts of a transaction in which the fence's own statements meet a conflict. */
+    private static final int ATTEMPTS_MAX = 100;
+    /** Serialization failures and deadlocks, as SQLSTATEs and as numbers of MySQL. */
+    private static final Set<String> CONFLICTS = Set.of("40001", "40P01", "1020", "1213");
+
+    private static final Set<String> NO_TABLE = Set.of("42P01", "1146");
 
     /** Begins a transaction, calls {@link Fence#within}, and commits or rolls back. */
     interface Attempt<T extends @Nullable Object, A extends Exception, B extends Exception> {
@@ -21,12 +32,19 @@ final class FenceAttempts {
     /** Confirms the hold before each attempt. The program's work runs at most once. */
     static <T extends @Nullable Object, A extends Exception, B extends Exception> T repeat(
             Hold hold, Attempt<T, A, B> attempt) throws A, B {
+        int conflicts = 0;
         while (true) {
             hold.state.confirmUnlessInterrupted();
+            HAS_CONFLICT.remove();
             try {
                 return attempt.run();
             } catch (UnavailableException e) {
                 if (!e.isBeforeWork) {
+                    throw e;
+                }
+            } catch (Exception e) {
+                // A transaction manager can have translated the driver's exception.
+                if (!HAS_CONFLICT.get() || ++conflicts >= ATTEMPTS_MAX) {
                     throw e;
                 }
             }
@@ -41,7 +59,18 @@ final class FenceAttempts {
             // The work of an enclosing transaction has begun, and must not be repeated.
             e.isBeforeWork = !isInTransaction();
             throw e;
+        } catch (SQLException e) {
+            HAS_CONFLICT.set(hasCode(e, CONFLICTS) && !isInTransaction());
+            if (hasCode(e, NO_TABLE) || e.toString().contains("no such table")) {
+                String remedy = "; create the table once, with Fence.createTable or in a migration";
+                throw new SQLSyntaxErrorException(e.getMessage() + remedy, e.getSQLState(), e.getErrorCode(), e);
+            }
+            throw e;
         }
+    }
+
+    private static boolean hasCode(SQLException e, Set<String> codes) {
+        return codes.contains(String.valueOf(e.getSQLState())) || codes.contains(String.valueOf(e.getErrorCode()));
     }
 
     static boolean isInTransaction() {

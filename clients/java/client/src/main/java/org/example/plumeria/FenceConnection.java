@@ -83,6 +83,25 @@ final class FenceConnection {
         }
     }
 
+    /** Returns 0 if a proxy hides the counter. SQLite has none. */
+    long activity() throws SQLException {
+        boolean isMysql = dialect == Dialect.MYSQL;
+        try (Statement statement = connection.createStatement();
+                ResultSet row =
+                        statement.executeQuery(isMysql ? FenceSql.MYSQL_ACTIVITY : FenceSql.POSTGRESQL_ACTIVITY)) {
+            return row.next() ? row.getLong(isMysql ? 2 : 1) : 0;
+        }
+    }
+
+    /** Runs a statement. It commits unless the program has an open transaction. */
+    void executeAlone(String sql) throws SQLException {
+        boolean commits = !connection.getAutoCommit() && !hasTransaction();
+        execute(sql);
+        if (commits) {
+            connection.commit();
+        }
+    }
+
     /** Rolls back and restores the mode. Closes the connection if that fails, because it could commit later. */
     void rollBack(boolean autoCommit, Throwable cause) {
         try {

@@ -40,7 +40,13 @@ final class FenceSql {
             CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
                 seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB""";
 
-    static final String MYSQL_OUTERMOST = "SET TRANSACTION READ WRITE";
+    static final String MYSQL_OUTERMOST =
+            "SET /*!50720 @@transaction_read_only = @@transaction_read_only */ /*M! @@tx_read_only = @@tx_read_only */";
+
+    static final String MYSQL_ACTIVITY = "SHOW SESSION STATUS LIKE 'Questions'";
+
+    static final String POSTGRESQL_ACTIVITY =
+            "SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384";
 
     static final String MYSQL_LOCK = """
             INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)

@@ -19,6 +19,8 @@ public final class Guard extends Hold implements AutoCloseable {
     /** Whether a job, a task or a reentrant view owns the guard, and needs the lock until its own end. */
     boolean isManaged;
 
+    boolean isClaimed;
+
     Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
         super(new HoldState(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks, grantsOf(locks), null));
         this.caching = caching;
@@ -36,6 +38,11 @@ public final class Guard extends Hold implements AutoCloseable {
     @Override
     public long token() {
         return readToken == UNREAD ? state.clerk.getOrClose(this::readFirst) : readToken;
+    }
+
+    /** {@return whether a ticket has obtained the lock} Then no other user has had it since its transfer. */
+    public boolean isClaimed() {
+        return isClaimed;
     }
 
     private long readFirst() {
@@ -83,7 +90,7 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Ends this guard and parks its lock, so that any client can {@linkplain Plumeria#claim claim} it once. The revoke
+     * Ends this guard and parks its lock, so that any client can {@linkplain LockRequest#ticket claim} it once. The revoke
      * hook runs first. A later {@link #close} does nothing.
      *
      * <p>The call waits at most for a lease or 5 s, whichever is longer, and ignores interrupts. If the guard is

@@ -108,9 +108,12 @@ public sealed class Hold permits Guard, Permit {
 
     void releaseOrThrow() {
         try {
+            boolean wasInUse = state.loss == null;
             Loss before = state.release(true);
             if (before != null) {
                 throw state.error(before, "");
+            } else if (wasInUse) {
+                state.clerk.mistakes.onReleased(state);
             }
         } finally {
             // Otherwise a guard in a try statement could count as dropped.

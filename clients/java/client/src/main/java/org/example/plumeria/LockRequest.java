@@ -18,10 +18,12 @@ public final class LockRequest extends Request<Guard> {
     private final SortedMap<String, Mode> locks;
     private final Caching caching;
     private final @Nullable Duration maxHold;
-    /** Null unless this is a claim. */
-    private final @Nullable Ticket ticket;
+    private final @Nullable Presented ticket;
 
-    LockRequest(Clerk clerk, String name, Mode mode, @Nullable Ticket ticket) {
+    /** A ticket, and whether the request waits for the lock if the ticket is spent. */
+    record Presented(Ticket content, boolean waits) {}
+
+    LockRequest(Clerk clerk, String name, Mode mode, @Nullable Presented ticket) {
         this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null, 0, ticket);
         locks.put(Names.check(name), Objects.requireNonNull(mode, "mode"));
     }
@@ -32,7 +34,7 @@ public final class LockRequest extends Request<Guard> {
             Caching caching,
             @Nullable Duration maxHold,
             long outageGrace,
-            @Nullable Ticket ticket) {
+            @Nullable Presented ticket) {
         super(clerk, outageGrace);
         this.ticket = ticket;
         this.locks = locks;
@@ -60,6 +62,25 @@ public final class LockRequest extends Request<Guard> {
             throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
         }
         return new LockRequest(clerk, more, caching, maxHold, outageGrace, null);
+    }
+
+    /**
+     * Adds a ticket. If it is good, the request claims the lock ahead of all waiters. Otherwise it waits as usual, so a
+     * queue can repeat the job. {@link Guard#isClaimed} says which happened.
+     *
+     * @param text the result of {@link Guard#transfer}
+     * @return a new request
+     * @throws IllegalArgumentException if the ticket is damaged or belongs to another lock. For a ticket of another
+     *     cluster, the acquire throws this.
+     */
+    public LockRequest ticket(String text) {
+        Ticket parsed = Ticket.parse(text);
+        if (locks.size() > 1 || locks.containsValue(Mode.SHARED)) {
+            throw new IllegalArgumentException("a ticket needs an exclusive lock, and no set");
+        } else if (!locks.containsKey(parsed.name)) {
+            throw new IllegalArgumentException("the ticket is for another lock, '" + parsed.name + "'");
+        }
+        return new LockRequest(clerk, locks, caching, maxHold, outageGrace, new Presented(parsed, true));
     }
 
     /**
@@ -111,7 +132,7 @@ public final class LockRequest extends Request<Guard> {
     Waiter<Guard> waiter() {
         return ticket == null
                 ? new LockWaiter(clerk, locks, caching, maxHold)
-                : new Claim(clerk, locks, caching, maxHold, ticket);
+                : new Claim(clerk, locks, caching, maxHold, ticket.content(), ticket.waits());
     }
 
     @Override

@@ -176,8 +176,15 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             lock.heldGrant().waited = clerk.now - began;
         }
         leave();
-        grant(new Guard(clerk, locks, caching));
+        Guard guard = new Guard(clerk, locks, caching);
+        guard.isClaimed = hasClaimed();
+        grant(guard);
         return true;
+    }
+
+    /** Whether this waiter's ticket has obtained the current grant. */
+    boolean hasClaimed() {
+        return false;
     }
 
     /** Whether the request for the set can be sent. */

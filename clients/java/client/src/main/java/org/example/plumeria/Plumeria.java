@@ -106,7 +106,7 @@ public final class Plumeria implements AutoCloseable {
 
     /**
      * Takes the lock that {@link Guard#transfer} has parked, ahead of all waiters and with a new token. It waits for a
-     * primary, but never for another holder.
+     * primary, but never for another holder. Use {@link LockRequest#ticket} unless the job must start at most once.
      *
      * @param ticket the result of the transfer
      * @return the guard
@@ -128,7 +128,25 @@ public final class Plumeria implements AutoCloseable {
      */
     public LockRequest requestClaim(String ticket) {
         Ticket parsed = Ticket.parse(ticket);
-        return new LockRequest(clerk, parsed.name, Mode.EXCLUSIVE, parsed);
+        return new LockRequest(clerk, parsed.name, Mode.EXCLUSIVE, new LockRequest.Presented(parsed, false));
+    }
+
+    /**
+     * Frees the lock that {@link Guard#transfer} has parked. It does not stop a queued job.
+     *
+     * @param ticket the result of the transfer
+     * @return false if the ticket was used or has expired
+     * @throws UnavailableException if no primary answers. The lock is free at its deadline.
+     * @throws IllegalArgumentException if the ticket is damaged or belongs to another cluster
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public boolean cancelTicket(String ticket) throws InterruptedException {
+        try {
+            requestClaim(ticket).cache(false).acquire(Duration.ZERO).state.release(true);
+            return true;
+        } catch (TicketSpentException e) {
+            return false;
+        }
     }
 
     /**

@@ -21,4 +21,5 @@ record Settings(
         @Nullable Tls tls,
         @Nullable RevokeHook onRevoke,
         Runnable onSessionLost,
+        boolean isStrict,
         LongSupplier timeOfDayMs) {}

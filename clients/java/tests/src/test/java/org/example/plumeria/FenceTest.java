@@ -120,6 +120,10 @@ class FenceTest {
         try (Connection first = open(url);
                 Connection second = open(url)) {
             Fence.createTable(first);
+            if (!url.startsWith("jdbc:sqlite")) {
+                execute(second, "SELECT * FROM plumeria_fences");
+                second.rollback();
+            }
             execute(first, "CREATE TABLE counter (n INTEGER)");
             execute(first, "INSERT INTO counter VALUES (0)");
             first.commit();

@@ -71,6 +71,16 @@ class ShedLockTest {
     }
 
     @Test
+    void oneConfigurationServesAllStarts(Plumeria client) throws Exception {
+        LockProvider provider = new PlumeriaLockProvider(client, "");
+        LockConfiguration reused = task("reused", HOUR, Duration.ofMillis(50));
+        for (int start = 0; start < 6; start++) {
+            provider.lock(reused).orElseThrow().unlock();
+            Thread.sleep(60);
+        }
+    }
+
+    @Test
     void aTaskIsSkippedEvenIfTheHolderReleasesAtOnce(Plumeria client, Plumeria other) throws Exception {
         other.request("brief").cache(true).acquire().close();
         assertEquals(Optional.empty(), new PlumeriaLockProvider(client, "").lock(task("brief", HOUR, Duration.ZERO)));

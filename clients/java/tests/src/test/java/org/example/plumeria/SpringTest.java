@@ -24,6 +24,8 @@ import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.DisposableBean;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.availability.ApplicationAvailability;
+import org.springframework.boot.availability.LivenessState;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.boot.health.contributor.Status;
@@ -83,6 +85,21 @@ class SpringTest {
         }
         assertTrue(lockedAtShutdown.get());
         assertEquals(State.CLOSED, client.state());
+    }
+
+    @Test
+    void anErrorThatClosesTheClientBreaksTheLiveness() throws Exception {
+        try (ConfigurableApplicationContext application = start()) {
+            ApplicationAvailability availability = application.getBean(ApplicationAvailability.class);
+            assertEquals(LivenessState.CORRECT, availability.getLivenessState());
+            Clerk clerk = application.getBean(Plumeria.class).clerk;
+            assertThrows(
+                    OutOfMemoryError.class,
+                    () -> clerk.step(() -> {
+                        throw new OutOfMemoryError("of the test");
+                    }));
+            waitUntil(() -> availability.getLivenessState() == LivenessState.BROKEN);
+        }
     }
 
     @Test

@@ -196,6 +196,12 @@ public final class Driver {
                         + acquire(id, client.requestClaim(ticket).outageGrace(grace), "-1")
                                 .token();
             }
+            case "ticket" -> {
+                Guard guard = acquire(
+                        id, client.request(words.get(0)).ticket(words.get(2)).outageGrace(grace), words.get(1));
+                yield "granted " + guard.token() + " " + guard.isClaimed();
+            }
+            case "cancel" -> "cancelled " + client.cancelTicket(words.get(0));
             case "enter" -> enter(id, words);
             case "late" -> late(words.get(0), Integer.parseInt(words.get(1)));
             case "throw" -> fail(words.get(0));

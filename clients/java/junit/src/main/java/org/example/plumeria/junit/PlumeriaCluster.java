@@ -29,6 +29,7 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
     private record Running(Process process, BufferedReader answers, String endpoints) {}
 
     private final int members;
+    private volatile boolean isStrict;
     private @Nullable Running running;
     /** Number of test classes that use the cluster. A nested class adds one. */
     private int depth;
@@ -55,6 +56,16 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
     /** {@return a builder for a client of this cluster} */
     public Builder builder() {
         return Plumeria.builder().endpoints(endpoints());
+    }
+
+    /**
+     * Makes the clients of test parameters {@linkplain Builder#strict strict}.
+     *
+     * @return this extension
+     */
+    public PlumeriaCluster strict() {
+        isStrict = true;
+        return this;
     }
 
     /**
@@ -107,7 +118,7 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
 
     @Override
     public Object resolveParameter(ParameterContext parameter, ExtensionContext context) {
-        Plumeria client = builder().build();
+        Plumeria client = builder().strict(isStrict).build();
         // A test may leave guards open, or the cluster stopped.
         AutoCloseable end = () -> {
             client.loseLocks();

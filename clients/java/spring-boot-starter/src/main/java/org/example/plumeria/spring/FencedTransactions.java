@@ -12,11 +12,12 @@ import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.UncategorizedSQLException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
-import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
@@ -27,7 +28,7 @@ import org.springframework.util.ClassUtils;
  */
 public final class FencedTransactions {
     private static final String ENCLOSED =
-            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers";
+            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers; after a commit, call it from a @TransactionalEventListener or afterCompletion";
 
     private final PlatformTransactionManager manager;
     private final TransactionDefinition definition;
@@ -87,27 +88,42 @@ public final class FencedTransactions {
      * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
      */
     public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
-        if (TransactionSynchronizationManager.isActualTransactionActive()) {
+        boolean followsOther = isAfterCompletion();
+        if (TransactionSynchronizationManager.isActualTransactionActive() && !followsOther) {
             throw new IllegalTransactionStateException(ENCLOSED);
         }
-        return Fence.whenConfirmed(hold, () -> attempt(hold, work));
+        return Fence.whenConfirmed(hold, () -> attempt(hold, work, followsOther));
     }
 
-    private <T extends @Nullable Object> T attempt(Hold hold, Supplier<T> work) {
-        if (jpa == null) {
-            return transact(hold, work);
+    /** Whether a listener of a finished transaction calls. That transaction is still bound to the thread. */
+    private boolean isAfterCompletion() {
+        return !TransactionSynchronizationManager.isSynchronizationActive()
+                && ((AbstractPlatformTransactionManager) manager).getTransactionSynchronization()
+                        != AbstractPlatformTransactionManager.SYNCHRONIZATION_NEVER
+                && (TransactionSynchronizationManager.isActualTransactionActive()
+                        || TransactionSynchronizationManager.hasResource(dataSource));
+    }
+
+    private <T extends @Nullable Object> T attempt(Hold hold, Supplier<T> work, boolean followsOther) {
+        DefaultTransactionDefinition own = new DefaultTransactionDefinition(definition);
+        if (followsOther) {
+            own.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
         }
-        Supplier<T> checked = jpa.forgetReads(work);
+        if (jpa == null) {
+            return transact(own, hold, work);
+        }
+        Supplier<T> checked =
+                jpa.forgetReads(work, followsOther && TransactionSynchronizationManager.hasResource(dataSource));
         try {
-            return transact(hold, checked);
+            return transact(own, hold, checked);
         } catch (RuntimeException e) {
             jpa.disconnect(e);
             throw e;
         }
     }
 
-    private <T extends @Nullable Object> T transact(Hold hold, Supplier<T> work) {
-        TransactionStatus status = manager.getTransaction(definition);
+    private <T extends @Nullable Object> T transact(TransactionDefinition own, Hold hold, Supplier<T> work) {
+        TransactionStatus status = manager.getTransaction(own);
         if (!status.isNewTransaction()) {
             // The manager has turned synchronization off. This call only leaves the outer transaction.
             manager.commit(status);
@@ -146,15 +162,13 @@ public final class FencedTransactions {
             throw new IllegalTransactionStateException(
                     "the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
         }
-        Connection connection = DataSourceUtils.getConnection(dataSource);
-        try {
+        // The proxy gives each statement the rest of the transaction's timeout.
+        try (Connection connection = new TransactionAwareDataSourceProxy(dataSource).getConnection()) {
             return Fence.within(connection, hold, db -> work.get());
         } catch (SQLException e) {
             DataAccessException translated =
                     new JdbcTemplate(dataSource).getExceptionTranslator().translate("fence", null, e);
             throw translated != null ? translated : new UncategorizedSQLException("fence", null, e);
-        } finally {
-            DataSourceUtils.releaseConnection(connection, dataSource);
         }
     }
 

@@ -21,9 +21,6 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 
 /** Keeps earlier reads out of a fenced transaction. With open-in-view, a persistence context lasts for a request. */
 record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource dataSource) {
-    /** Property of a session with the entities that its earlier fenced transactions have detached. */
-    private static final String DETACHED = "plumeria.detached";
-
     /** An entity, and the state that the database had for it. */
     private record Loaded(Object entity, EntityPersister persister, List<Object> state) {
         boolean isChanged(SessionImplementor session) {
@@ -42,11 +39,14 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         return null;
     }
 
-    /** Detaches all entities. Returns the work together with its checks and its flush. */
-    <T extends @Nullable Object> Supplier<T> forgetReads(Supplier<T> work) {
+    /**
+     * Detaches all entities, unless the transaction gets a session of its own. Returns the work together with its checks
+     * and its flush.
+     */
+    <T extends @Nullable Object> Supplier<T> forgetReads(Supplier<T> work, boolean getsOwnSession) {
         List<Loaded> detached = new ArrayList<>();
         SessionImplementor session = session();
-        if (session != null) {
+        if (session != null && !getsOwnSession) {
             if (session.isDirty()) {
                 throw new IllegalTransactionStateException(
                         "the persistence context has unsaved changes, and the fenced transaction must be the outermost one; save them first, or make them inside it");
@@ -58,10 +58,6 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
                     detached.add(new Loaded(entry.getKey(), entry.getValue().getPersister(), Arrays.asList(state)));
                 }
             }
-            if (session.getProperties().get(DETACHED) instanceof List<?> earlier) {
-                earlier.forEach(loaded -> detached.add((Loaded) loaded));
-            }
-            session.setProperty(DETACHED, detached);
             session.clear();
         }
         return () -> {

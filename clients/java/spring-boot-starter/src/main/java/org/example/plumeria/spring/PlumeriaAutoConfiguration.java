@@ -1,5 +1,6 @@
 package org.example.plumeria.spring;
 
+import java.util.List;
 import java.util.Locale;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -16,6 +17,7 @@ import org.springframework.boot.context.properties.EnableConfigurationProperties
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.context.ApplicationEventPublisher;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
@@ -35,8 +37,14 @@ public final class PlumeriaAutoConfiguration {
             throws InterruptedException {
         Builder builder = Plumeria.builder().name(environment.getProperty("spring.application.name", "spring"));
         properties.applyTo(builder);
+        builder.strict(environment.getProperty("plumeria.strict", Boolean.class, false));
         customizers.orderedStream().forEach(customizer -> customizer.customize(builder));
         return properties.failFast() ? builder.connect() : builder.build();
+    }
+
+    @Bean
+    LivenessWatch plumeriaLivenessWatch(List<Plumeria> clients, ApplicationEventPublisher events) {
+        return new LivenessWatch(clients, events);
     }
 
     private static String prefix(Environment environment) {

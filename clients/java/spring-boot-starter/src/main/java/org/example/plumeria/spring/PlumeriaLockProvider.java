@@ -69,7 +69,10 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
 
     @Override
     public Optional<SimpleLock> lock(LockConfiguration task) {
-        Instant start = task.getLockAtLeastUntil().minus(task.getLockAtLeastFor());
+        Instant now = ClockProvider.now();
+        Instant until = task.getLockAtLeastUntil();
+        // A program can use one configuration for all starts. The mark of its first start must not block later ones.
+        Instant start = until.isAfter(now) ? until.minus(task.getLockAtLeastFor()) : now;
         List<TaskLock> open = OPEN.get();
         try {
             return TaskLock.tryAcquire(

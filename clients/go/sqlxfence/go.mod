@@ -1,0 +1,10 @@
+module example.org/plumeria/clients/go/sqlxfence
+
+go 1.19
+
+require (
+	example.org/plumeria/clients/go v0.1.5
+	github.com/jmoiron/sqlx v1.4.0
+)
+
+replace example.org/plumeria/clients/go => ../

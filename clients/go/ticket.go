@@ -1,0 +1,82 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Ticket is an [Option] with the result of [Guard.Transfer]. If the ticket is good, the acquire claims the lock ahead
+// of all waiters. Otherwise it waits as usual, so a queue can repeat the job. [Guard.IsClaimed] says which happened.
+//
+// A damaged ticket, or one of another lock or cluster, gives [ErrInvalid]. If the client has no session and the
+// context has no deadline, the acquire searches for a primary for an hour.
+type Ticket string
+
+func (t Ticket) apply(o options) options {
+	o.ticket = &t
+	return o
+}
+
+// IsClaimed reports whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+func (g *Guard) IsClaimed() bool { return g.isClaimed }
+
+// CancelTicket frees the lock that [Guard.Transfer] has parked. It returns false if the ticket was used or has
+// expired. It does not stop a queued job. It waits for a primary until ctx ends, and for 5 s if ctx has no deadline.
+func (c *Client) CancelTicket(ctx context.Context, ticket string) (bool, error) {
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
+		limited, cancel := context.WithTimeout(ctx, answerWait)
+		defer cancel()
+		ctx = limited
+	}
+	guard, err := c.Claim(ctx, ticket, NeverCache)
+	if errors.Is(err, ErrTicketSpent) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	// A loss has freed the lock, too.
+	_ = guard.Release()
+	return true, nil
+}
+
+func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) (*Guard, error) {
+	ticket, err := wire.ParseTicket(string(*o.ticket), checkName)
+	switch {
+	case err != nil:
+		return nil, invalid("%v", err)
+	case ticket.Name != name:
+		return nil, invalid("the ticket is for another lock, '%s'", ticket.Name)
+	case o.mode != Exclusive:
+		return nil, invalid("a ticket needs an exclusive lock")
+	}
+	return c.present(ctx, ticket, o)
+}
+
+// beginClaim adds a claim beside the wait. The caller must settle the lock.
+func (w *waiter) beginClaim(secret wire.Secret) {
+	w.claim = w.wants[0].lock.addClaim(secret, w.options)
+	w.claim.waiter = w
+}
+
+// onClaimEnded repeats a refused claim as often as a renewal, because its transfer can still be on its way (C13).
+func (w *waiter) onClaimEnded() {
+	s, c := w.session, w.claim
+	if w.isOver {
+		return
+	} else if !errors.Is(c.err, ErrTicketSpent) {
+		w.hold = c.hold
+		w.finish(c.err)
+		return
+	}
+	time.AfterFunc(shorter(s.lease.length/5, waitingRenewal), func() {
+		s.enter()
+		defer s.mu.Unlock()
+		if !w.isOver {
+			w.beginClaim(c.secret)
+			s.settle(c.lock)
+		}
+	})
+}

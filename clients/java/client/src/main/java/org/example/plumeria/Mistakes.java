@@ -1,0 +1,71 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.sql.SQLException;
+import java.util.ServiceLoader;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
+import org.example.plumeria.FenceConnection.Dialect;
+import org.jspecify.annotations.Nullable;
+
+/** Reports transactions that their lock does not protect. A strict client throws, and any other one warns once. */
+final class Mistakes {
+    /** Any other client than a strict one examines its first blocks, and then one in each interval (spec/fence.sql). */
+    private static final int EXAMINED_FIRST = 100;
+
+    private static final int EXAMINED_INTERVAL = 101;
+    private static final String UNUSED =
+            "the fenced block has used no table in its transaction, so the fence has protected nothing; run its statements on the connection that it gets, or with Spring use FencedTransactions";
+    private static final String EARLY_RELEASE =
+            "the lock was released before the commit of its thread's transaction, so the next holder can miss its writes; take the lock outside the @Transactional method, or use FencedTransactions";
+
+    private static final @Nullable TransactionProbe PROBE = ServiceLoader.load(
+                    TransactionProbe.class, TransactionProbe.class.getClassLoader())
+            .findFirst()
+            .orElse(null);
+
+    private final Clerk clerk;
+    private final Set<String> warned = ConcurrentHashMap.newKeySet();
+    private final AtomicLong blocks = new AtomicLong();
+
+    Mistakes(Clerk clerk) {
+        this.clerk = clerk;
+    }
+
+    /** The program has released a hold on this thread. */
+    void onReleased(HoldState hold) {
+        if (PROBE != null
+                && PROBE.isOpen()
+                && !warned.contains(EARLY_RELEASE)
+                && hold.grants.stream().anyMatch(grant -> grant.mode == Mode.EXCLUSIVE)) {
+            String name = hold.name;
+            PROBE.beforeCommit(() -> report(name, EARLY_RELEASE));
+        }
+    }
+
+    /** Returns the activity after a fenced block that does nothing, or -1 if this block is not examined. */
+    long beforeBlock(FenceConnection db) throws SQLException {
+        long number = blocks.incrementAndGet();
+        boolean isSampled = (number <= EXAMINED_FIRST || number % EXAMINED_INTERVAL == 0) && !warned.contains(UNUSED);
+        if (db.dialect == Dialect.SQLITE || !(isSampled || clerk.settings.isStrict())) {
+            return -1;
+        }
+        return db.activity() + (db.dialect == Dialect.MYSQL ? 2 : 0);
+    }
+
+    /** Takes the result of {@link #beforeBlock}. */
+    void afterBlock(FenceConnection db, String name, long idle) throws SQLException {
+        if (idle >= 0 && db.activity() == idle) {
+            report(name, UNUSED);
+        }
+    }
+
+    private void report(String name, String problem) {
+        if (clerk.settings.isStrict()) {
+            throw new FenceException(name, problem);
+        } else if (warned.add(problem)) {
+            clerk.log(Level.WARNING, "'" + name + "': " + problem, null);
+        }
+    }
+}

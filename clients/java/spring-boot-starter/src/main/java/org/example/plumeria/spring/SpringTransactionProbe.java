@@ -1,0 +1,44 @@
+package org.example.plumeria.spring;
+
+import org.example.plumeria.TransactionProbe;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Shows the transactions of Spring to all clients. Applications do not use this class. */
+public final class SpringTransactionProbe implements TransactionProbe {
+    private static final boolean HAS_TRANSACTIONS = SpringTransactionProbe.class
+                    .getClassLoader()
+                    .getResource("org/springframework/transaction/support/TransactionSynchronization.class")
+            != null;
+
+    /** For the service loader. */
+    public SpringTransactionProbe() {}
+
+    @Override
+    public boolean isOpen() {
+        return HAS_TRANSACTIONS && Commit.isExpected();
+    }
+
+    @Override
+    public void beforeCommit(Runnable action) {
+        new Commit(action).register();
+    }
+
+    /** Only this class needs the optional dependency. */
+    private record Commit(Runnable action) implements TransactionSynchronization {
+        static boolean isExpected() {
+            return TransactionSynchronizationManager.isActualTransactionActive()
+                    && TransactionSynchronizationManager.isSynchronizationActive()
+                    && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+        }
+
+        void register() {
+            TransactionSynchronizationManager.registerSynchronization(this);
+        }
+
+        @Override
+        public void beforeCommit(boolean isReadOnly) {
+            action.run();
+        }
+    }
+}

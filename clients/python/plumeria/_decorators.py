@@ -1,0 +1,83 @@
+"""Decorators whose lock depends on the arguments of each call."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import re
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from plumeria._functions import check_is_coroutine, check_runs_at_once, has_run
+from plumeria._mistakes import warn_once
+
+if TYPE_CHECKING:
+    from plumeria._async_locks import AsyncLock
+    from plumeria._locks import Lock
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class LockDecorator:
+    """The result of `Client.lock` for a function that makes the name."""
+
+    def __init__(self, name: Callable[..., str], lock: Callable[[str], Lock]) -> None:
+        self._name, self._lock = name, lock
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        check_runs_at_once(function)
+
+        @functools.wraps(function)
+        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            with self._lock(_name_of(self._name, function, args, kwargs)):
+                return has_run(function, function(*args, **kwargs))
+
+        return locked
+
+
+class AsyncLockDecorator:
+    """Like `LockDecorator`, for a coroutine function."""
+
+    def __init__(
+        self, name: Callable[..., str], lock: Callable[[str], AsyncLock]
+    ) -> None:
+        self._name, self._lock = name, lock
+
+    def __call__(
+        self, function: Callable[P, Awaitable[R]]
+    ) -> Callable[P, Coroutine[Any, Any, R]]:
+        check_is_coroutine(function)
+
+        @functools.wraps(function)
+        async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            async with self._lock(_name_of(self._name, function, args, kwargs)):
+                return has_run(function, await function(*args, **kwargs))
+
+        return locked
+
+
+def _name_of(
+    name: Callable[..., str],
+    function: Callable[..., object],
+    args: tuple[object, ...],
+    kwargs: dict[str, object],
+) -> str:
+    result = name(*args, **kwargs)
+    if not isinstance(result, str):
+        raise TypeError(f"the lock's name for {function!r} must be a str: {result!r}")
+    return result
+
+
+def warn_of_template(names: list[str], function: Callable[..., object]) -> None:
+    """Warns if a name has a parameter of the decorated function in braces."""
+    for name in names:
+        for field in re.findall(r"\{(\w+)", name):
+            # Some built-in functions have no signature.
+            with contextlib.suppress(TypeError, ValueError):
+                if field in inspect.signature(function).parameters:
+                    warn_once(
+                        f"all calls take one lock with the literal name '{name}'; for "
+                        f"a lock of each {field}, pass a function that makes the name"
+                    )

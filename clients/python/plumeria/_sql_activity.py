@@ -1,0 +1,45 @@
+"""Finds a fenced block that has not used its transaction. See spec/fence.sql."""
+
+from __future__ import annotations
+
+import itertools
+
+from plumeria import _sql_statements as sql
+from plumeria._mistakes import has_warned, report
+from plumeria._sql_fence import Claim, Dialect, Steps
+
+# Unless its client is strict, a block is examined only among the first ones of the
+# process, and then once in each interval.
+_FIRST, _INTERVAL = 100, 101
+_UNUSED = (
+    "the fenced block has used no table in its transaction, so the fence has protected "
+    "nothing; run its statements on the connection that you pass to fenced()"
+)
+
+_numbers = itertools.count(1)
+
+
+def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
+    """Returns the activity after a block that does nothing, if this one is examined."""
+    number = next(_numbers)
+    is_sampled = (number <= _FIRST or number % _INTERVAL == 0) and not has_warned(_UNUSED)
+    if dialect == "sqlite" or not (is_sampled or _is_strict(claims)):
+        return None
+    return (yield from _activity(dialect)) + (2 if dialect == "mysql" else 0)
+
+
+def after_block(dialect: Dialect, claims: list[Claim], idle: int | None) -> Steps[None]:
+    """Takes the result of `before_block`."""
+    if idle is not None and idle == (yield from _activity(dialect)):
+        report(_UNUSED, claims[0].name, _is_strict(claims))
+
+
+def _is_strict(claims: list[Claim]) -> bool:
+    return any(getattr(claim.held, "_is_strict", False) for claim in claims)
+
+
+def _activity(dialect: Dialect) -> Steps[int]:
+    statement = sql.MYSQL_ACTIVITY if dialect == "mysql" else sql.POSTGRESQL_ACTIVITY
+    found = yield statement, {}
+    # A proxy can hide the counter.
+    return int(found.rows[0][-1]) if found.rows else 0

@@ -1,0 +1,146 @@
+"""Connects the fence to libraries that it does not know, and to Tortoise ORM."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from plumeria import _sql_fence as steps
+from plumeria._sql_async import AsyncDatabase
+from plumeria._sql_drivers import Database, dialect_of, packages_of, positional
+from plumeria._sql_fence import Dialect, Passage, Result, Steps, UnsafeTransaction
+
+_NO_TRANSACTION = (
+    "the adapter runs its statements outside a transaction; `transaction` must begin "
+    "one, and `run` must use it"
+)
+
+
+class Adapter:
+    """Stands for the connection of another library in `fenced` and `create_table`.
+
+    `with fenced(adapter, held) as transaction` gives the block its transaction.
+
+    Args:
+        dialect: The database.
+        transaction: Returns a context manager, which can be asynchronous. It begins the
+            outermost transaction, commits it, and rolls it back after an exception.
+        run: Gets the value of that context manager, a statement and its values. It
+            returns a list of rows, or for an `UPDATE` the number of changed rows. With
+            an asynchronous context manager, the result must be awaitable.
+        placeholder: Stands for a value in a statement. `{}` is its position from 1.
+            Default: `?` for SQLite, and otherwise `%s`.
+    """
+
+    def __init__(
+        self,
+        dialect: Dialect,
+        transaction: Callable[[], Any],
+        run: Callable[[Any, str, tuple[object, ...]], Any],
+        *,
+        placeholder: str | None = None,
+    ) -> None:
+        self._dialect = dialect_of(dialect)
+        self._transaction, self._run = transaction, run
+        self._placeholder = placeholder or ("?" if self._dialect == "sqlite" else "%s")
+        self._is_verified = False
+
+    def _start(self, handle: Any, statement: str, values: Mapping[str, object]) -> Any:
+        return self._run(handle, *positional(statement, values, self._placeholder))
+
+    def _mark(self, passage: Passage) -> Steps[None]:
+        """At the first use, also checks the mark before the program's block runs."""
+        if not self._is_verified:
+            yield from steps.mark(self._dialect)
+            if not (yield from steps.has_mark(self._dialect, passage)):
+                raise UnsafeTransaction(_NO_TRANSACTION)
+            self._is_verified = True
+        yield from steps.mark(self._dialect)
+
+
+def _result(statement: str, returned: Any) -> Result:
+    is_query = statement.startswith(("SELECT", "SHOW")) or "RETURNING" in statement
+    if is_query and isinstance(returned, Sequence):
+        rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in returned]
+        return Result(rows, len(rows))
+    if is_query or (statement.startswith("UPDATE") and not isinstance(returned, int)):
+        wanted = "a list of rows" if is_query else "the number of changed rows"
+        raise TypeError(f"the adapter's `run` must return {wanted}, not {returned!r}")
+    return Result([], returned if isinstance(returned, int) else 0)
+
+
+class Adapted(Database):
+    def __init__(self, adapter: Adapter) -> None:
+        super().__init__(None, adapter._dialect)
+        self.adapter = adapter
+
+    def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        return _result(statement, self.adapter._start(self.handle, statement, values))
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        manager = self.adapter._transaction()
+        if not hasattr(manager, "__enter__"):
+            raise TypeError(
+                f"the adapter's `transaction` returns {manager!r}, which does not suit "
+                "`with`; an asynchronous one needs `async with fenced(db, held)`"
+            )
+        with manager as self.handle:
+            yield
+            return
+        raise UnsafeTransaction(steps.ENDED)
+
+    def before_block(self, passage: Passage) -> None:
+        self.perform(self.adapter._mark(passage))
+
+
+class AsyncAdapted(AsyncDatabase):
+    def __init__(self, adapter: Adapter) -> None:
+        super().__init__(None)
+        self.adapter, self.dialect = adapter, adapter._dialect
+
+    async def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        started = self.adapter._start(self.handle, statement, values)
+        if not inspect.isawaitable(started):
+            raise TypeError("the `run` of an asynchronous adapter must be awaitable")
+        return _result(statement, await started)
+
+    @contextlib.asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        async with self.adapter._transaction() as self.handle:
+            yield
+            return
+        raise UnsafeTransaction(steps.ENDED)
+
+    def mark(self, passage: Passage) -> Steps[None]:
+        return self.adapter._mark(passage)
+
+
+def async_adapted(connection: Any) -> AsyncAdapted | None:
+    if "tortoise" in packages_of(connection) and hasattr(connection, "execute_query"):
+        connection = _tortoise(connection)
+    return AsyncAdapted(connection) if isinstance(connection, Adapter) else None
+
+
+def _tortoise(client: Any) -> Adapter:
+    """The models of the block join the transaction through a context variable."""
+    name, dialect = client.connection_name, client.capabilities.dialect
+    if hasattr(importlib.import_module("tortoise").connections.get(name), "rollback"):
+        raise UnsafeTransaction(steps.ENCLOSED + "remove in_transaction() or @atomic")
+    in_transaction = importlib.import_module("tortoise.transactions").in_transaction
+
+    async def run(transaction: Any, statement: str, values: tuple[object, ...]) -> Any:
+        count, rows = await transaction.execute_query(statement, list(values) or None)
+        return count if statement.startswith("UPDATE") else list(rows)
+
+    adapter = Adapter(
+        "postgresql" if dialect == "postgres" else dialect,
+        lambda: in_transaction(name),
+        run,
+        placeholder="${}" if "asyncpg" in type(client).__module__ else None,
+    )
+    adapter._is_verified = True
+    return adapter

@@ -1,0 +1,108 @@
+//! What can pass a fence, and the rows that it presents.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use crate::engine::Held;
+use crate::{Error, ErrorKind, Form, Guard, GuardSet, Mode, Revocation};
+use sealed::{Claim, Claims};
+
+/// Slot in the row of a lock. A semaphore of the same name has the slots from 0.
+const LOCK_SLOT: i32 = -1;
+
+/// A [`Guard`], a [`GuardSet`], or the [`Revocation`] that a revoke hook gets.
+pub trait Fenceable: Claims {}
+
+impl<F: Form> Fenceable for Guard<F> {}
+impl<F: Form> Fenceable for GuardSet<F> {}
+impl Fenceable for Revocation {}
+
+#[allow(unreachable_pub, reason = "it seals a public trait")]
+pub(super) mod sealed {
+    /// What a holder presents for one row of the table.
+    pub struct Claim {
+        pub name: String,
+        pub slot: i32,
+        pub token: i64,
+        pub is_reader: bool,
+    }
+
+    pub trait Claims: Sync {
+        /// The order of the names keeps two sets from deadlocking.
+        fn claims(&self) -> Vec<Claim>;
+
+        fn check(&self) -> Result<(), crate::Error>;
+
+        fn is_strict(&self) -> bool {
+            false
+        }
+
+        /// Waits while the holder is suspended.
+        fn confirm_step(&self) -> futures::future::BoxFuture<'_, Result<(), crate::Error>> {
+            Box::pin(std::future::ready(self.check()))
+        }
+    }
+}
+
+fn claim(name: &str, slot: Option<u32>, token: u64, mode: Mode) -> Claim {
+    Claim {
+        name: name.to_owned(),
+        slot: slot.map_or(LOCK_SLOT, u32::cast_signed),
+        token: token.cast_signed(),
+        is_reader: slot.is_none() && mode == Mode::Shared,
+    }
+}
+
+impl<F: Form> Claims for Guard<F> {
+    fn claims(&self) -> Vec<Claim> {
+        vec![claim(self.name(), self.slot(), self.token(), self.mode())]
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        Guard::check(self)
+    }
+
+    fn is_strict(&self) -> bool {
+        self.is_strict
+    }
+
+    fn confirm_step(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.confirm_with(Held::confirm_step).boxed()
+    }
+}
+
+impl<F: Form> Claims for GuardSet<F> {
+    fn claims(&self) -> Vec<Claim> {
+        self.iter().flat_map(Claims::claims).collect()
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        GuardSet::check(self)
+    }
+
+    fn is_strict(&self) -> bool {
+        self.iter().any(Claims::is_strict)
+    }
+
+    fn confirm_step(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            for guard in self.iter() {
+                guard.confirm_step().await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Claims for Revocation {
+    fn claims(&self) -> Vec<Claim> {
+        vec![claim(self.name.as_str(), None, self.token.0, self.from)]
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        if self.valid_for().is_zero() {
+            return Err(Error::new(ErrorKind::Lost, "the lock of this revoke hook is lost").about(&self.name));
+        }
+        Ok(())
+    }
+}

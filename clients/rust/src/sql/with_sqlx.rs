@@ -1,0 +1,89 @@
+//! The adapter of sqlx.
+
+use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, PgTransaction, Row};
+
+use super::statements::CREATE_IN_SCHEMA;
+use super::{Adapter, CREATE_TABLE, Fenceable, fenced_by};
+use crate::Error;
+
+/// Like [`fenced_by`], for a pool of sqlx. It needs the feature `sqlx`.
+///
+/// # Errors
+/// See [`fenced_by`].
+pub async fn fenced<T, E: From<Error> + From<sqlx::Error>>(
+    pool: &PgPool,
+    held: &impl Fenceable,
+    work: impl AsyncFnOnce(&mut PgConnection) -> Result<T, E>,
+) -> Result<T, E> {
+    fenced_with(pool, held, "BEGIN", work).await
+}
+
+/// Like [`fenced`], but begins with the given statement, such as `BEGIN ISOLATION LEVEL SERIALIZABLE`.
+///
+/// # Errors
+/// See [`fenced`].
+pub async fn fenced_with<T, E: From<Error> + From<sqlx::Error>>(
+    pool: &PgPool,
+    held: &impl Fenceable,
+    begin: &'static str,
+    work: impl AsyncFnOnce(&mut PgConnection) -> Result<T, E>,
+) -> Result<T, E> {
+    fenced_by(&Sqlx { pool, begin }, held, async |transaction| work(transaction).await).await
+}
+
+struct Sqlx<'a> {
+    pool: &'a PgPool,
+    begin: &'static str,
+}
+
+impl Adapter for Sqlx<'_> {
+    type Transaction = PgTransaction<'static>;
+    type Error = sqlx::Error;
+
+    async fn begin(&self) -> sqlx::Result<Self::Transaction> {
+        self.pool.begin_with(self.begin).await
+    }
+
+    async fn value(&self, transaction: &mut Self::Transaction, statement: String) -> sqlx::Result<Option<String>> {
+        transaction.fetch_one(AssertSqlSafe(statement)).await?.try_get(0)
+    }
+
+    async fn commit(&self, transaction: Self::Transaction) -> sqlx::Result<()> {
+        transaction.commit().await
+    }
+
+    fn sqlstate(error: &sqlx::Error) -> Option<String> {
+        error.as_database_error()?.code().map(Into::into)
+    }
+
+    /// The clones of a pool share its options.
+    fn identity(&self) -> usize {
+        std::ptr::from_ref(self.pool.options()).addr()
+    }
+}
+
+/// Creates the table `plumeria_fences`, unless the pool's connections see one.
+///
+/// # Errors
+/// The database fails, or has the table in a schema that the connections do not search.
+pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
+    pool.execute(CREATE_TABLE).await.map(drop)
+}
+
+/// Creates a further table for a tenant that has its own schema and data.
+///
+/// # Errors
+/// The database fails, or the name contains a quote, a backslash or `$`.
+pub async fn create_table_in(pool: &PgPool, schema: &str) -> Result<(), sqlx::Error> {
+    if schema.contains(['"', '\'', '\\', '$']) {
+        let message = "the name of a schema must not contain a quote, a backslash or $";
+        return Err(sqlx::Error::InvalidArgument(message.to_owned()));
+    }
+    // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+    let create = format!(
+        "DO $$ BEGIN IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
+        {CREATE_IN_SCHEMA};
+        EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$"
+    );
+    pool.execute(AssertSqlSafe(create.replace("{schema}", &format!("\"{schema}\"")))).await.map(drop)
+}
