@@ -272,7 +272,9 @@ def with_ticket(client: Driver, ticket: str, timeout_ms: int = -1) -> list[str]:
     return claimed
 
 
-def c13_an_acquire_claims_a_good_ticket_and_waits_with_a_spent_one(stage: Stage) -> None:
+def c13_an_acquire_claims_a_good_ticket_and_waits_with_a_spent_one(
+    stage: Stage,
+) -> None:
     sender, worker, rival = stage.client(), stage.client(), stage.client()
     ticket = park(sender)
     waiter = rival.send("acquire", "a", "exclusive", -1)

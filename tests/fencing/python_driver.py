@@ -237,8 +237,12 @@ class Tortoise(Adapter):
         return self.connections.get("default")
 
     async def isolate(self, level: str) -> None:
-        start = "SESSION" if PARTS.scheme == "mysql" else "SESSION CHARACTERISTICS AS"
-        await self.sql(f"SET {start} TRANSACTION ISOLATION LEVEL {level}")
+        if PARTS.scheme == "mysql":
+            await self.sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+        elif self.db.server_settings.get("default_transaction_isolation") != level:
+            # The pool resets all other settings after each use.
+            self.db.server_settings["default_transaction_isolation"] = level
+            await self.db.close()
 
     async def sql(self, statement: str) -> None:
         await self.connections.get("default").execute_query(statement)

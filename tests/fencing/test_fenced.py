@@ -18,7 +18,14 @@ from sqlalchemy.ext import asyncio as async_orm
 
 import plumeria
 from holders import ROOT
-from plumeria.sql import Adapter, StaleToken, UnsafeTransaction, create_table, fence, fenced
+from plumeria.sql import (
+    Adapter,
+    StaleToken,
+    UnsafeTransaction,
+    create_table,
+    fence,
+    fenced,
+)
 from proxy import Gate, Proxy
 from servers import PATIENCE, LockCluster, clean_environment, until
 from stores import Sql

@@ -41,7 +41,9 @@ def test_a_push_of_drizzle_keeps_the_tokens(store, creator):
         folder = node.build()
     except servers.Missing as missing:
         pytest.skip(str(missing))
-    (folder / "schema.js").write_text(DRIZZLE.format(store.dialect.replace("postgresql", "pg")))
+    (folder / "schema.js").write_text(
+        DRIZZLE.format(store.dialect.replace("postgresql", "pg"))
+    )
     command = ["node_modules/.bin/drizzle-kit", "push", "--schema=schema.js", "--force"]
     command += [f"--dialect={store.dialect}", f"--url={store.url}"]
     command += ["--tablesFilter=plumeria_fences"]

@@ -113,7 +113,14 @@ def can_undo(pair: Pair) -> bool:
     language, adapter, server = pair.target
     if language == "java":
         return server != "sqlite"
-    if adapter in ("kysely", "prisma", "sequelize", "typeorm", "tortoise_async", "sqlx"):
+    if adapter in (
+        "kysely",
+        "prisma",
+        "sequelize",
+        "typeorm",
+        "tortoise_async",
+        "sqlx",
+    ):
         return False
     if language != "python":
         return server in ("mysql", "mariadb")
@@ -268,7 +275,8 @@ def the_call_adds_two_round_trips(pair: Pair) -> None:
         pair.old("begin", "end")
     # The third one is the commit. A pool's own checks are outside the transaction.
     assert 0 < sum(pair.old.proxy.round_trips) <= 3
-    if pair.target.language == "python":
+    # The pool of Tortoise resets each connection.
+    if pair.target.language == "python" and pair.target.adapter != "tortoise_async":
         assert len(pair.old.proxy.round_trips) == 4
 
 

@@ -7,9 +7,9 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 import pytest
+import servers
 from redis import Redis
 
-import servers
 from harness import Processes, until
 from plumeria import Client
 from plumeria.sql import create_table

@@ -73,5 +73,7 @@ def enqueue(order: int, ticket: str) -> None:
 
 
 if __name__ == "__main__":
-    guide.update(QUEUE_SECONDS=float(sys.argv[2]), enqueue=enqueue, db=psycopg.connect(URL))
+    guide.update(
+        QUEUE_SECONDS=float(sys.argv[2]), enqueue=enqueue, db=psycopg.connect(URL)
+    )
     guide["start_shipping"](int(sys.argv[1]))

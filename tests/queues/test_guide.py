@@ -85,7 +85,9 @@ def test_each_order_is_done_once_or_its_job_has_failed(
     monkeypatch.setenv("LEASE_SECONDS", str(LEASE_SECONDS))
     sender, worker = commands(queue)
 
-    def request(order: int, within: float = 600, copies: int = 1, error: str = "") -> None:
+    def request(
+        order: int, within: float = 600, copies: int = 1, error: str = ""
+    ) -> None:
         command = [*sender, str(order), str(within), str(copies)]
         ended = subprocess.run(
             command, capture_output=True, text=True, timeout=PATIENCE_SECONDS

@@ -75,7 +75,12 @@ def start_workers(processes: Processes, old: str, new: str) -> dict[str, list[st
             Path(f"{name}.mjs").write_text(NODE.replace("CODE", code))
             commands[name] = ["node", f"{name}.mjs", name]
         else:
-            commands[name] = [sys.executable, "-c", PYTHON.replace("CODE", repr(code)), name]
+            commands[name] = [
+                sys.executable,
+                "-c",
+                PYTHON.replace("CODE", repr(code)),
+                name,
+            ]
         processes.start(name, commands[name])
     return commands
 

@@ -19,6 +19,18 @@ function load() {
   const name = platform();
   let cause;
   try {
+    // @ts-expect-error: Only the package for an installation from a file has it.
+    if (name === 'linux-x64-gnu') return require('../native/linux-x64-gnu/plumeria.node');
+    // @ts-expect-error: Only the package for an installation from a file has it.
+    if (name === 'linux-x64-musl') return require('../native/linux-x64-musl/plumeria.node');
+    // @ts-expect-error: Only the package for an installation from a file has it.
+    if (name === 'linux-arm64-gnu') return require('../native/linux-arm64-gnu/plumeria.node');
+    // @ts-expect-error: Only the package for an installation from a file has it.
+    if (name === 'linux-arm64-musl') return require('../native/linux-arm64-musl/plumeria.node');
+  } catch (error) {
+    cause = error;
+  }
+  try {
     // @ts-expect-error: An optional dependency.
     if (name === 'linux-x64-gnu') return require('plumeria-linux-x64-gnu');
     // @ts-expect-error: An optional dependency.
@@ -28,7 +40,7 @@ function load() {
     // @ts-expect-error: An optional dependency.
     if (name === 'linux-arm64-musl') return require('plumeria-linux-arm64-musl');
   } catch (error) {
-    cause = error;
+    cause = new AggregateError([cause, error]);
   }
   try {
     // @ts-expect-error: Only a build from a checkout has this file.

@@ -22,7 +22,13 @@ from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
 from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
-from plumeria._session import BaseClient, check_claim, check_terms, check_ticket, name_pairs
+from plumeria._session import (
+    BaseClient,
+    check_claim,
+    check_terms,
+    check_ticket,
+    name_pairs,
+)
 from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
 from plumeria.errors import Unavailable
@@ -86,7 +92,9 @@ class AsyncClient(BaseClient):
         except TypeError:
             check_terms(terms)
             if callable(name):
-                return AsyncLockDecorator(name, lambda it: AsyncLock(self._session, it, shared, terms))
+                return AsyncLockDecorator(
+                    name, lambda it: AsyncLock(self._session, it, shared, terms)
+                )
             raise
 
     def lock_all(

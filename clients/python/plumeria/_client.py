@@ -16,7 +16,13 @@ from plumeria._mistakes import check_blocking_call
 from plumeria._once import OnceResult, Run, check_job, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
-from plumeria._session import BaseClient, check_claim, check_terms, check_ticket, name_pairs
+from plumeria._session import (
+    BaseClient,
+    check_claim,
+    check_terms,
+    check_ticket,
+    name_pairs,
+)
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
 from plumeria.errors import Unavailable
@@ -103,7 +109,9 @@ class Client(BaseClient):
         except TypeError:
             check_terms(terms)
             if callable(name):
-                return LockDecorator(name, lambda it: Lock(self._session, it, shared, terms))
+                return LockDecorator(
+                    name, lambda it: Lock(self._session, it, shared, terms)
+                )
             raise
 
     @overload
@@ -147,7 +155,9 @@ class Client(BaseClient):
         except TypeError:
             check_terms(terms)
             if callable(name):
-                return LockDecorator(name, lambda it: RLock(self._session, it, shared, terms))
+                return LockDecorator(
+                    name, lambda it: RLock(self._session, it, shared, terms)
+                )
             raise
 
     def lock_all(

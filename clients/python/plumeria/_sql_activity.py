@@ -22,7 +22,9 @@ _numbers = itertools.count(1)
 def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
     """Returns the activity after a block that does nothing, if this one is examined."""
     number = next(_numbers)
-    is_sampled = (number <= _FIRST or number % _INTERVAL == 0) and not has_warned(_UNUSED)
+    is_sampled = (number <= _FIRST or number % _INTERVAL == 0) and not has_warned(
+        _UNUSED
+    )
     if dialect == "sqlite" or not (is_sampled or _is_strict(claims)):
         return None
     return (yield from _activity(dialect)) + (2 if dialect == "mysql" else 0)

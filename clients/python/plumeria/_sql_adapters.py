@@ -61,8 +61,12 @@ class Adapter:
         yield from steps.mark(self._dialect)
 
 
+def _is_query(statement: str) -> bool:
+    return statement.startswith(("SELECT", "SHOW")) or "RETURNING" in statement
+
+
 def _result(statement: str, returned: Any) -> Result:
-    is_query = statement.startswith(("SELECT", "SHOW")) or "RETURNING" in statement
+    is_query = _is_query(statement)
     if is_query and isinstance(returned, Sequence):
         rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in returned]
         return Result(rows, len(rows))
@@ -133,8 +137,9 @@ def _tortoise(client: Any) -> Adapter:
     in_transaction = importlib.import_module("tortoise.transactions").in_transaction
 
     async def run(transaction: Any, statement: str, values: tuple[object, ...]) -> Any:
-        count, rows = await transaction.execute_query(statement, list(values) or None)
-        return count if statement.startswith("UPDATE") else list(rows)
+        if _is_query(statement):
+            return await transaction.execute_query_dict(statement, list(values) or None)
+        return (await transaction.execute_query(statement, list(values) or None))[0]
 
     adapter = Adapter(
         "postgresql" if dialect == "postgres" else dialect,

@@ -15,7 +15,17 @@ from plumeria._sql_drivers import (
     positional,
     refuse_pipeline,
 )
-from plumeria._sql_fence import ENCLOSED, ENDED, Dialect, Passage, Result, Steps, T, UnsafeTransaction, mark
+from plumeria._sql_fence import (
+    ENCLOSED,
+    ENDED,
+    Dialect,
+    Passage,
+    Result,
+    Steps,
+    T,
+    UnsafeTransaction,
+    mark,
+)
 
 
 class AsyncDatabase(abc.ABC):

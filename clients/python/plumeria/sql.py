@@ -145,7 +145,11 @@ def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
 
 @contextlib.contextmanager
 def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
-    database = Adapted(connection) if isinstance(connection, Adapter) else _open(connection, None)
+    database = (
+        Adapted(connection)
+        if isinstance(connection, Adapter)
+        else _open(connection, None)
+    )
     with database.transaction():
         passage = database.present(claims)
         database.before_block(passage)

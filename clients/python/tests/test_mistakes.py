@@ -20,7 +20,9 @@ def test_a_blocking_block_on_an_event_loop_warns_and_does_not_hang(client, warni
             await asyncio.sleep(0)
 
     async def overlap(lock):
-        return await asyncio.gather(request(lock), request(lock), return_exceptions=True)
+        return await asyncio.gather(
+            request(lock), request(lock), return_exceptions=True
+        )
 
     first, second = asyncio.run(overlap(client.lock))
     assert first is None and isinstance(second, plumeria.Deadlock)

@@ -112,6 +112,8 @@ func (h sqlxHandle) write(balance string) error {
 	return err
 }
 
+func (h sqlxHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
+
 func (h sqlxHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
 	return sqlxfence.New(h.db.(*sqlx.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sqlx.Tx) error {
 		return block(sqlxHandle{sqlHandle{tx, h.dialect}})
