@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"sync/atomic"
+	"time"
 )
 
 // Without Config.Strict, the process examines its first blocks, and then one in each interval. See spec/fence.sql.
@@ -15,13 +16,19 @@ const unusedTransaction = "the fenced block has used no table in its transaction
 
 var (
 	fencedBlocks      atomic.Uint64
-	hasWarnedOfUnused atomic.Bool
+	lastUnusedWarning atomic.Pointer[time.Time]
 )
+
+// mayWarnOfUnused allows one warning in a minute. A single one would let a harmless block hide all later ones.
+func mayWarnOfUnused() bool {
+	last, now := lastUnusedWarning.Load(), time.Now()
+	return (last == nil || now.Sub(*last) >= time.Minute) && lastUnusedWarning.CompareAndSwap(last, &now)
+}
 
 // examine runs the program's work and the check of the mark. It reports work that has not used the transaction.
 func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, run func() error) error {
 	number, isStrict := fencedBlocks.Add(1), h.session.config.Strict
-	isSampled := !hasWarnedOfUnused.Load() && (number <= examinedFirst || number%examinedInterval == 0)
+	isSampled := number <= examinedFirst || number%examinedInterval == 0
 	if dialect == SQLite || !isStrict && !isSampled {
 		return run()
 	}
@@ -40,7 +47,7 @@ func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, run
 		return err
 	case isStrict:
 		return &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: unusedTransaction}
-	case !hasWarnedOfUnused.Swap(true):
+	case mayWarnOfUnused():
 		h.session.client.warn("plumeria: '%s': %s", h.name, unusedTransaction)
 	}
 	return nil

@@ -69,12 +69,7 @@ const fenced = async (db, held, work, options = {}) => {
 function* fencedSteps(session, claims, work, onBegin) {
   const mark = yield* present(session, claims);
   if (session.adapter && !verified.has(session.adapter)) {
-    try {
-      yield* setMark(session);
-      yield* checked(session, mark, () => {});
-    } catch (cause) {
-      throw cause instanceof UnsafeTransactionError ? unsafe('noTransaction') : cause;
-    }
+    if (!(yield* hasTransaction(session, mark))) throw unsafe('noTransaction');
     verified.add(session.adapter);
   }
   // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
@@ -82,6 +77,32 @@ function* fencedSteps(session, claims, work, onBegin) {
   yield* setMark(session);
   onBegin();
   return yield* examined(session, claims[0].held, checked(session, mark, () => session.call(work)));
+}
+
+/**
+ * @param {Session} session
+ * @param {unknown} mark
+ * @returns {Steps}
+ */
+function* hasTransaction(session, mark) {
+  if (session.dialect === 'sqlite') {
+    // A savepoint would begin a transaction.
+    try {
+      yield session.run('BEGIN');
+    } catch {
+      return true;
+    }
+    yield session.run('ROLLBACK');
+    return false;
+  }
+  try {
+    yield* setMark(session);
+    yield* checked(session, mark, () => {});
+    return true;
+  } catch (error) {
+    if (error instanceof UnsafeTransactionError) return false;
+    throw error;
+  }
 }
 
 /**
@@ -139,7 +160,8 @@ const drizzleTable = (/** @type {any} */ core) => {
     written: counter('written'),
     ...(core.mysqlTable && { uses: counter('uses') }),
   };
-  const keyName = core.pgTable && 'plumeria_fences_pkey';
+  // The names under which Drizzle Kit finds the key.
+  const keyName = core.pgTable ? 'plumeria_fences_pkey' : core.mysqlTable && 'plumeria_fences_name_slot';
   return table('plumeria_fences', columns, (/** @type {any} */ { name, slot }) => [core.primaryKey({ name: keyName, columns: [name, slot] })]);
 };
 

@@ -360,6 +360,8 @@ def test_an_adapter_works_and_a_wrong_one_fails_before_its_block(store: Sql) -> 
     create_table(adapter)
     with fenced(adapter, Paused(34)) as transaction:
         transaction.connection.execute(CLEAR)
+        with pytest.raises(UnsafeTransaction, match="outermost"):
+            enter(adapter, Paused(34))
     assert store.balance() == 0
     with pytest.raises(StaleToken):
         enter(adapter, Paused(33))
@@ -384,3 +386,13 @@ for connection in (db, other, other):
     command, folder = [sys.executable, "-c", program], ROOT / "tests/fencing"
     log = subprocess.run(command, cwd=folder, capture_output=True, text=True).stderr
     assert log.startswith("'False': the fenced block") and log.count("\n") == 1, log
+
+
+@on("sqlite")
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_an_adapter_of_sqlite_needs_a_transaction(store: Sql, autocommit: bool) -> None:
+    db = store.connect(autocommit)
+    adapter = Adapter("sqlite", lambda: db, lambda _, *it: db.execute(*it).fetchall())
+    refusal = pytest.raises(UnsafeTransaction, match="outside a transaction")
+    with refusal if autocommit else contextlib.nullcontext():
+        enter(adapter, Paused(34))

@@ -176,6 +176,21 @@ def a_block_that_ignores_its_transaction_is_reported(pair: Pair) -> None:
         increment(pair.old)
 
 
+def a_timeout_in_the_wait_for_the_row_is_not_repeated(pair: Pair) -> None:
+    pair.store.run("SET GLOBAL innodb_lock_wait_timeout = 1")
+    try:
+        pair.close()
+        pair.start_over()
+        pair.old("begin", "read")
+        began = time.monotonic()
+        refusal(pair.new, "begin", match="Lock wait timeout")
+        # 100 attempts would take 100 s.
+        assert time.monotonic() - began < 90
+    finally:
+        pair.close()
+        pair.store.run("SET GLOBAL innodb_lock_wait_timeout = DEFAULT")
+
+
 def a_missing_table_is_named(pair: Pair) -> None:
     pair.store.run("ALTER TABLE plumeria_fences RENAME TO scratch")
     try:
@@ -268,9 +283,11 @@ def a_connection_that_dies_in_an_idle_block_is_reported(pair: Pair) -> None:
 
 def the_call_adds_two_round_trips(pair: Pair) -> None:
     assert pair.old.proxy
-    # Drivers prepare a statement during its first uses. After its report of an empty
-    # block, the library examines no further one.
-    for _ in range(12):
+    # Drivers prepare a statement during its first uses. The library examines the first
+    # 100 blocks, and never two of the later ones in a row.
+    for number in range(103):
+        if number == 102 and sum(pair.old.proxy.round_trips) <= 3:
+            break
         pair.old.proxy.round_trips.clear()
         pair.old("begin", "end")
     # The third one is the commit. A pool's own checks are outside the transaction.
@@ -307,6 +324,7 @@ TABLE: list[tuple[Any, ...]] = [
     (ALL, ddl_is_fenced_or_reported),
     (ALL, a_swallowed_error_is_no_silent_rollback),
     (NETWORK, a_block_that_ignores_its_transaction_is_reported),
+    (("mysql",), a_timeout_in_the_wait_for_the_row_is_not_repeated),
     (ALL, a_missing_table_is_named),
     (("postgresql",), the_call_adds_two_round_trips),
     (("postgresql",), the_transaction_has_the_chosen_level),

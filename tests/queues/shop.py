@@ -1,8 +1,8 @@
 """The guide's sample in Celery, or with QUEUE=dramatiq in Dramatiq.
 
-`shop.py ORDER QUEUE_SECONDS COPIES` is one web request. With 0 copies, its enqueue fails
-after it has stored one. The work waits while the file `slow-ORDER` exists, and fails
-once if `fail-ORDER` does.
+`shop.py ORDER QUEUE_SECONDS COPIES` is one web request. With 0 copies, its enqueue
+fails after it has stored one. The work waits while the file `slow-ORDER` exists, and
+fails once if `fail-ORDER` does.
 """
 
 import os
@@ -62,7 +62,8 @@ if os.environ.get("QUEUE") == "dramatiq":
     send = dramatiq.actor(guide["ship_order"]).send
 else:
     celery = Celery("shop", broker=f"redis+socket://{SOCKET}")
-    send = celery.task(guide["ship_order"]).delay
+    options = {"acks_late": True, "reject_on_worker_lost": True}
+    send = celery.task(guide["ship_order"], **options).delay
 
 
 def enqueue(order: int, ticket: str) -> None:

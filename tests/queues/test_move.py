@@ -55,7 +55,10 @@ async function ship() {
   const presence = createServer().on('error', () => record('overlap'));
   presence.listen(`\\0${process.env.BROKER_SOCKET}`);
   record(name);
-  if (existsSync(`kill-${name}`)) process.kill((rmSync(`kill-${name}`), process.pid), 9);
+  if (existsSync(`kill-${name}`)) {
+    rmSync(`kill-${name}`);
+    process.kill(process.pid, 9);
+  }
   await sleep(300);
   presence.close();
 }

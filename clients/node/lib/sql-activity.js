@@ -1,6 +1,7 @@
 // Finds a fenced block that has not used its transaction. spec/fence.sql describes the method.
 'use strict';
 
+const { performance } = require('node:perf_hooks');
 const { unsafe } = require('./sql-errors.js');
 const SQL = require('./sql-statements.js');
 
@@ -8,11 +9,13 @@ const SQL = require('./sql-statements.js');
 
 /** Unless its client is strict, a block is examined only among the first ones of the process, and then once in each interval. */
 const [FIRST, INTERVAL] = [100, 101];
+/** Shortest time between two warnings. A single one would let a harmless block hide all later ones. */
+const WARNING_INTERVAL_MS = 60_000;
 /** The getter of `Held`, which can belong to a separate copy of this package. */
 const REPORTER = Symbol.for('plumeria.reporter');
 
 let blocks = 0;
-let hasWarned = false;
+let nextWarning = 0;
 
 /**
  * Runs the program's callback and the check of the mark, and returns the callback's result.
@@ -23,7 +26,7 @@ let hasWarned = false;
  */
 function* examined({ dialect, run }, held, block) {
   const reporter = Reflect.get(held, REPORTER);
-  const isSampled = !hasWarned && (++blocks <= FIRST || blocks % INTERVAL === 0);
+  const isSampled = ++blocks <= FIRST || blocks % INTERVAL === 0;
   if (dialect === 'sqlite' || !(isSampled || reporter?.isStrict)) return yield* block;
   const idle = countIn(yield run(SQL[dialect].activity)) + (dialect === 'mysql' ? 2 : 0);
   const result = yield* block;
@@ -31,9 +34,10 @@ function* examined({ dialect, run }, held, block) {
   const error = unsafe('unused');
   error.message = `'${held.name}': ${error.message}`;
   if (reporter?.isStrict) throw error;
-  if (!hasWarned && reporter) reporter.warn(error.message);
-  else if (!hasWarned) process.emitWarning(error.message, 'PlumeriaWarning');
-  hasWarned = true;
+  if (performance.now() < nextWarning) return result;
+  nextWarning = performance.now() + WARNING_INTERVAL_MS;
+  if (reporter) reporter.warn(error.message);
+  else process.emitWarning(error.message, 'PlumeriaWarning');
   return result;
 }
 

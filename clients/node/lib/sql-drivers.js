@@ -57,8 +57,8 @@ function driverOf(connection) {
 
 function unknownDriver() {
   return new InvalidArgumentError(
-    'a fence needs pg, postgres.js, mysql2, better-sqlite3, Knex, Drizzle, Kysely, Sequelize, a client of Prisma, ' +
-      'a DataSource of TypeORM, or an Adapter with a dialect of postgresql, mysql or sqlite',
+    'a fence needs pg, mysql2 or better-sqlite3, which are also the drivers that Knex and Drizzle must use; or postgres.js, ' +
+      'Kysely, Sequelize, a client of Prisma, or a DataSource of TypeORM; or an Adapter',
   );
 }
 

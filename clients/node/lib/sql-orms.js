@@ -2,7 +2,7 @@
 'use strict';
 
 const { InvalidArgumentError } = require('./errors.js');
-const { unsafe } = require('./sql-errors.js');
+const { hasCode, unsafe } = require('./sql-errors.js');
 
 /** @typedef {import('../sql.js').Adapter<any>} Adapter */
 
@@ -11,6 +11,8 @@ const { unsafe } = require('./sql-errors.js');
  * @type {Record<string, Adapter['dialect']>}
  */
 const DIALECTS = { postgres: 'postgresql', postgresql: 'postgresql', mysql: 'mysql', mariadb: 'mysql' };
+/** An error number of MySQL. */
+const CANNOT_PREPARE = '1295';
 
 /**
  * Returns undefined for any other object.
@@ -42,8 +44,15 @@ const prisma = (db) => ({
   dialect: dialectOf(db._activeProvider),
   transaction: (body, { isolationLevel }) =>
     db.$transaction(body, { isolationLevel: isolationLevel?.replace(/(?:^| )(.)/g, (_, first) => first.toUpperCase()) }),
-  run: async (tx, statement, values) =>
-    isQuery(statement) ? tx.$queryRawUnsafe(statement, ...values) : { affectedRows: await tx.$executeRawUnsafe(statement, ...values) },
+  async run(tx, statement, values) {
+    if (isQuery(statement)) return tx.$queryRawUnsafe(statement, ...values);
+    try {
+      return { affectedRows: await tx.$executeRawUnsafe(statement, ...values) };
+    } catch (cause) {
+      if (!hasCode(cause, [CANNOT_PREPARE])) throw cause;
+      throw new InvalidArgumentError("MySQL cannot prepare the fence's savepoint; use new PrismaMariaDb(url, { useTextProtocol: true })", { cause });
+    }
+  },
 });
 
 /** @type {(db: any) => Adapter} */

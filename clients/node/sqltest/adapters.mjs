@@ -101,7 +101,7 @@ export const ADAPTERS = {
   async prisma() {
     const { PrismaClient } = await import(`./prisma-${protocol.slice(0, -1)}/index.js`);
     const adapter = isMysql
-      ? new (await import('@prisma/adapter-mariadb')).PrismaMariaDb(`${url.replace('mysql', 'mariadb')}?connectionLimit=1`)
+      ? new (await import('@prisma/adapter-mariadb')).PrismaMariaDb(`${url.replace('mysql', 'mariadb')}?connectionLimit=1`, { useTextProtocol: true })
       : new (await import('@prisma/adapter-pg')).PrismaPg({ connectionString: url });
     const db = new PrismaClient({ adapter, transactionOptions: { timeout: 600_000, maxWait: 60_000 } });
     /** @type {Library['run']} */

@@ -209,6 +209,13 @@ test('better-sqlite3 refuses an asynchronous callback', { skip: !process.argv.in
   await createTable(db);
   await assert.rejects(fenced(db, lock, async () => {}), /synchronous/);
   await assert.rejects(fenced(db, lock, () => Promise.resolve()), /synchronous/);
+  /** @type {import('../sql.js').Adapter<null>} */
+  const adapter = {
+    dialect: 'sqlite',
+    transaction: (body) => body(null),
+    run: (_, statement, values) => db.prepare(statement)[statement.startsWith('SELECT') ? 'all' : 'run'](values),
+  };
+  await assert.rejects(fenced(adapter, lock, nothing), /outside a transaction/);
   assert.deepEqual(await Promise.all([1, 2].map(() => fenced(db, lock, (tx) => tx.inTransaction))), [true, true]);
 });
 

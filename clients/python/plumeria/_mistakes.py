@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import sys
+import time
 
 from plumeria import _native
 from plumeria.errors import PlumeriaError
@@ -20,7 +21,12 @@ _IN_ATOMIC = (
     "and with ATOMIC_REQUESTS decorate the view with @transaction.non_atomic_requests"
 )
 
+# Shortest time between two reports of a problem, in s. A single report would let one
+# harmless block hide all later ones.
+_REPORT_INTERVAL_S = 60
+
 _warned: set[str] = set()
+_next_report: dict[str, float] = {}
 
 
 class UnsafeTransaction(PlumeriaError):
@@ -37,17 +43,15 @@ def warn_once(problem: str, name: str | None = None) -> None:
         logging.getLogger("plumeria").warning("%s%s", start, problem)
 
 
-def has_warned(problem: str) -> bool:
-    return problem in _warned
-
-
 def report(problem: str, name: str, is_strict: bool) -> None:
     """Reports a transaction that its lock does not protect."""
     if is_strict:
         error = UnsafeTransaction(f"'{name}': {problem}")
         error.name = name
         raise error
-    warn_once(problem, name)
+    if (now := time.monotonic()) >= _next_report.get(problem, now):
+        _next_report[problem] = now + _REPORT_INTERVAL_S
+        logging.getLogger("plumeria").warning("'%s': %s", name, problem)
 
 
 def check_blocking_call(request: _native.Request, is_block: bool) -> None:

@@ -17,19 +17,26 @@ _blocks: ContextVar[tuple[FencedBlock, ...]] = ContextVar("fenced_blocks", defau
 
 
 class FencedBlock:
-    """Marks the calling code, and the tasks that it starts, until `is_open` is False.
+    """Marks the calling code, and the tasks that it starts, until `close`.
 
     A block can end in another context than it began, so it cannot reset the variable.
     """
 
-    def __init__(self) -> None:
-        self.is_open = True
+    def __init__(self, connection: object) -> None:
+        self.is_open, self.connection = True, connection
         _blocks.set((*[block for block in _blocks.get() if block.is_open], self))
+
+    def close(self) -> None:
+        self.is_open, self.connection = False, None
 
 
 def is_in_transaction() -> bool:
     """The native module calls this before it returns the wait for a confirmation."""
     return any(block.is_open for block in _blocks.get())
+
+
+def is_in_transaction_of(connection: object) -> bool:
+    return any(it.is_open and it.connection is connection for it in _blocks.get())
 
 
 def confirmed(waiting: Operation[object] | None) -> None:

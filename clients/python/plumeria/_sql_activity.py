@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 from plumeria import _sql_statements as sql
-from plumeria._mistakes import has_warned, report
+from plumeria._mistakes import report
 from plumeria._sql_fence import Claim, Dialect, Steps
 
 # Unless its client is strict, a block is examined only among the first ones of the
@@ -22,9 +22,7 @@ _numbers = itertools.count(1)
 def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
     """Returns the activity after a block that does nothing, if this one is examined."""
     number = next(_numbers)
-    is_sampled = (number <= _FIRST or number % _INTERVAL == 0) and not has_warned(
-        _UNUSED
-    )
+    is_sampled = number <= _FIRST or number % _INTERVAL == 0
     if dialect == "sqlite" or not (is_sampled or _is_strict(claims)):
         return None
     return (yield from _activity(dialect)) + (2 if dialect == "mysql" else 0)

@@ -52,13 +52,25 @@ class Adapter:
         return self._run(handle, *positional(statement, values, self._placeholder))
 
     def _mark(self, passage: Passage) -> Steps[None]:
-        """At the first use, also checks the mark before the program's block runs."""
+        """At the first use, also checks the transaction before the program's block runs."""
         if not self._is_verified:
-            yield from steps.mark(self._dialect)
-            if not (yield from steps.has_mark(self._dialect, passage)):
+            if not (yield from _has_transaction(self._dialect, passage)):
                 raise UnsafeTransaction(_NO_TRANSACTION)
             self._is_verified = True
         yield from steps.mark(self._dialect)
+
+
+def _has_transaction(dialect: Dialect, passage: Passage) -> Steps[bool]:
+    if dialect != "sqlite":
+        yield from steps.mark(dialect)
+        return (yield from steps.has_mark(dialect, passage))
+    # A savepoint would begin a transaction.
+    try:
+        yield "BEGIN", {}
+    except Exception:
+        return True
+    yield "ROLLBACK", {}
+    return False
 
 
 def _is_query(statement: str) -> bool:

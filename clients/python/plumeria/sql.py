@@ -22,7 +22,12 @@ from typing import Any
 from plumeria import _sql_activity as activity
 from plumeria import _sql_fence as steps
 from plumeria._native import Held, Revocation
-from plumeria._outages import FencedBlock, confirmed, confirmed_async
+from plumeria._outages import (
+    FencedBlock,
+    confirmed,
+    confirmed_async,
+    is_in_transaction_of,
+)
 from plumeria._sql_adapters import Adapted, Adapter, async_adapted
 from plumeria._sql_async import async_driver, async_sqlalchemy
 from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packages_of
@@ -90,6 +95,10 @@ class fenced:
         if not self._is_unused:
             raise RuntimeError("call fenced() again for each transaction")
         self._is_unused = False
+        # On a second connection of its pool, it would wait for its caller's row.
+        db = self._connection
+        if isinstance(db, Adapter) and is_in_transaction_of(db):
+            raise UnsafeTransaction(steps.ENCLOSED + "use the open one instead")
         return steps.claims_of(self._locks)
 
     def __enter__(self) -> Any:
@@ -104,11 +113,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._mark = FencedBlock()
+        self._mark = FencedBlock(self._connection)
         return handle
 
     def __exit__(self, *error: Any) -> None:
-        self._mark.is_open = False
+        self._mark.close()
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Any:
@@ -123,11 +132,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._mark = FencedBlock()
+        self._mark = FencedBlock(self._connection)
         return handle
 
     async def __aexit__(self, *error: Any) -> None:
-        self._mark.is_open = False
+        self._mark.close()
         await self._async_block.__aexit__(*error)
 
     def __del__(self) -> None:

@@ -97,7 +97,8 @@ impl<'a> LockRequest<'a> {
     /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
     fn patience(&self, waited: Duration) -> Duration {
         let patience = match self.limit {
-            WaitLimit::None if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
+            _ if self.must_claim => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
+            WaitLimit::None if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX),
             WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
             WaitLimit::For(_) | WaitLimit::Try => self.outage_grace.saturating_sub(waited),
             // Its wait for other holders does not count.

@@ -93,7 +93,7 @@ func isWantedAndNotDone(ctx context.Context, guard *plumeria.Guard, order int) (
 	err = orders.Fenced(ctx, guard, func(ctx context.Context, tx pgx.Tx) error {
 		return tx.QueryRow(ctx, "SELECT COUNT(*) > 0 FROM wanted WHERE id = $1 AND done = 0", order).Scan(&isDue)
 	})
-	return isDue && err == nil, err
+	return isDue, err
 }
 
 func ship(_ context.Context, order int) error {

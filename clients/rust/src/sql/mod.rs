@@ -8,7 +8,8 @@ mod statements;
 #[cfg(feature = "sqlx")]
 mod with_sqlx;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 
 use futures::FutureExt;
 
@@ -68,6 +69,19 @@ pub async fn fenced_by<A: Adapter, T, E: From<Error> + From<A::Error>>(
     held: &impl Fenceable,
     work: impl AsyncFnOnce(&mut A::Transaction) -> Result<T, E>,
 ) -> Result<T, E> {
+    transact(adapter, false, held, |transaction| transaction, work).await
+}
+
+/// Unless the adapter is trusted, a further round trip checks that it has a transaction.
+///
+/// `lend` selects the argument of `work`. With an async closure around `work`, callers could not spawn the future.
+async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
+    adapter: &A,
+    is_trusted: bool,
+    held: &impl Fenceable,
+    lend: fn(&mut A::Transaction) -> &mut C,
+    work: impl AsyncFnOnce(&mut C) -> Result<T, E>,
+) -> Result<T, E> {
     let claims = held.claims();
     held.confirm_step().await?;
     if claims.iter().any(|claim| claim.token == 0) {
@@ -100,14 +114,12 @@ pub async fn fenced_by<A: Adapter, T, E: From<Error> + From<A::Error>>(
     };
 
     let activity = || format!("SELECT CAST(activity AS TEXT) FROM ({ACTIVITY}) AS counted");
-    let mut before = None;
-    if held.is_strict() || is_sampled() {
-        if adapter.value(&mut transaction, CHECK.to_owned()).await?.as_ref() != Some(&mark) {
-            return Err(Error::invalid(NO_TRANSACTION).into());
-        }
-        before = adapter.value(&mut transaction, activity()).await?;
+    if !is_trusted && adapter.value(&mut transaction, CHECK.to_owned()).await?.as_ref() != Some(&mark) {
+        return Err(Error::invalid(NO_TRANSACTION).into());
     }
-    let result = OPEN_POOLS.scope(open, work(&mut transaction)).await?;
+    let before =
+        if held.is_strict() || is_sampled() { adapter.value(&mut transaction, activity()).await? } else { None };
+    let result = OPEN_POOLS.scope(open, work(lend(&mut transaction))).await?;
     let is_marked = match adapter.value(&mut transaction, CHECK.to_owned()).await {
         Err(error) if has_state::<A>(&error, &[IN_FAILED_TRANSACTION]) => return Err(Error::invalid(ABORTED).into()),
         found => found? == Some(mark),
@@ -119,7 +131,7 @@ pub async fn fenced_by<A: Adapter, T, E: From<Error> + From<A::Error>>(
         let message = format!("'{}': {UNUSED}", claims[0].name);
         if held.is_strict() {
             return Err(Error::invalid(message).into());
-        } else if !HAS_WARNED.swap(true, Ordering::Relaxed) {
+        } else if may_warn() {
             tracing::warn!(target: "plumeria", "{message}");
         }
     }
@@ -165,7 +177,15 @@ fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
 fn is_sampled() -> bool {
     static BLOCKS: AtomicU64 = AtomicU64::new(1);
     let number = BLOCKS.fetch_add(1, Ordering::Relaxed);
-    !HAS_WARNED.load(Ordering::Relaxed) && (number <= EXAMINED_FIRST || number.is_multiple_of(EXAMINED_INTERVAL))
+    number <= EXAMINED_FIRST || number.is_multiple_of(EXAMINED_INTERVAL)
+}
+
+/// A single warning would let one harmless block hide all later ones.
+fn may_warn() -> bool {
+    static LAST_S: AtomicU64 = AtomicU64::new(0);
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let next = |last_s: u64| (last_s.abs_diff(now_s) >= WARNING_INTERVAL_S).then_some(now_s);
+    LAST_S.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
 }
 
 /// A lock that is valid after the refusal was valid at the refusal.
@@ -193,13 +213,11 @@ pub(crate) fn is_in_transaction() -> bool {
     OPEN_POOLS.try_with(|_| ()).is_ok()
 }
 
-/// Whether the log has the warning of an unused transaction.
-static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-
 /// Most attempts of a transaction in which the fence's own statements meet a conflict.
 const ATTEMPTS_MAX: u32 = 100;
 const EXAMINED_FIRST: u64 = 100;
 const EXAMINED_INTERVAL: u64 = 101;
+const WARNING_INTERVAL_S: u64 = 60;
 const CONFLICTS: [&str; 2] = ["40001", "40P01"];
 const UNDEFINED_TABLE: &str = "42P01";
 const IN_FAILED_TRANSACTION: &str = "25P02";

@@ -3,13 +3,13 @@
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, PgTransaction, Row};
 
 use super::statements::CREATE_IN_SCHEMA;
-use super::{Adapter, CREATE_TABLE, Fenceable, fenced_by};
+use super::{Adapter, CREATE_TABLE, Fenceable, transact};
 use crate::Error;
 
-/// Like [`fenced_by`], for a pool of sqlx. It needs the feature `sqlx`.
+/// Like [`fenced_by`](super::fenced_by), for a pool of sqlx. It needs the feature `sqlx`.
 ///
 /// # Errors
-/// See [`fenced_by`].
+/// See [`fenced_by`](super::fenced_by).
 pub async fn fenced<T, E: From<Error> + From<sqlx::Error>>(
     pool: &PgPool,
     held: &impl Fenceable,
@@ -28,15 +28,15 @@ pub async fn fenced_with<T, E: From<Error> + From<sqlx::Error>>(
     begin: &'static str,
     work: impl AsyncFnOnce(&mut PgConnection) -> Result<T, E>,
 ) -> Result<T, E> {
-    fenced_by(&Sqlx { pool, begin }, held, async |transaction| work(transaction).await).await
+    transact(&Sqlx { pool: pool.clone(), begin }, true, held, |transaction| &mut **transaction, work).await
 }
 
-struct Sqlx<'a> {
-    pool: &'a PgPool,
+struct Sqlx {
+    pool: PgPool,
     begin: &'static str,
 }
 
-impl Adapter for Sqlx<'_> {
+impl Adapter for Sqlx {
     type Transaction = PgTransaction<'static>;
     type Error = sqlx::Error;
 

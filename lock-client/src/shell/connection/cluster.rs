@@ -1,6 +1,6 @@
 //! Keeps a client with its cluster (C4). Each connection for sessions comes from [`Cluster::dial`].
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -84,13 +84,13 @@ pub(crate) struct Cluster {
     pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
     moved: Mutex<Option<String>>,
-    /// Whether a failure of TLS was logged since the last successful dial of another member.
-    has_warned: AtomicBool,
+    /// The member whose failure of TLS was logged, until a dial to it succeeds.
+    warned_of: Mutex<Option<Endpoint>>,
 }
 
 impl Cluster {
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), has_warned: AtomicBool::new(false) })
+        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), warned_of: Mutex::new(None) })
     }
 
     /// The same cluster, for a child of `fork()`.
@@ -141,9 +141,11 @@ impl Cluster {
     /// Takes the result of a dial to another member than the primary. Its failure would otherwise show only in the
     /// next failover.
     pub(super) fn warn_of_tls(&self, endpoint: &Endpoint, error: Option<&DialError>) {
+        let mut warned_of = unpoisoned(self.warned_of.lock());
         match error {
-            None => self.has_warned.store(false, Ordering::Relaxed),
-            Some(error) if error.is_tls_mismatch() && !self.has_warned.swap(true, Ordering::Relaxed) => {
+            None => _ = warned_of.take_if(|failed| failed == endpoint),
+            Some(error) if error.is_tls_mismatch() && warned_of.is_none() => {
+                *warned_of = Some(endpoint.clone());
                 tracing::warn!(%endpoint, %error, "TLS fails with another member, and so would a failover");
             }
             Some(_) => {}

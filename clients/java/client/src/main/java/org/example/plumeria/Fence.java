@@ -264,8 +264,8 @@ public final class Fence {
     }
 
     /**
-     * Creates the table unless it is visible. The call commits, unless the connection has an open transaction. MySQL
-     * commits even then.
+     * Creates the table unless it is visible. The call commits, unless the connection has an open transaction. Without
+     * auto-commit, a connection of SQLite always has one.
      *
      * @param connection the database
      * @throws SQLException if the database fails, or if only a schema outside PostgreSQL's search path has the table

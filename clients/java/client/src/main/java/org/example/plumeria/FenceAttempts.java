@@ -20,6 +20,9 @@ final class FenceAttempts {
     /** Serialization failures and deadlocks, as SQLSTATEs and as numbers of MySQL. */
     private static final Set<String> CONFLICTS = Set.of("40001", "40P01", "1020", "1213");
 
+    /** Connector/J gives this error of MySQL the SQLSTATE of a conflict. */
+    private static final int LOCK_WAIT_TIMEOUT = 1205;
+
     private static final Set<String> NO_TABLE = Set.of("42P01", "1146");
 
     /** Begins a transaction, calls {@link Fence#within}, and commits or rolls back. */
@@ -47,6 +50,9 @@ final class FenceAttempts {
                 if (!HAS_CONFLICT.get() || ++conflicts >= ATTEMPTS_MAX) {
                     throw e;
                 }
+            } finally {
+                // The caller can be a callback of another fenced transaction, whose work must not be repeated.
+                HAS_CONFLICT.remove();
             }
         }
     }
@@ -60,7 +66,7 @@ final class FenceAttempts {
             e.isBeforeWork = !isInTransaction();
             throw e;
         } catch (SQLException e) {
-            HAS_CONFLICT.set(hasCode(e, CONFLICTS) && !isInTransaction());
+            HAS_CONFLICT.set(hasCode(e, CONFLICTS) && e.getErrorCode() != LOCK_WAIT_TIMEOUT && !isInTransaction());
             if (hasCode(e, NO_TABLE) || e.toString().contains("no such table")) {
                 String remedy = "; create the table once, with Fence.createTable or in a migration";
                 throw new SQLSyntaxErrorException(e.getMessage() + remedy, e.getSQLState(), e.getErrorCode(), e);

@@ -2,19 +2,22 @@ package org.example.plumeria;
 
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
+import java.util.Map;
 import java.util.ServiceLoader;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
 import org.example.plumeria.FenceConnection.Dialect;
 import org.jspecify.annotations.Nullable;
 
-/** Reports transactions that their lock does not protect. A strict client throws, and any other one warns once. */
+/** Reports transactions that their lock does not protect. A strict client throws, and any other one warns. */
 final class Mistakes {
     /** Any other client than a strict one examines its first blocks, and then one in each interval (spec/fence.sql). */
     private static final int EXAMINED_FIRST = 100;
 
     private static final int EXAMINED_INTERVAL = 101;
+    /** A single warning would let one harmless block hide all later ones. */
+    private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
+
     private static final String UNUSED =
             "the fenced block has used no table in its transaction, so the fence has protected nothing; run its statements on the connection that it gets, or with Spring use FencedTransactions";
     private static final String EARLY_RELEASE =
@@ -26,7 +29,9 @@ final class Mistakes {
             .orElse(null);
 
     private final Clerk clerk;
-    private final Set<String> warned = ConcurrentHashMap.newKeySet();
+    /** Monotonic time from which each problem may be logged again. */
+    private final Map<String, Long> nextWarning = new ConcurrentHashMap<>();
+
     private final AtomicLong blocks = new AtomicLong();
 
     Mistakes(Clerk clerk) {
@@ -37,7 +42,7 @@ final class Mistakes {
     void onReleased(HoldState hold) {
         if (PROBE != null
                 && PROBE.isOpen()
-                && !warned.contains(EARLY_RELEASE)
+                && mayWarn(EARLY_RELEASE)
                 && hold.grants.stream().anyMatch(grant -> grant.mode == Mode.EXCLUSIVE)) {
             String name = hold.name;
             PROBE.beforeCommit(() -> report(name, EARLY_RELEASE));
@@ -47,7 +52,7 @@ final class Mistakes {
     /** Returns the activity after a fenced block that does nothing, or -1 if this block is not examined. */
     long beforeBlock(FenceConnection db) throws SQLException {
         long number = blocks.incrementAndGet();
-        boolean isSampled = (number <= EXAMINED_FIRST || number % EXAMINED_INTERVAL == 0) && !warned.contains(UNUSED);
+        boolean isSampled = number <= EXAMINED_FIRST || number % EXAMINED_INTERVAL == 0;
         if (db.dialect == Dialect.SQLITE || !(isSampled || clerk.settings.isStrict())) {
             return -1;
         }
@@ -61,10 +66,15 @@ final class Mistakes {
         }
     }
 
+    private boolean mayWarn(String problem) {
+        return Clerk.mono() >= nextWarning.getOrDefault(problem, 0L);
+    }
+
     private void report(String name, String problem) {
         if (clerk.settings.isStrict()) {
             throw new FenceException(name, problem);
-        } else if (warned.add(problem)) {
+        } else if (mayWarn(problem)) {
+            nextWarning.put(problem, Clerk.mono() + WARNING_INTERVAL);
             clerk.log(Level.WARNING, "'" + name + "': " + problem, null);
         }
     }

@@ -131,8 +131,11 @@ public final class TaskLock implements AutoCloseable {
     @Override
     public void close() {
         guard.state.finish();
+        boolean wasInUse = guard.state.loss == null;
         Loss loss = release(guard);
-        if (loss != null) {
+        if (loss == null && wasInUse) {
+            guard.state.clerk.mistakes.onReleased(guard.state);
+        } else if (loss != null) {
             String text = "the task '" + guard.name() + "' has outlasted its lock: " + guard.state.describe(loss);
             guard.state.clerk.log(Level.WARNING, text, null);
         }

@@ -28,7 +28,7 @@ import org.springframework.util.ClassUtils;
  */
 public final class FencedTransactions {
     private static final String ENCLOSED =
-            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers; after a commit, call it from a @TransactionalEventListener or afterCompletion";
+            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers; after a commit, call it from an @Async @TransactionalEventListener";
 
     private final PlatformTransactionManager manager;
     private final TransactionDefinition definition;
