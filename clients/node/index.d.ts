@@ -49,8 +49,35 @@ export interface ConnectOptions {
   logger?: Logger;
   /** For tests. With true, `fenced` rejects if its callback has not used the transaction. Otherwise that is a warning. */
   strict?: boolean;
+  /** Gets each ended use and each change of the state. `plumeria/otel` has one for OpenTelemetry. */
+  listener?: Listener;
   /** Aborts this call. It has no effect on the client afterwards. */
   signal?: AbortSignal;
+}
+
+/** Gets the events in order. The client awaits each result. A listener that is 10,000 events behind misses some. */
+export interface Listener {
+  (event: UseEvent | StateEvent): unknown;
+  /** Runs in the caller, before each call that the cache does not serve. Its result runs when that call has ended. */
+  waiting?(name: string, kind: UseEvent['kind']): (error?: unknown) => unknown;
+}
+
+/** A use has ended, or a call has failed to begin it. Each lock of a set has its own event. */
+export interface UseEvent {
+  type: 'use';
+  name: string;
+  kind: 'lock' | 'permit' | 'run';
+  /** Time from the call to its grant or failure, in ms. */
+  wait: number;
+  /** Time from the grant to the end of the use, in ms. 0 without a grant. */
+  hold: number;
+  /** Only the first three follow a grant. */
+  outcome: 'released' | 'transferred' | 'lost' | 'timeout' | 'skipped' | 'unavailable' | 'cancelled' | 'error';
+}
+
+export interface StateEvent {
+  type: 'state';
+  change: 'connected' | 'disconnected' | 'suspended' | 'resumed' | 'lost' | 'closed';
 }
 
 /** `console` and the loggers of pino and winston have this form. */

@@ -1,6 +1,6 @@
 /// <reference lib="esnext.disposable" />
 
-import type { Client } from './index.js';
+import type { Client, Lock, LockMode } from './index.js';
 
 /**
  * Starts real members on free ports of this host, and waits until they serve. The cluster does not keep the process
@@ -37,3 +37,21 @@ export interface Cluster extends AsyncDisposable {
   /** Stops the members and removes their data. Close the clients first. */
   stop(): Promise<void>;
 }
+
+/** Makes a lock that needs no server, and that `fenced` accepts. By default, it is exclusive and has the token 1. */
+export function fakeLock(name: string, options?: { token?: number; mode?: LockMode }): FakeLock;
+
+export interface FakeLock extends Lock {
+  /** The text that the program has published last. */
+  value?: string;
+  /** Makes the lock invalid for good. */
+  lose(): void;
+}
+
+/**
+ * Declares that the test rolls back each transaction that it opens on `db`, and returns `db`. In such a transaction,
+ * `fenced` uses a savepoint and commits nothing.
+ *
+ * @param db A transaction of Knex, or one connection of pg, mysql2 or better-sqlite3.
+ */
+export function rolledBack<T extends object>(db: T): T;

@@ -1,4 +1,4 @@
-// A throw-away cluster for the tests of a program. testing.d.ts describes it.
+// Helpers for the tests of a program. testing.d.ts describes them.
 'use strict';
 
 const { spawn } = require('node:child_process');
@@ -8,6 +8,7 @@ const { join } = require('node:path');
 const { createInterface } = require('node:readline');
 const { RULES, check, checkOptions } = require('./lib/arguments.js');
 const { PlumeriaError } = require('./lib/errors.js');
+const { fakeLock } = require('./lib/fake-lock.js');
 
 /** Returns the server of the package `plumeria-server`, or else the name to search in `PATH`. */
 function findServer() {
@@ -105,4 +106,13 @@ async function startCluster(options = {}) {
   };
 }
 
-module.exports = { startCluster };
+/** @type {typeof import('./testing.js').rolledBack} */
+const rolledBack = (/** @type {any} */ db) => {
+  const isOne = db?.isTransaction || db?.escapeLiteral || db?.unprepare || typeof db?.inTransaction === 'boolean';
+  check('the argument', db, ['a transaction of Knex, or one connection of pg, mysql2 or better-sqlite3', () => Boolean(isOne)]);
+  // sql.js can belong to a separate copy of this package.
+  db[Symbol.for('plumeria.rolledBack')] = true;
+  return db;
+};
+
+module.exports = { fakeLock, rolledBack, startCluster };

@@ -54,6 +54,16 @@ pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
     client.parts().locks.table.find(name).and_then(BlockedLock::of)
 }
 
+/// Whether a user of this client has the lock.
+pub fn has_lock(client: &LockClient, name: &str) -> bool {
+    client.parts().locks.table.find(name).is_some_and(|local| local.look(CachedLock::has_users))
+}
+
+/// Whether a user of this client has a permit of the semaphore.
+pub fn has_permit(client: &LockClient, name: &crate::LockName) -> bool {
+    client.parts().permits.is_granted(name)
+}
+
 /// All locks under which blocks run.
 pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
     client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()

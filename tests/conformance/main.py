@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import blocks
 import kills
+import listeners
 import outages
 import scenarios
 import transfers
@@ -20,6 +21,7 @@ SCENARIOS_AT_ONCE = 4
 # Those of outages do little else, so they run beside the others.
 OUTAGES_AT_ONCE = 2
 FUNCTIONS = vars(outages) | vars(blocks) | vars(transfers) | vars(scenarios)
+FUNCTIONS |= vars(listeners)
 
 
 def passes(driver: str, name: str) -> bool:

@@ -291,6 +291,8 @@ class InTestCase(TestCase):
             pass
         post(2)
         assert Account.objects.get().balance == 102
+        with strict.lock("accounts/7") as held, fenced(connection, held):
+            Account.objects.get()
 
 unittest.main()
 """

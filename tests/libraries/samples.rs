@@ -20,7 +20,7 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("README.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
     ("docs/tutorial.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
     ("docs/clients/python.md", "python", Some(13), "clients/python/tests/test_guide.py"),
-    ("docs/clients/node.md", "js", Some(9), "clients/node/tests/guide.test.mjs"),
+    ("docs/clients/node.md", "js", Some(10), "clients/node/tests/guide.test.mjs"),
     ("docs/clients/go.md", "go", None, "clients/go/plumeriatest/guide_test.go"),
     ("docs/clients/java.md", "java", None, "clients/java/tests/src/test/java/org/example/plumeria/SamplesTest.java"),
     ("docs/clients/rust.md", "rust", None, "clients/rust/tests/library/guide.rs"),
@@ -31,8 +31,10 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/guides/coming-from-redis.md", "js", Some(1), "tests/queues/test_move.py"),
     ("docs/guides/fencing.md", "python", Some(4), "tests/fencing/recipes.py"),
     ("docs/guides/fencing.md", "sql", Some(3), "tests/fencing/test_table.py"),
+    ("docs/guides/observing.md", "python", Some(1), "clients/python/tests/test_listener.py"),
     ("docs/guides/outages.md", "python", Some(1), "clients/python/tests/test_guide.py"),
     ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),
+    ("docs/guides/testing.md", "python", Some(2), "tests/fencing/test_rolled_back.py"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
 

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, Ticket, WatchedLock};
-use plumeria::engine::{Sessions, Watching};
+use plumeria::engine::{Queue, Sessions, Watching};
+use plumeria::listener;
 
 use crate::acquiring::Acquiring;
 use crate::revocations;
@@ -61,6 +62,7 @@ impl Client {
         if self.is_closed.load(Ordering::Relaxed) {
             local.sessions.refuse_calls();
             local.events.end();
+            local.sessions.observed().end();
         }
         let result = read(&local);
         *slot = ProcessLocal::new(local);
@@ -182,6 +184,12 @@ impl Client {
     /// The changes of the sessions of this process.
     pub fn events(&self) -> Events {
         self.with_local(|local| local.events.clone())
+    }
+
+    /// The events for the program's listener in this process, see [`Settings::with_listener`].
+    #[doc(hidden)]
+    pub fn observed(&self) -> Queue<listener::Event> {
+        self.sessions().observed()
     }
 
     /// See [`Sessions::close`]. Calls are refused from now on, even before the first poll.

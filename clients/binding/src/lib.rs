@@ -30,12 +30,12 @@ pub use v2::{ErrorKind, Mutex, PendingRevocation, ProcessLocal, Revocations, Upd
 
 /// The interface that follows the contract of all clients.
 pub mod v2 {
-    #[doc(hidden)]
-    pub use plumeria::engine::outage_grace;
     pub use plumeria::engine::{
         Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Request, Settings,
         State, Wait, duration,
     };
+    #[doc(hidden)]
+    pub use plumeria::{engine::Queue, engine::outage_grace, listener};
 
     #[doc(hidden)]
     pub use crate::acquiring::Acquiring;

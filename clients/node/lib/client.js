@@ -12,6 +12,7 @@ const { SessionEvents } = require('./events.js');
 const { endAtExit, forget } = require('./exit.js');
 const { CHECK_STEP, Held, Lock, Run } = require('./held.js');
 const { Hook } = require('./hook.js');
+const { Delivery, deliveries, waiting } = require('./listener.js');
 const native = require('./native.js');
 const { Semaphore } = require('./semaphore.js');
 const { Uses } = require('./uses.js');
@@ -48,6 +49,7 @@ const CONNECT = {
   onSessionLost: CALLBACK,
   logger,
   strict: flag,
+  listener: CALLBACK,
   signal,
 };
 const TLS = { cert: text, key: text, ca: text, cluster: text };
@@ -60,7 +62,7 @@ const WATCH = { prefix: flag, signal };
 /** @type {typeof api.connect} */
 async function connect(options = {}) {
   checkOptions(options, CONNECT);
-  const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke } = options;
+  const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke, listener } = options;
   checkOptions(tls, TLS);
   const settings = {
     endpoints: typeof endpoints === 'string' ? endpoints : endpoints?.join(','),
@@ -74,6 +76,7 @@ async function connect(options = {}) {
     tlsCluster: tls.cluster,
     cache,
     hasRevokeHook: onRevoke !== undefined,
+    hasListener: listener !== undefined,
   };
   const client = typed(() => new native.Client(operations, settings));
   try {
@@ -84,6 +87,7 @@ async function connect(options = {}) {
   }
   endAtExit(client, settings.hasRevokeHook);
   const events = new SessionEvents(client, options);
+  if (listener) deliveries.set(client, new Delivery(client, listener, events));
   const uses = new Uses(client, events, cache ?? settings.hasRevokeHook);
   const wrapper = new Client(client, events, uses, onRevoke && new Hook(client, onRevoke));
   // The compiler does not see the property `token` of the locks.
@@ -162,7 +166,8 @@ class Client {
       if (token === null && purpose === BLOCK && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
       const grant = token !== null
         ? { key, token, name, mode }
-        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose, ticket), options))?.[0];
+        : (await waiting(client, name, 'lock', () =>
+          waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose, ticket), options)))?.[0];
       const lock = grant ? new Lock(client, grant, this.#uses.count(grant, cache)) : null;
       if (grant && lock && purpose === GUARD) this.#uses.expectRelease(lock, grant);
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
@@ -192,7 +197,7 @@ class Client {
     let purpose = callback ? BLOCK : GUARD;
     if (callback && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
     const { timeout, maxHold, outageGrace } = options;
-    const grant = await wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal);
+    const grant = await waiting(client, name, 'lock', () => wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal));
     const lock = new Lock(client, grant, this.#uses.count(grant));
     if (callback) return await this.#callbacks.run([lock], options.signal, () => callback(lock));
     this.#uses.expectRelease(lock, grant);
@@ -231,7 +236,8 @@ class Client {
     const all = [...pairs(names, false), ...pairs(shared, true)];
     const lost = [...names, ...shared].filter((name) => this.#client.hasLostBlock(name));
     const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : BLOCK;
-    const grants = await waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options);
+    const grants = await waiting(this.#client, all[0]?.[0], 'lock', () =>
+      waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options));
     const locks = grants?.map((grant) => new Lock(this.#client, grant, this.#uses.count(grant, cache))) ?? [];
     return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
@@ -261,7 +267,7 @@ class Client {
     checkWork('the job', job);
     this.#hook?.refuseInside();
     const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
-    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose));
+    const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     this.#uses.count(turn.grant);
     const run = new Run(this.#client, turn.grant);
@@ -313,6 +319,7 @@ class Client {
       throw error;
     } finally {
       this.#events.report();
+      await deliveries.get(this.#client)?.finish();
     }
     forget(this.#client);
   }

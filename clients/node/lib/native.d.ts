@@ -1,6 +1,6 @@
 // The native module, which the folder src defines. Times are in ms.
 
-import type { ClientState, LockMode, LockState, LossReason, Party, WatchEvent } from '../index.js';
+import type { ClientState, LockMode, LockState, LossReason, Party, StateEvent, UseEvent, WatchEvent } from '../index.js';
 
 declare const result: unique symbol;
 
@@ -32,6 +32,7 @@ export interface Arguments {
   tlsCluster?: string;
   cache?: boolean;
   hasRevokeHook: boolean;
+  hasListener: boolean;
 }
 
 export interface Grant {
@@ -71,6 +72,7 @@ export class Client {
   connect(): Operation<void>;
   state(): ClientState;
   nextEvent(): Operation<SessionEvent | null>;
+  nextObserved(): Operation<(UseEvent | StateEvent)[] | null>;
   takeEvent(): SessionEvent | null;
   acquireCached(key: number, name: string, isShared: boolean, cache: boolean | undefined, purpose: Purpose): number | null;
   acquire(

@@ -3,6 +3,7 @@
 
 const { RULES, checkOptions, optionsAndCallback, warnOfCallback } = require('./arguments.js');
 const { Permit } = require('./held.js');
+const { waiting } = require('./listener.js');
 const { waitForGrant } = require('./waiting.js');
 
 /** @import { Callback, PermitOptions } from '../index.js' */
@@ -46,7 +47,8 @@ class Semaphore {
     checkOptions(options, PERMIT);
     const { weight = 1, maxHold, outageGrace } = options;
     const { name, limit } = this;
-    const grant = await waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold, outageGrace), options);
+    const grant = await waiting(this.#client, name, 'permit', () =>
+      waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold, outageGrace), options));
     return grant && new Permit(this.#client, grant);
   }
 }

@@ -24,10 +24,11 @@ let nextWarning = 0;
  * @param {Steps} block
  * @returns {Steps}
  */
-function* examined({ dialect, run }, held, block) {
+function* examined({ dialect, run, isInTest }, held, block) {
   const reporter = Reflect.get(held, REPORTER);
   const isSampled = ++blocks <= FIRST || blocks % INTERVAL === 0;
-  if (dialect === 'sqlite' || !(isSampled || reporter?.isStrict)) return yield* block;
+  // PostgreSQL counts a table only once, and the test may have used it.
+  if (dialect === 'sqlite' || (isInTest && dialect === 'postgresql') || !(isSampled || reporter?.isStrict)) return yield* block;
   const idle = countIn(yield run(SQL[dialect].activity)) + (dialect === 'mysql' ? 2 : 0);
   const result = yield* block;
   if (countIn(yield run(SQL[dialect].activity)) !== idle) return result;

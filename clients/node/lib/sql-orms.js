@@ -58,9 +58,21 @@ const prisma = (db) => ({
 /** @type {(db: any) => Adapter} */
 const typeorm = (db) => ({
   dialect: dialectOf(db.options.type),
-  transaction: (body, { isolationLevel }) => (isolationLevel ? db.transaction(isolationLevel.toUpperCase(), body) : db.transaction(body)),
+  transaction(body, { isolationLevel }) {
+    const work = (/** @type {any} */ manager) => body(manager).finally(() => refuseStatements(manager.queryRunner));
+    return isolationLevel ? db.transaction(isolationLevel.toUpperCase(), work) : db.transaction(work);
+  },
   run: (manager, statement, values) => manager.query(statement, values),
 });
+
+/**
+ * TypeORM would run a statement that the program has not awaited after the commit.
+ * @param {any} runner
+ */
+function refuseStatements(runner) {
+  const query = runner.query.bind(runner);
+  runner.query = (/** @type {string} */ sql) => (/^(COMMIT|ROLLBACK)$/.test(sql) ? query(sql) : Promise.reject(unsafe('late')));
+}
 
 /** @type {(db: any) => Adapter} */
 const sequelize = (db) => ({

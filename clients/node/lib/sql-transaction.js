@@ -3,7 +3,7 @@
 
 const { isAsyncFunction } = require('node:util').types;
 const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
-const { unsafe } = require('./sql-errors.js');
+const { UnsafeTransactionError, unsafe } = require('./sql-errors.js');
 const { adapterOfOrm } = require('./sql-orms.js');
 const { InvalidArgumentError } = require('./errors.js');
 const { enclosing, openCalls } = require('./transactions.js');
@@ -17,12 +17,17 @@ const { enclosing, openCalls } = require('./transactions.js');
  * @typedef {object} Session
  * @property {Adapter<unknown>['dialect']} dialect
  * @property {object} [adapter] The program's own adapter.
+ * @property {boolean} [isInTest] Whether the transaction is a savepoint in that of a test.
  * @property {(statement: string, values?: unknown[]) => unknown} run
  * @property {(work: (tx: any) => unknown) => unknown} call Calls the program's code with the transaction.
  */
 
 /** Connections that a call uses, also if its transaction has not begun yet. */
 const busy = new WeakSet();
+/** The mark of `rolledBack` in testing.js. */
+const ROLLED_BACK = Symbol.for('plumeria.rolledBack');
+/** Begin, commit and rollback in the transaction of a test. */
+const IN_TEST = ['SAVEPOINT', 'RELEASE SAVEPOINT', 'ROLLBACK TO SAVEPOINT'].map((verb) => `${verb} plumeria_test`);
 
 /**
  * @param {any} db
@@ -35,11 +40,12 @@ async function transact(db, options, steps) {
   // A nested call could wait forever for the row that its caller has locked.
   const outer = openCalls();
   const isTransaction = db?.isTransaction || db?.nestedIndex !== undefined;
-  if (isTransaction || outer.some(({ source }) => source === call.source)) throw unsafe('enclosed');
-  if (isSqlite(call.source)) return transactSynchronously(db, call.source, steps);
+  const isDeclared = Object.hasOwn(call.source ?? {}, ROLLED_BACK);
+  if ((isTransaction && !isDeclared) || outer.some(({ source }) => source === call.source)) throw unsafe('enclosed');
+  if (isSqlite(call.source)) return transactSynchronously(db, call.source, steps, isDeclared);
 
   /** @param {Adapter<unknown>} adapter */
-  const use = async (adapter) => {
+  const use = async (adapter, isInTest = false) => {
     /** @type {Promise<unknown> | undefined} */
     let outcome;
     /** @param {unknown} tx */
@@ -47,6 +53,7 @@ async function transact(db, options, steps) {
       (outcome = awaitEach(steps({
         dialect: adapter.dialect,
         adapter: adapter === db ? adapter : undefined,
+        isInTest,
         run: (statement, values = []) => adapter.run(tx, statement, values),
         call: (work) => enclosing.run([...outer, call], async () => await work(tx)).finally(() => (call.isOpen = false)),
       })));
@@ -60,7 +67,7 @@ async function transact(db, options, steps) {
     return await outcome;
   };
   if (['postgresql', 'mysql', 'sqlite'].includes(db?.dialect) && db.run) return await use(db);
-  const orm = adapterOfOrm(db);
+  const orm = !isDeclared && adapterOfOrm(db);
   if (orm) return await use(orm);
 
   const [connection, giveBack] = await borrow(call.source);
@@ -68,12 +75,43 @@ async function transact(db, options, steps) {
   busy.add(connection);
   try {
     const driver = driverOf(connection);
+    if (isDeclared && (await isOpen(driver))) return await use(savepointOf(db, driver), true);
+    if (isTransaction) throw unsafe('enclosed');
     const transaction = transactionOf(db, driver.dialect === 'sqlite' ? connection : expiring(connection, call), driver);
     return await driver.own(() => use({ dialect: driver.dialect, transaction, run: (_, ...rest) => driver.run(...rest) }));
   } finally {
     busy.delete(connection);
     await giveBack();
   }
+}
+
+/** @param {import('./sql-drivers.js').Driver} driver */
+function isOpen(driver) {
+  return driver.own(async () => false).catch((error) => error instanceof UnsafeTransactionError || Promise.reject(error));
+}
+
+/**
+ * Stands for the transaction in a test.
+ * @param {unknown} db
+ * @param {import('./sql-drivers.js').Driver} driver
+ * @returns {Adapter<unknown>}
+ */
+function savepointOf(db, { dialect, run }) {
+  const [begin, commit, rollBack] = IN_TEST;
+  return {
+    dialect,
+    run: (_, ...rest) => run(...rest),
+    async transaction(body) {
+      await run(begin);
+      try {
+        await body(db);
+      } catch (error) {
+        await run(rollBack);
+        throw error;
+      }
+      await run(commit);
+    },
+  };
 }
 
 /**
@@ -138,9 +176,11 @@ async function awaitEach(steps) {
  * @param {unknown} db
  * @param {any} connection
  * @param {(session: Session) => Steps} makeSteps
+ * @param {boolean} isDeclared
  */
-function transactSynchronously(db, connection, makeSteps) {
-  if (connection.inTransaction) throw unsafe('enclosed');
+function transactSynchronously(db, connection, makeSteps, isDeclared) {
+  if (connection.inTransaction && (!isDeclared || busy.has(connection))) throw unsafe('enclosed');
+  const [begin, commit, rollBack] = connection.inTransaction ? IN_TEST : ['BEGIN IMMEDIATE', 'COMMIT', 'ROLLBACK'];
   const { dialect, run } = driverOf(connection);
   /** @param {(tx: unknown) => any} work */
   const call = (work) => {
@@ -149,15 +189,19 @@ function transactSynchronously(db, connection, makeSteps) {
     if (typeof result?.then === 'function') throw unsafe('asynchronous');
     return result;
   };
-  run('BEGIN IMMEDIATE');
+  run(begin);
+  busy.add(connection);
   try {
     const steps = makeSteps({ dialect, run, call });
     let step = steps.next();
     while (!step.done) step = steps.next(step.value);
-    run('COMMIT');
+    run(commit);
     return step.value;
+  } catch (error) {
+    if (connection.inTransaction) run(rollBack);
+    throw error;
   } finally {
-    if (connection.inTransaction) run('ROLLBACK');
+    busy.delete(connection);
   }
 }
 

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import Database from 'better-sqlite3';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { integer, pgTable } from 'drizzle-orm/pg-core';
 import knex from 'knex';
@@ -13,7 +14,7 @@ import { Sequelize } from 'sequelize';
 import { DataSource } from 'typeorm';
 import { InvalidArgumentError, LockLostError, UnavailableError, connect } from '../index.js';
 import { createTable, fenced } from '../sql.js';
-import { startCluster } from '../testing.js';
+import { fakeLock, rolledBack, startCluster } from '../testing.js';
 
 const locks = await connect();
 const url = process.env.DATABASE_URL;
@@ -225,4 +226,55 @@ test('a second table needs the name of its schema', async () => {
   await assert.rejects(createTable(pool, { schema: '$$' }), InvalidArgumentError);
   await Promise.all([1, 2, 3].map(() => createTable(pool, { schema: 'public' })));
   await createTable(pool);
+});
+
+test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence', async (t) => {
+  const strict = await connect({ strict: true });
+  const lock = await strict.acquire(t.name);
+  const builder = knex({ client: 'pg', connection: url });
+  const [trx, client, file] = [await builder.transaction(), await pool.connect(), new Database(':memory:')];
+  t.after(() => Promise.all([builder.destroy(), client.release(true)]));
+  file.exec('CREATE TABLE orders AS SELECT 0 AS items');
+  await createTable(file);
+  const before = await items();
+  /** @type {[any, (sql: string) => any, number][]} */
+  const cases = [
+    [trx, (sql) => trx.raw(sql).then(({ rows }) => rows), before],
+    [client, (sql) => client.query(sql).then(({ rows }) => rows), before],
+    [file, (sql) => file.prepare(sql)[sql.startsWith('SELECT') ? 'all' : 'run'](), 0],
+  ];
+  for (const [db, run, first] of cases) {
+    const add = () => run('UPDATE orders SET items = items + 1');
+    const fail = () => assert.fail('the block fails');
+    if (db !== trx) await run('BEGIN');
+    await assert.rejects(fenced(db, lock, add), /outermost/);
+    rolledBack(db);
+    await fenced(db, lock, add);
+    await fenced(db, lock, add);
+    await fenced(db, fakeLock('other'), add);
+    await assert.rejects(fenced(db, lock, () => add().then?.(fail) ?? fail()), /the block fails/);
+    await assert.rejects(fenced(db, fakeLock(t.name, { token: lock.token - 1 }), add), /token-floor/);
+    if (db !== file) await assert.rejects(fenced(db, lock, () => fenced(db, lock, add)), /outermost/);
+    assert.equal((await run('SELECT items FROM orders'))[0].items, first + 3);
+    await (db === trx ? trx.rollback() : run('ROLLBACK'));
+  }
+  assert.equal(await items(), before);
+  assert.throws(() => rolledBack(pool), InvalidArgumentError);
+  const lost = fakeLock('lost');
+  lost.lose();
+  await assert.rejects(fenced(pool, lost, nothing), LockLostError);
+});
+
+test('TypeORM runs no statement that the block has not awaited outside the transaction', async (t) => {
+  const source = await new DataSource({ type: 'postgres', url }).initialize();
+  t.after(() => source.destroy());
+  /** @type {Promise<never> | undefined} */
+  let forgotten;
+  await fenced(source, await locks.acquire(t.name), (tx) => {
+    forgotten = (async () => {
+      for (;;) assert((await tx.query('SELECT txid_current_if_assigned() AS id FROM orders'))[0].id);
+    })();
+    forgotten.catch(nothing);
+  });
+  await assert.rejects(forgotten ?? assert.fail(), /await each statement/);
 });

@@ -15,7 +15,7 @@ use napi_derive::napi;
 
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};
-use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Revoked, SessionEvent};
+use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Observed, Revoked, SessionEvent};
 use crate::settings::{Arguments, Schedule, from_ms, outage_grace, to_ms};
 use crate::table::{Key, Table};
 
@@ -61,6 +61,13 @@ impl Client {
     #[napi]
     pub fn next_event(&self) -> Key {
         self.pending.start(self.client.events().next().map(|event| Ok(event.map(SessionEvent::from))))
+    }
+
+    /// The result has all events that wait for the listener, or is null when the client has ended.
+    #[napi]
+    pub fn next_observed(&self) -> Key {
+        let rows = |events: Vec<_>| Vec::from_iter(events.into_iter().filter_map(Observed::of));
+        self.pending.start(self.client.observed().next_all().map(move |events| Ok(events.map(rows))))
     }
 
     /// Returns a change of the session that has already happened.

@@ -2,7 +2,7 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::v2::{Error, Event, Held, Turn, Update};
+use lock_binding::v2::{Error, Event, Held, Turn, Update, listener};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi_derive::napi;
 
@@ -60,6 +60,40 @@ pub struct SessionEvent {
     pub kind: &'static str,
     pub is_warning: bool,
     pub message: String,
+}
+
+/// An event for the listener, see `ListenerEvent` in index.d.ts. Times are in ms.
+#[derive(Default)]
+#[napi(object, object_from_js = false)]
+pub struct Observed {
+    #[napi(js_name = "type")]
+    pub sort: &'static str,
+    pub name: Option<String>,
+    pub kind: Option<&'static str>,
+    pub wait: Option<f64>,
+    pub hold: Option<f64>,
+    pub outcome: Option<&'static str>,
+    pub change: Option<&'static str>,
+}
+
+impl Observed {
+    pub(crate) fn of(event: listener::Event) -> Option<Self> {
+        match event {
+            listener::Event::Use(it) => Some(Observed {
+                sort: "use",
+                name: Some(it.name.to_string()),
+                kind: Some(it.kind.as_str()),
+                wait: Some(it.wait.as_secs_f64() * 1000.0),
+                hold: Some(it.hold.as_secs_f64() * 1000.0),
+                outcome: Some(it.outcome.as_str()),
+                change: None,
+            }),
+            listener::Event::State(change) => {
+                Some(Observed { sort: "state", change: Some(change.as_str()), ..Observed::default() })
+            }
+            _ => None,
+        }
+    }
 }
 
 impl From<Event> for SessionEvent {

@@ -20,6 +20,7 @@ pub struct Arguments {
     pub tls_cluster: Option<String>,
     pub cache: Option<bool>,
     pub has_revoke_hook: bool,
+    pub has_listener: bool,
 }
 
 impl Arguments {
@@ -37,6 +38,7 @@ impl Arguments {
             cache: self.cache,
             has_revoke_hook: self.has_revoke_hook,
         })
+        .map(|settings| settings.with_listener(self.has_listener))
     }
 }
 

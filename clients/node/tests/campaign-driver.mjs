@@ -24,6 +24,19 @@ const { cache, lock_delay_ms: lockDelay, connect_timeout_ms: connectTimeout, hoo
 let outageGrace = Number(settings.grace_ms) || undefined;
 const ending = new AbortController();
 let losses = 0;
+/** @type {string[]} */
+const heard = [];
+let events = 0;
+
+/** @type {import('plumeria').Listener} */
+function listener(event) {
+  const isFaulty = settings.listener === 'faulty';
+  if (isFaulty && events++ === 0) throw new Error('a faulty listener');
+  heard.push(event.type === 'state'
+    ? `state:${event.change}`
+    : [event.kind, event.name, event.outcome, Math.floor(event.wait), Math.floor(event.hold)].join(':'));
+  return isFaulty && new Promise(() => {});
+}
 
 /** @type {import('plumeria').ConnectOptions} */
 const options = {
@@ -35,6 +48,7 @@ const options = {
   cache: cache ? cache === 'true' : undefined,
   onRevoke: hook ? (lock) => appendFileSync(hook, `${lock.name}\n`) : undefined,
   onSessionLost: () => losses++,
+  listener: settings.listener ? listener : undefined,
   logger: { info: console.error, warn: console.error },
   signal: ending.signal,
 };
@@ -265,6 +279,8 @@ const COMMANDS = {
   },
 
   state: async () => `state ${(await client).state} ${losses}`,
+
+  events: async () => ['events', ...heard].join(' '),
 
   async close() {
     await (await client).close();

@@ -142,3 +142,30 @@ test('the compiler accepts the examples of the guide in strict mode', async () =
   const { pass } = await project(TYPESCRIPT, { ...Object.fromEntries(files), 'given.d.ts': given });
   await pass('tsc --strict --noEmit --allowJs --checkJs --module nodenext --target es2022 *.cjs *ts');
 });
+
+test("OpenTelemetry gets a wait in the caller's trace and in the metrics, also if its SDK starts later", async ({ name }) => {
+  const text = `import assert from 'node:assert/strict';
+    import * as sdk from '@opentelemetry/sdk-metrics';
+    import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
+    import { connect } from 'plumeria';
+    ${example(GUIDE, 'otelListener')}
+    const [spans, exporter] = [new InMemorySpanExporter(), new sdk.InMemoryMetricExporter(sdk.AggregationTemporality.CUMULATIVE)];
+    new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }).register();
+    const reader = new sdk.PeriodicExportingMetricReader({ exporter });
+    api.metrics.setGlobalMeterProvider(new sdk.MeterProvider({ readers: [reader] }));
+    const lock = await locks.acquire('orders/${name}');
+    const parent = await api.trace.getTracer('shop').startActiveSpan('request', async (span) => {
+      await assert.rejects(locks.acquire(lock.name, { timeout: 50 }));
+      return span.spanContext().spanId;
+    });
+    lock.release();
+    await locks.close();
+    assert.deepEqual(spans.getFinishedSpans().map((span) => [span.name, span.parentSpanContext?.spanId, span.status.code]),
+      [['plumeria.wait', undefined, 0], ['plumeria.wait', parent, 2]]);
+    const [wait] = (await reader.collect()).resourceMetrics.scopeMetrics[0].metrics;
+    assert.equal(wait.descriptor.name, 'plumeria.client.wait.duration');
+    assert.deepEqual(wait.dataPoints.map((point) => Object.values(point.attributes).join()), ['lock,orders/,timeout', 'lock,orders/,granted']);
+    assert(wait.dataPoints[0].value.sum > 0.04 && wait.dataPoints[0].value.sum < 40);`;
+  const tools = ['@opentelemetry/api@1', '@opentelemetry/sdk-metrics@2', '@opentelemetry/sdk-trace-node@2'];
+  await (await project(tools, { 'main.mjs': text })).pass('node main.mjs');
+});

@@ -2,7 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
-import { startCluster } from 'plumeria/testing';
+import { LockLostError } from 'plumeria';
+import { fakeLock, startCluster } from 'plumeria/testing';
 import { lockctl, test, until } from './support.mjs';
 
 /**
@@ -56,4 +57,15 @@ test('a member that dies starts again, and ends with its cluster', async ({ open
   const pid = firstPid(endpoints);
   await stop();
   assert(pid !== killed && !existsSync(`/proc/${pid}`));
+});
+
+test('a fake lock is valid until the test loses it', async () => {
+  const lock = fakeLock('a', { token: 7 });
+  await lock.publish('here');
+  assert.deepEqual([lock.name, lock.token, lock.value, lock.valid], ['a', 7, 'here', true]);
+  lock.lose();
+  await lock.lost();
+  assert(!lock.valid && lock.signal.aborted && lock.validFor === 0);
+  await assert.rejects(lock.confirm(), LockLostError);
+  assert.throws(() => lock.release(), LockLostError);
 });

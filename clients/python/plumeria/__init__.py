@@ -14,6 +14,7 @@ for your tests.
 from plumeria._async_client import AsyncClient
 from plumeria._async_locks import AsyncHeld, AsyncLock, AsyncLockSet
 from plumeria._client import Client
+from plumeria._listener import StateEvent, UseEvent
 from plumeria._locks import Held, Lock, LockSet, RLock
 from plumeria._native import VERSION, Revocation
 from plumeria._once import AsyncRun, OnceResult, Run
@@ -68,11 +69,13 @@ __all__ = [
     "Revocation",
     "Run",
     "Semaphore",
+    "StateEvent",
     "TicketSpent",
     "TransferUnknown",
     "Unavailable",
     "UnavailableLimit",
     "UnavailableTimeout",
+    "UseEvent",
     "Waiter",
     "Watch",
     "WatchEvent",

@@ -171,8 +171,9 @@ class AsyncClient(BaseClient):
         run = AsyncRun()
         self._session.prepare(takes_lock=True)
         try:
-            turn = lock._begin_once(run, periods, retry, task_of_block())
-            status, by = await wait_async(turn)
+            with self._session.waiting(name, "run"):
+                turn = lock._begin_once(run, periods, retry, task_of_block())
+                status, by = await wait_async(turn)
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:

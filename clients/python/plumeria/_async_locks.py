@@ -109,7 +109,7 @@ class Awaiting(_native.Request, Generic[H]):
 
     __slots__ = ()
     _empty: type[H]
-    _takes_lock = True
+    _kind = "lock"
 
     async def _acquire(
         self, timeout: float | None, task: int, frame: FrameType | None
@@ -120,9 +120,10 @@ class Awaiting(_native.Request, Generic[H]):
         locks = [self._empty()]
         try:
             if self._take(locks[0], task, frame) is None:
-                self._client.prepare(takes_lock=self._takes_lock)
+                self._client.prepare(takes_lock=self._kind == "lock")
                 locks += [self._empty() for _ in self._names[1:]]
-                await wait_async(self._begin(locks, timeout, task, frame))
+                with self._client.waiting(self._names[0], self._kind):
+                    await wait_async(self._begin(locks, timeout, task, frame))
             return locks
         except BaseException:
             self._undo(locks)

@@ -279,9 +279,10 @@ class Client(BaseClient):
         check_blocking_call(lock, is_block=False)
         self._session.prepare(takes_lock=True)
         try:
-            status, by = wait(
-                lock._begin_once(run, periods, retry, threading.get_ident())
-            )
+            with self._session.waiting(name, "run"):
+                status, by = wait(
+                    lock._begin_once(run, periods, retry, threading.get_ident())
+                )
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:

@@ -116,14 +116,15 @@ class Blocking(_native.Request, Generic[H]):
 
     __slots__ = ()
     _empty: type[H]
-    _takes_lock = True
+    _kind = "lock"
 
     def _wait(
         self, locks: list[H], timeout: float | None, frame: FrameType | None
     ) -> list[H]:
         check_blocking_call(self, frame is not None)
-        self._client.prepare(takes_lock=self._takes_lock)
-        wait(self._begin(locks, timeout, threading.get_ident(), frame))
+        self._client.prepare(takes_lock=self._kind == "lock")
+        with self._client.waiting(self._names[0], self._kind):
+            wait(self._begin(locks, timeout, threading.get_ident(), frame))
         return locks
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:

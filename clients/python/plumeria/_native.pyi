@@ -29,6 +29,8 @@ LockRow: TypeAlias = tuple[
 Turn: TypeAlias = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
 # Kind, whether it is a warning, and message.
 Event: TypeAlias = tuple[str, bool, str]
+# Name, kind, wait and hold of a use, and its outcome. Or None, and a change of state.
+Row: TypeAlias = tuple[tuple[str, Any, float, float] | None, Any]
 # The arguments `timeout`, `cache`, `max_hold` and `outage_grace`.
 Terms: TypeAlias = tuple[float | None, bool | None, float | None, float | None]
 
@@ -165,6 +167,10 @@ class Events:
     def next(self) -> Operation[Event | None]: ...
 
 @final
+class Observed:
+    def next(self) -> Operation[list[Row] | None]: ...
+
+@final
 class Revocation:
     @property
     def name(self) -> str:
@@ -202,6 +208,7 @@ class Client:
     def revocations(self) -> Revocations: ...
     def set_hook_running(self, is_running: bool) -> None: ...
     def events(self) -> Events: ...
+    def observed(self) -> Observed: ...
     @property
     def state(self) -> Literal["idle", "connected", "disconnected", "closed"]: ...
     def is_used_by_others(self, caller: int) -> bool: ...

@@ -62,7 +62,7 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
 
     __slots__ = ()
     _empty = Permit
-    _takes_lock = False
+    _kind = "permit"
 
     def __enter__(self) -> Permit:
         permits = [Permit()]
@@ -96,7 +96,7 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
 
     __slots__ = ()
     _empty = AsyncPermit
-    _takes_lock = False
+    _kind = "permit"
 
     async def __aenter__(self) -> AsyncPermit:
         return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]

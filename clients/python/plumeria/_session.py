@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import logging
 import os
@@ -14,12 +15,19 @@ from typing import ClassVar, Literal, SupportsFloat
 from plumeria import _exit, _native
 from plumeria._background import AnyThread, Consumer
 from plumeria._hooks import Hook, HookTask, HookThread
+from plumeria._listener import Delivery, Listener
 from plumeria._reports import Reporter
 from plumeria.errors import InvalidArgument, LockLost
 
 # Longest wait of a close for a thread of the client, which may be in a slow callback.
 _JOIN_MAX_S = 2.0
 _JOIN_POLL_S = 0.001
+_LISTENER_JOIN_MAX_S = 1.0
+_UNOBSERVED = contextlib.nullcontext()
+_OTHER_CLUSTER = (
+    "this client was made before the fixture plumeria_cluster, so it would use another "
+    "cluster; make it and its decorators in the test, or pass it endpoints"
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,6 +47,7 @@ class Settings:
     cache: bool | None = None
     on_session_lost: Callable[[LockLost], object] | None = None
     strict: bool = False
+    listener: Listener | None = None
 
 
 class Session(_native.Client):
@@ -46,15 +55,28 @@ class Session(_native.Client):
 
     hook: Hook | None = None
     reporter: Reporter
+    delivery: Delivery | None = None
+    # What `LOCK_ENDPOINTS` was at its start, if the program has passed no endpoints.
+    default_endpoints: str | None = None
+    # Whether a fixture has set that variable.
+    is_in_test: ClassVar[bool] = False
 
     def prepare(self, takes_lock: bool = False) -> None:
         """Call this before each operation that can open a session."""
+        if self.is_in_test and self.default_endpoints not in (None, _variable()):
+            raise InvalidArgument(_OTHER_CLUSTER)
         _exit.expect_exit_of_child()
         self.reporter.start(self)
+        if self.delivery is not None:
+            self.delivery.start(self)
         if self.hook is not None:
             if takes_lock:
                 self.check_not_in_hook()
             self.hook.start(self)
+
+    def waiting(self, name: str, kind: str) -> contextlib.AbstractContextManager[None]:
+        """Encloses a call that the cache has not served."""
+        return self.delivery.waiting(name, kind) if self.delivery else _UNOBSERVED
 
     def check_not_in_hook(self) -> None:
         """Refuses a call of the revoke hook that could wait for the hook itself."""
@@ -65,24 +87,27 @@ class Session(_native.Client):
 
     def join_threads(self) -> None:
         """Waits until the threads of a closed client have closed their descriptors."""
-        for thread in self._other_threads():
-            thread.join(_JOIN_MAX_S)
+        for thread, limit in self._other_threads():
+            thread.join(limit)
 
     async def join_threads_async(self) -> None:
         """Like `join_threads`, for an event loop. It also waits for the hook's task."""
-        deadline = time.monotonic() + _JOIN_MAX_S
+        began = time.monotonic()
         task = self.hook.task if isinstance(self.hook, HookTask) else None
         if task is not None and task.get_loop() is asyncio.get_running_loop():
             await asyncio.wait([task], timeout=_JOIN_MAX_S)
-        while self._other_threads() and time.monotonic() < deadline:
+        while any(time.monotonic() - began < it for _, it in self._other_threads()):
             await asyncio.sleep(_JOIN_POLL_S)
 
-    def _other_threads(self) -> list[AnyThread]:
-        consumers: list[Consumer] = [self.reporter.consumer]
+    def _other_threads(self) -> list[tuple[AnyThread, float]]:
+        """Each with the longest wait for it."""
+        limits: dict[Consumer, float] = {self.reporter.consumer: _JOIN_MAX_S}
         if isinstance(self.hook, HookThread):
-            consumers.append(self.hook.consumer)
-        threads = [it.thread for it in consumers if not it.is_caller()]
-        return [it for it in threads if it and it.is_alive()]
+            limits[self.hook.consumer] = _JOIN_MAX_S
+        if self.delivery is not None:
+            limits[self.delivery.consumer] = _LISTENER_JOIN_MAX_S
+        threads = [(it.thread, limits[it]) for it in limits if not it.is_caller()]
+        return [(it, limit) for it, limit in threads if it and it.is_alive()]
 
 
 class BaseClient:
@@ -107,6 +132,7 @@ class BaseClient:
         cache: bool | None = None,
         on_session_lost: Callable[[LockLost], object] | None = None,
         strict: bool = False,
+        listener: Listener | None = None,
     ) -> None:
         """Checks the settings. The client connects at its first use.
 
@@ -137,6 +163,9 @@ class BaseClient:
                 locks of that session are invalid. The next call opens a new one.
             strict: For tests. With True, a transaction that its lock does not protect
                 raises `plumeria.sql.UnsafeTransaction`. Otherwise that is a warning.
+            listener: Gets each `UseEvent` and `StateEvent`, on a thread of its own.
+                `plumeria.otel.Listener` is one. If it has a method `waiting(name,
+                kind)`, the context manager from it encloses each wait of a caller.
 
         Raises:
             InvalidArgument: An argument, a variable or a TLS file is wrong.
@@ -146,6 +175,7 @@ class BaseClient:
         for key, call in [
             ("on_revoke", on_revoke),
             ("on_session_lost", on_session_lost),
+            ("listener", listener),
         ]:
             if call is not None and not callable(call):
                 raise TypeError(f"{key} must be callable, not {call!r}")
@@ -163,6 +193,7 @@ class BaseClient:
             cache,
             on_session_lost,
             bool(strict),
+            listener,
         )
         try:
             self.__setstate__(settings)
@@ -195,9 +226,17 @@ class BaseClient:
         self._settings: Settings = settings
         self._session = Session(settings)
         self._session.reporter = self._reporter(settings.on_session_lost)
+        if settings.endpoints is None:
+            self._session.default_endpoints = _variable()
+        if settings.listener is not None:
+            self._session.delivery = Delivery(settings.listener)
         if settings.on_revoke is not None:
             self._session.hook = self._hook_runner(settings.on_revoke, self._session)
         _exit.sessions.add(self._session)
+
+
+def _variable() -> str:
+    return os.environ.get("LOCK_ENDPOINTS", "")
 
 
 def _script_name() -> str:

@@ -52,7 +52,7 @@ class Adapter:
         return self._run(handle, *positional(statement, values, self._placeholder))
 
     def _mark(self, passage: Passage) -> Steps[None]:
-        """At the first use, also checks the transaction before the program's block runs."""
+        """At the first use, also checks the transaction before the block runs."""
         if not self._is_verified:
             if not (yield from _has_transaction(self._dialect, passage)):
                 raise UnsafeTransaction(_NO_TRANSACTION)

@@ -34,6 +34,8 @@ class Database:
 
     # What `fenced` gives its block.
     handle: Any = None
+    # Whether the fenced block is a savepoint in the transaction of a test.
+    is_in_test = False
 
     def __init__(self, connection: Any, dialect: Dialect) -> None:
         self.connection = connection

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import sys
+import weakref
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -40,6 +41,9 @@ _SEVERAL_BINDS = (
     'session.connection(bind_arguments={"mapper": YourClass})'
 )
 
+# Transactions of SQLAlchemy that a test has declared, and that have no fenced block.
+test_transactions: weakref.WeakSet[Any] = weakref.WeakSet()
+
 
 class Django(Database):
     def __init__(self, connection: Any) -> None:
@@ -55,6 +59,7 @@ class Django(Database):
         db = self.connection
         if not db.in_atomic_block and (not db.get_autocommit() or self.is_open()):
             raise UnsafeTransaction(_ENCLOSED_IN_DJANGO)
+        self.is_in_test = db.in_atomic_block
         with contextlib.ExitStack() as stack:
             try:
                 # A durable block refuses any enclosing one, except that of a TestCase.
@@ -112,19 +117,40 @@ class Alchemy(Database):
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
         # A session joins the transaction of a `Connection` that is its bind.
-        for owner in (self.connection, self.bind):
-            if hasattr(owner, "in_transaction") and owner.in_transaction():
-                raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
+        outer = getattr(self.bind, "get_transaction", lambda: None)()
+        self.is_in_test = outer is not None and outer in test_transactions
+        is_open = self.is_session and self.connection.in_transaction()
+        if is_open or (outer is not None and not self.is_in_test):
+            raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
         # The rollback after a later refusal would discard the changes.
         sessions = self.unchanged_sessions()
         try:
-            with self.connection.begin() as self.begun, self.one_connection():
+            with contextlib.ExitStack() as stack:
+                if self.is_in_test:
+                    self.begun = stack.enter_context(self.savepoint(outer))
+                if self.is_session or not self.is_in_test:
+                    self.begun = stack.enter_context(self.connection.begin())
+                stack.enter_context(self.one_connection())
                 yield
         except BaseException:
             # After a commit inside the block, no rollback makes the objects expire.
             for session in sessions:
                 session.expire_all()
             raise
+
+    @contextlib.contextmanager
+    def savepoint(self, outer: Any) -> Iterator[Any]:
+        """Stands for the transaction in a test. A nested call is refused meanwhile."""
+        test_transactions.remove(outer)
+        try:
+            driver = self.bind.connection.driver_connection
+            if self.dialect == "sqlite" and not driver.in_transaction:
+                # The driver delays BEGIN, and the end of a first savepoint commits.
+                self.bind.exec_driver_sql("BEGIN")
+            with self.bind.begin_nested() as savepoint:
+                yield savepoint
+        finally:
+            test_transactions.add(outer)
 
     @contextlib.contextmanager
     def one_connection(self) -> Iterator[None]:

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from plumeria import Client, Unavailable
+from plumeria._session import Session
 from plumeria.testing import Cluster
 
 _TLS_VARIABLES = ["LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA", "LOCK_TLS_CLUSTER"]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Registers the setting."""
+    meaning = "scope of the fixture plumeria_cluster, such as module or session"
+    parser.addini("plumeria_scope", meaning, default="function")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -19,19 +27,29 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", marker)
 
 
-@pytest.fixture
-def plumeria_cluster(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Cluster]:
-    """A new `Cluster`. Clients that the test makes without endpoints use it.
+def _scope(fixture_name: str, config: pytest.Config) -> Any:
+    return config.getini("plumeria_scope")
 
-    It has one member, or as many as `@pytest.mark.plumeria(members=3)` asks for.
+
+@pytest.fixture(scope=_scope)
+def plumeria_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """A `Cluster`. Clients that the test makes without endpoints use it.
+
+    It has one member, or as many as `@pytest.mark.plumeria(members=3)` asks for. Each
+    test gets a new one, unless the setting `plumeria_scope` names a wider scope.
     """
     marker = request.node.get_closest_marker("plumeria")
-    with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
-        monkeypatch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
+    with (
+        Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster,
+        pytest.MonkeyPatch.context() as own,
+    ):
+        # Two objects could undo their changes of one variable in the wrong order.
+        is_shared = request.scope != "function"
+        patch = own if is_shared else request.getfixturevalue("monkeypatch")
+        patch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
         for variable in _TLS_VARIABLES:
-            monkeypatch.delenv(variable, raising=False)
+            patch.delenv(variable, raising=False)
+        own.setattr(Session, "is_in_test", True)
         yield cluster
 
 
@@ -43,3 +61,11 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
         if not plumeria_cluster._is_complete():
             # Without a primary, the close would wait for a lease.
             client._session.detach_session()
+
+
+@pytest.fixture(autouse=True)
+def _plumeria_marker(request: pytest.FixtureRequest) -> None:
+    """Refuses a marker that the shared cluster would ignore."""
+    if request.config.getini("plumeria_scope") != "function":
+        if any(it.name == "plumeria" for it in request.node.own_markers):
+            pytest.fail("plumeria_scope shares the cluster, so a test cannot mark it")

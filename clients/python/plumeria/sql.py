@@ -162,7 +162,10 @@ def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
     with database.transaction():
         passage = database.present(claims)
         database.before_block(passage)
-        idle = database.perform(activity.before_block(database.dialect, claims))
+        idle = None
+        # PostgreSQL counts a table only once, and the test may have used it.
+        if not (database.is_in_test and database.dialect == "postgresql"):
+            idle = database.perform(activity.before_block(database.dialect, claims))
         yield database.handle
         database.after_block(passage)
         database.perform(activity.after_block(database.dialect, claims, idle))

@@ -1,4 +1,4 @@
-"""A throw-away cluster for the tests of your program, and ways to make it fail.
+"""A throw-away cluster, fake locks and rolled-back transactions for your tests.
 
 With pytest, use the fixtures `plumeria_cluster` and `plumeria_client`. Elsewhere:
 
@@ -15,11 +15,30 @@ import subprocess
 import sysconfig
 import tempfile
 import threading
+from typing import Any
 
 from plumeria._async_client import AsyncClient
 from plumeria._client import Client
+from plumeria._fakes import FakeAsyncHeld as FakeAsyncHeld
+from plumeria._fakes import FakeHeld as FakeHeld
+from plumeria._sql_frameworks import test_transactions
 from plumeria._waiting import wait
-from plumeria.errors import PlumeriaError
+from plumeria.errors import InvalidArgument, PlumeriaError
+
+
+def rolled_back(connection: Any, /) -> None:
+    """Declares that the test will roll back the open transaction of this connection.
+
+    Until that transaction ends, `fenced` uses a savepoint in it, also for a session
+    that is bound to the connection. Django's `TestCase` needs no declaration.
+
+    Args:
+        connection: A `Connection` or `AsyncConnection` of SQLAlchemy, after `begin()`.
+    """
+    connection = getattr(connection, "sync_connection", connection)
+    if not (hasattr(connection, "exec_driver_sql") and connection.in_transaction()):
+        raise InvalidArgument("pass a connection of SQLAlchemy, after its begin()")
+    test_transactions.add(connection.get_transaction())
 
 
 def find_program(name: str | os.PathLike[str]) -> str:

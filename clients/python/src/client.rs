@@ -10,7 +10,7 @@ use lock_client::LockName;
 use pyo3::prelude::*;
 
 use crate::errors::{exception, invalid};
-use crate::events::Events;
+use crate::events::{Events, Observed};
 use crate::holds::{Caller, Hold, Holds};
 use crate::operation::Operation;
 use crate::revocation::Revocations;
@@ -48,6 +48,7 @@ struct Arguments {
     on_revoke: Option<Py<PyAny>>,
     cache: Option<bool>,
     strict: bool,
+    listener: Option<Py<PyAny>>,
 }
 
 #[pymethods]
@@ -67,7 +68,8 @@ impl Client {
             has_revoke_hook: arguments.on_revoke.is_some(),
             cache: arguments.cache,
         };
-        let client = lock_binding::v2::Client::new(Settings::new(&options).map_err(exception)?);
+        let settings = Settings::new(&options).map_err(exception)?.with_listener(arguments.listener.is_some());
+        let client = lock_binding::v2::Client::new(settings);
         Ok(Client {
             client,
             holds: Mutex::default(),
@@ -104,6 +106,10 @@ impl Client {
 
     fn events(&self) -> Events {
         Events(ProcessLocal::new(self.client.events()))
+    }
+
+    fn observed(&self) -> Observed {
+        Observed(ProcessLocal::new(self.client.observed()))
     }
 
     #[getter]

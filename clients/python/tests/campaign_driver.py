@@ -32,6 +32,8 @@ entered: dict[str, queue.SimpleQueue[str]] = {}
 settings = dict(pair.split("=", 1) for pair in sys.argv[4:])
 losses: list[plumeria.LockLost] = []
 output = threading.Lock()
+heard: list[str] = []
+has_failed = threading.Event()
 
 
 def make_client(endpoints: str, name: str, lease_ms: str) -> plumeria.Client:
@@ -48,7 +50,22 @@ def make_client(endpoints: str, name: str, lease_ms: str) -> plumeria.Client:
         cache=settings["cache"] == "true" if "cache" in settings else None,
         on_revoke=hook if "hook" in settings else None,
         on_session_lost=losses.append,
+        listener=listen if "listener" in settings else None,
     )
+
+
+def listen(event: plumeria.UseEvent | plumeria.StateEvent) -> None:
+    is_faulty = settings["listener"] == "faulty"
+    if is_faulty and not has_failed.is_set():
+        has_failed.set()
+        raise ValueError("a faulty listener")
+    if isinstance(event, plumeria.StateEvent):
+        heard.append(f"state:{event.change}")
+    else:
+        times = f"{int(event.wait * 1000)}:{int(event.hold * 1000)}"
+        heard.append(f"{event.kind}:{event.name}:{event.outcome}:{times}")
+    if is_faulty:
+        threading.Event().wait()
 
 
 def seconds(time_ms: str) -> float | None:
@@ -293,6 +310,7 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
     "throw": throw,
     "watch": watch,
     "state": state,
+    "events": lambda _key: " ".join(["events", *heard]),
     "close": close,
 }
 

@@ -1,5 +1,6 @@
 """`plumeria.testing`, and the fixtures for pytest."""
 
+import asyncio
 import os
 import shutil
 import socket
@@ -11,7 +12,7 @@ import pytest
 from support import PATIENCE, until
 
 import plumeria
-from plumeria.testing import Cluster, find_program
+from plumeria.testing import Cluster, FakeAsyncHeld, FakeHeld, find_program
 
 
 def is_listening(endpoint):
@@ -101,3 +102,50 @@ def test_it(plumeria_cluster, plumeria_client):
 """)
     command = [sys.executable, "-m", "pytest", "-q"]
     subprocess.run(command, cwd=tmp_path, check=True, timeout=PATIENCE)
+
+
+def run_pytest(folder, text, *options):
+    (folder / "test_it.py").write_text(f"import plumeria, pytest\n{text}")
+    command = [sys.executable, "-m", "pytest", "-q", *options]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True).stdout
+
+
+def test_a_fixture_of_a_module_can_use_a_shared_cluster(tmp_path):
+    text = """
+@pytest.fixture(scope="module")
+def held(plumeria_cluster):
+    with plumeria.Client() as client, client.lock("a") as held:
+        yield held
+def test_one(held, plumeria_client):
+    assert plumeria_client.inspect("a").holders
+test_two = test_one
+@pytest.mark.plumeria(members=3)
+def test_three(): pass
+"""
+    output = run_pytest(tmp_path, text, "-o", "plumeria_scope=module")
+    assert "2 passed, 1 error" in output and "cannot mark it" in output, output
+
+
+def test_a_decorator_from_the_import_reaches_no_other_cluster(tmp_path):
+    text = """
+job = plumeria.Client().lock("a")(lambda: None)
+def test_with(plumeria_cluster):
+    with pytest.raises(plumeria.InvalidArgument, match="another cluster"):
+        job()
+def test_without():
+    job()
+"""
+    assert "2 passed" in run_pytest(tmp_path, text)
+
+
+def test_a_fake_lock_is_valid_until_the_test_loses_it():
+    held, awaited = FakeHeld("a", token=7), FakeAsyncHeld("b")
+    assert isinstance(held, plumeria.Held) and isinstance(awaited, plumeria.AsyncHeld)
+    held.publish("here")
+    assert (held.name, held.token, held.value, held.valid) == ("a", 7, "here", True)
+    assert not held.wait_lost(0) and not asyncio.run(awaited.wait_lost(0.01))
+    held.lose(), awaited.lose()
+    assert held.wait_lost() and asyncio.run(awaited.wait_lost()) and not held.valid_for
+    for call in [held.check, held.confirm, lambda: asyncio.run(awaited.confirm())]:
+        with pytest.raises(plumeria.LockLost):
+            call()

@@ -12,11 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use plumeria::blocking::{Client, Guard, GuardSet};
+use plumeria::listener::Event;
 use plumeria::{Claim, Error, ErrorKind, Job, Lock, LockSet, Outcome, Period, Semaphore, Update};
 use rustix::process::{Signal, getpid, kill_process};
 
 /// Number of notices of a lost session.
 static LOSSES: AtomicUsize = AtomicUsize::new(0);
+/// What the listener has got.
+static EVENTS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 struct Driver {
     client: Client,
@@ -69,6 +72,7 @@ fn client(arguments: &[String]) -> Result<Client, Error> {
             Some(("lock_delay_ms", delay)) => builder.lock_delay(ms(delay)),
             Some(("connect_timeout_ms", timeout)) => builder.connect_timeout(ms(timeout)),
             Some(("grace_ms", _)) => builder,
+            Some(("listener", style)) => builder.listener(listener(style == "faulty")),
             Some(("hook", file)) => {
                 let file = file.to_owned();
                 builder.on_revoke_blocking(move |revocation| {
@@ -80,6 +84,24 @@ fn client(arguments: &[String]) -> Result<Client, Error> {
         };
     }
     builder.on_session_lost(|| _ = LOSSES.fetch_add(1, Ordering::Relaxed)).build_blocking()
+}
+
+fn listener(is_faulty: bool) -> impl Fn(&Event) {
+    let calls = AtomicUsize::new(0);
+    move |event| {
+        assert!(!is_faulty || calls.fetch_add(1, Ordering::Relaxed) > 0, "a faulty listener");
+        EVENTS.lock().expect("no panic").push(match event {
+            Event::Use(it) => {
+                let (wait, hold) = (it.wait.as_millis(), it.hold.as_millis());
+                format!("{}:{}:{}:{wait}:{hold}", it.kind.as_str(), it.name, it.outcome.as_str())
+            }
+            Event::State(change) => format!("state:{}", change.as_str()),
+            _ => unreachable!(),
+        });
+        if is_faulty {
+            std::thread::sleep(Duration::MAX);
+        }
+    }
 }
 
 impl Driver {
@@ -198,6 +220,7 @@ impl Driver {
                 format!("watching {}", held.map(|lock| lock.name.as_str()).collect::<Vec<_>>().join(" "))
             }
             ("state", []) => format!("state {} {}", client.state(), LOSSES.load(Ordering::Relaxed)),
+            ("events", []) => format!("events {}", EVENTS.lock().expect("no panic").join(" ")),
             ("close", []) => client.close().map(|()| "closed".to_owned())?,
             _ => format!("error unknown command '{command}'"),
         }))

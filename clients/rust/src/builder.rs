@@ -10,7 +10,7 @@ use lock_client::Revocation;
 
 use crate::engine::{Event, EventKind, Hook, Options, Sessions, Settings};
 use crate::hook::HookId;
-use crate::{Client, Error, blocking};
+use crate::{Client, Error, blocking, listener};
 
 type Notice = Arc<dyn Fn() + Send + Sync>;
 
@@ -21,6 +21,7 @@ pub struct Builder {
     options: Options,
     on_revoke: Option<Arc<dyn Fn(HookId) -> Hook + Send + Sync>>,
     on_session_lost: Option<Notice>,
+    listener: Option<listener::Function>,
     is_strict: bool,
 }
 
@@ -32,6 +33,7 @@ impl Builder {
             options: Options { name, ..Options::default() },
             on_revoke: None,
             on_session_lost: None,
+            listener: None,
             is_strict: false,
         }
     }
@@ -134,6 +136,13 @@ impl Builder {
         self
     }
 
+    /// Sets a function that gets each ended use and each change of the state, in order, on a thread of its own. If it
+    /// is 10,000 events behind, it misses some. [`listener::trace`] passes them to `tracing`.
+    pub fn listener(mut self, listener: impl Fn(&listener::Event) + Send + Sync + 'static) -> Self {
+        self.listener = Some(Arc::new(listener));
+        self
+    }
+
     /// For tests. With `true`, a [fenced block](crate::sql) fails if it has not used its transaction. Otherwise that is
     /// a warning.
     pub fn strict(mut self, strict: bool) -> Self {
@@ -146,12 +155,14 @@ impl Builder {
     /// # Errors
     /// A setting or a variable is wrong or out of range, or a TLS file cannot be read.
     pub fn build(self) -> Result<Client, Error> {
-        let Builder { options, on_revoke, on_session_lost, is_strict } = self;
-        let settings = Arc::new(Settings::new(&options)?);
+        let Builder { options, on_revoke, on_session_lost, listener, is_strict } = self;
+        let settings = Arc::new(Settings::new(&options)?.with_listener(listener.is_some()));
         let hook_id = on_revoke.as_ref().map(|_| HookId::new());
         let hook = on_revoke.zip(hook_id).map(|(make, id)| make(id));
-        let listener = Box::new(move |event| on_event(&event, on_session_lost.as_ref()));
-        Ok(Client::of(Sessions::new(settings, hook, listener), hook_id, is_strict))
+        let log = Box::new(move |event| on_event(&event, on_session_lost.as_ref()));
+        let sessions = Sessions::new(settings, hook, log);
+        let listening = listener.map(|listener| listener::start(listener, sessions.observed())).transpose()?;
+        Ok(Client::of(sessions, hook_id, listening, is_strict))
     }
 
     /// Like [`Builder::build`], for programs without async.

@@ -5,12 +5,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, WatchedLock};
+use tokio::sync::watch::Receiver;
 
 use crate::engine::{self, Held, Patience, ProcessLocal, Purpose, Session, Sessions, Wait};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::request::{Plan, Terms, What};
 use crate::{Async, Builder, Claim, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
+
+/// Longest wait of a close for the listener.
+const LISTENER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A client of the lock service. Make one for each process: clones are cheap, and share the session.
 ///
@@ -25,6 +29,8 @@ struct Inner {
     /// The first session, which is usually the only one. Threads reach its cache without sharing a mutex.
     first: OnceLock<Arc<Session>>,
     hook: Option<HookId>,
+    /// Closes when the listener has got its last event. `None` without a listener.
+    listening: Option<Receiver<()>>,
     is_strict: bool,
 }
 
@@ -42,11 +48,17 @@ impl Client {
         Builder::new()
     }
 
-    pub(crate) fn of(sessions: Sessions, hook: Option<HookId>, is_strict: bool) -> Self {
+    pub(crate) fn of(
+        sessions: Sessions,
+        hook: Option<HookId>,
+        listening: Option<Receiver<()>>,
+        is_strict: bool,
+    ) -> Self {
         Client(Arc::new(ProcessLocal::new(Inner {
             sessions: Arc::new(sessions),
             first: OnceLock::new(),
             hook,
+            listening,
             is_strict,
         })))
     }
@@ -222,16 +234,24 @@ impl Client {
     /// # Errors
     /// No primary confirmed the close, or the hook failed. In the second case, `close` can be called again.
     pub async fn close(&self) -> Result<(), Error> {
-        self.sessions_outside_hook()?.close().await
+        let sessions = self.sessions_outside_hook()?;
+        let closed = sessions.close().await;
+        if let Some(mut listening) = self.inner()?.listening.clone()
+            && let Ok(timer) = sessions.timer()
+        {
+            timer.within(LISTENER_WAIT_MAX, listening.changed()).await;
+        }
+        closed
     }
 
-    /// Acquires a single lock if it is cached and free.
+    /// Acquires a single lock if it is cached and free. Such a use is not observed, so a client with a listener has none.
     #[inline]
     pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
         let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.terms.max_hold, plan.terms.grace) else {
             return None;
         };
-        let inner = self.0.get().filter(|inner| !inner.hook.is_some_and(HookId::is_running))?;
+        let inner =
+            self.0.get().filter(|inner| inner.listening.is_none() && !inner.hook.is_some_and(HookId::is_running))?;
         let acquire = |session: &Session| session.caching(plan.terms.cache).acquire_if_cached(name, mode);
         let guard = inner.first.get().and_then(|first| acquire(first)).or_else(|| {
             let current = inner.sessions.current()?;

@@ -22,6 +22,7 @@
 //! | a lock that passes to another process | [`Guard::transfer`], [`Lock::ticket`] |
 //! | one run of a job per period | [`Client::run_once`] |
 //! | the leader's address | [`Guard::publish`], [`Client::value`], [`Client::watch`] |
+//! | metrics of waits and holds | [`Builder::listener`] |
 //! | a cluster for tests | [`testing::Cluster`] |
 //!
 //! The client opens its session at first use, and another one after a loss. A thread of the client renews
@@ -37,6 +38,7 @@ mod client;
 pub mod engine;
 mod guard;
 mod hook;
+pub mod listener;
 mod nesting;
 mod once;
 mod request;

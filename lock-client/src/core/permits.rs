@@ -173,6 +173,11 @@ impl<W> Permits<W> {
         self.wanted.values().any(|wanted| matches!(wanted.state, PermitState::Granted { .. } | PermitState::Forced))
     }
 
+    /// Whether a user has a permit of this semaphore.
+    pub(crate) fn is_granted(&self, name: &LockName) -> bool {
+        self.wanted.values().any(|wanted| wanted.name == *name && matches!(wanted.state, PermitState::Granted { .. }))
+    }
+
     /// Whether a release has no answer.
     pub(crate) fn is_releasing(&self) -> bool {
         !self.releases.is_empty()

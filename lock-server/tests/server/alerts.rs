@@ -50,7 +50,7 @@ fn each_alert_fires_in_its_situation_and_only_then() {
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
         assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");
     }
-    for file in ["alerts-test.yaml", "subjects-test.yaml"] {
+    for file in ["alerts-test.yaml", "subjects-test.yaml", "applications-test.yaml"] {
         promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus").join(file));
     }
 }

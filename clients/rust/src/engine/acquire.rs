@@ -14,6 +14,7 @@ use lock_client::{
 use super::guard::Guard;
 use super::session::Session;
 use super::{Error, ErrorKind, EventKind, Held, Loss, Patience, Purpose, Request, Sessions, Wait};
+use crate::listener::Kind;
 
 /// Longest wait for the answer to a claim whose timeout is 0.
 const CLAIM_TRY_MAX: Duration = Duration::from_secs(5);
@@ -24,7 +25,8 @@ impl Sessions {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
         let held = Held::new(Guard::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
-        (purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block))).then_some(held)
+        let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block));
+        may_begin.then_some(held).inspect(|held| self.observe_cached(held))
     }
 
     /// Ends a grant whose token the program reads after its use. Returns false if another use has the grant.
@@ -79,7 +81,8 @@ impl Sessions {
                 }
             }
         };
-        self.call_within(patience, attempt).await.map_err(|error| request.named(error))
+        let call = pin!(self.call_within(patience, attempt));
+        self.observe(&request.locks, Kind::Lock, call, Vec::as_slice).await.map_err(|error| request.named(error))
     }
 
     /// Claims a parked lock. If the session is lost meanwhile, the claim is repeated in a new session.
@@ -87,6 +90,18 @@ impl Sessions {
     /// # Errors
     /// See [`lock_client::ClaimError`].
     pub async fn claim(
+        &self,
+        ticket: &Ticket,
+        cache: Option<bool>,
+        max_hold: Option<Duration>,
+        purpose: Purpose,
+        patience: Patience,
+    ) -> Result<Held, Error> {
+        let call = pin!(self.claim_unobserved(ticket, cache, max_hold, purpose, patience));
+        self.observe(&[(ticket.name().clone(), Mode::Exclusive)], Kind::Lock, call, std::slice::from_ref).await
+    }
+
+    async fn claim_unobserved(
         &self,
         ticket: &Ticket,
         cache: Option<bool>,
@@ -131,7 +146,7 @@ impl Sessions {
     /// Like a claim with a timeout of 0.
     pub async fn cancel_ticket(&self, ticket: &Ticket) -> Result<bool, Error> {
         let patience = Patience::new(Wait::Try, Duration::ZERO);
-        let held = match self.claim(ticket, Some(false), None, Purpose::Guard, patience).await {
+        let held = match self.claim_unobserved(ticket, Some(false), None, Purpose::Guard, patience).await {
             Err(error) if error.is_spent() => return Ok(false),
             held => held?,
         };
@@ -181,7 +196,8 @@ impl Sessions {
                 }
             }
         };
-        self.call_within(patience, attempt).await.map_err(|error| error.about(name))
+        let (call, names) = (pin!(self.call_within(patience, attempt)), [(name.clone(), Mode::Shared)]);
+        self.observe(&names, Kind::Permit, call, std::slice::from_ref).await.map_err(|error| error.about(name))
     }
 
     /// Returns the holders and waiters of a lock, with their values.

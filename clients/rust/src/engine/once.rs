@@ -1,5 +1,6 @@
 //! Jobs that run once per period.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,6 +9,7 @@ use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, 
 use super::guard::Guard;
 use super::session::Session;
 use super::{Error, EventKind, Held, Patience, Purpose, Sessions, Wait};
+use crate::listener::Kind;
 
 /// Warning for a job that another schedule blocks.
 const OTHER_SCHEDULE: &str = "the job is skipped, because a run with another period or offset has marked this time; \
@@ -36,6 +38,12 @@ pub enum Turn {
     Active(Option<Holder>),
 }
 
+impl Turn {
+    fn uses(&self) -> &[Held] {
+        if let Turn::Run(held) = self { std::slice::from_ref(held) } else { &[] }
+    }
+}
+
 impl Sessions {
     /// Decides whether the caller runs the job. `is_regular` says that all its periods have one length and offset.
     ///
@@ -48,6 +56,11 @@ impl Sessions {
         is_regular: bool,
         grace: Duration,
     ) -> Result<Turn, Error> {
+        let call = pin!(self.decide(job, purpose, is_regular, grace));
+        self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::uses).await
+    }
+
+    async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
         let attempt = |session: Arc<Session>| async move {

@@ -10,10 +10,11 @@ use tokio::sync::watch;
 
 use super::blocks::{Block, Blocks};
 use super::lost_blocks::FormerLocks;
+use super::observation::LongWaits;
 use super::session::Session;
 use super::status::Reporter;
 use super::timer::Timer;
-use super::{Error, ErrorKind, EventKind, Listener, Mutex, Patience, Settings, State, Wait};
+use super::{Error, ErrorKind, EventKind, Listener, Mutex, Patience, Queue, Settings, State, Wait};
 
 /// Longest wait of a close for running blocks. A shorter lease limits it, too.
 const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -42,6 +43,7 @@ pub struct Sessions {
     pub(super) reporter: Reporter,
     pub(super) former: FormerLocks,
     pub(super) blocks: Arc<Blocks>,
+    pub(super) long_waits: Mutex<LongWaits>,
     timer: Mutex<Option<Arc<Timer>>>,
 }
 
@@ -49,15 +51,21 @@ impl Sessions {
     /// Makes a client without a session or a thread.
     pub fn new(settings: Arc<Settings>, hook: Option<Hook>, listener: Listener) -> Self {
         Sessions {
+            reporter: Reporter::new(listener, settings.has_listener),
             settings,
             stage: Mutex::new(Stage::Idle),
             is_closed: watch::Sender::new(false),
             hook: Mutex::new(hook),
-            reporter: Reporter::new(listener),
             former: FormerLocks::default(),
             blocks: Arc::default(),
+            long_waits: Mutex::default(),
             timer: Mutex::new(None),
         }
+    }
+
+    /// The events for the program's listener. The queue ends with the client.
+    pub fn observed(&self) -> Queue<crate::listener::Event> {
+        self.reporter.observed().clone()
     }
 
     /// Opens a session unless one is open.

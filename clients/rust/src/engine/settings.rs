@@ -55,6 +55,7 @@ pub struct Settings {
     pub(super) has_connect_timeout: bool,
     /// Caching of requests that do not choose one.
     pub(super) cache: CacheMode,
+    pub(super) has_listener: bool,
 }
 
 impl Settings {
@@ -82,8 +83,15 @@ impl Settings {
             (None, false) => CacheMode::Hot,
         };
         let (has_revoke_hook, has_connect_timeout) = (options.has_revoke_hook, options.connect_timeout_s.is_some());
-        let settings = Settings { builder, tls, has_revoke_hook, has_connect_timeout, cache };
+        let settings = Settings { builder, tls, has_revoke_hook, has_connect_timeout, cache, has_listener: false };
         settings.builder().map(|_| settings)
+    }
+
+    /// Sets whether the client collects events for a listener of the program.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_listener(self, has_listener: bool) -> Self {
+        Settings { has_listener, ..self }
     }
 
     /// See [`Options::has_revoke_hook`].

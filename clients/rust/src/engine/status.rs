@@ -3,7 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::Mutex;
+use super::{Mutex, Queue};
+use crate::listener::{self, Use};
+
+/// Most events that wait for the program's listener.
+const OBSERVED_MAX: usize = 10_000;
 
 /// What a health check can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +64,13 @@ pub enum EventKind {
     /// The cluster has ended the session.
     Lost,
     /// A close has stopped waiting for blocks, whose locks stay taken until the lease ends.
+    #[doc(hidden)]
     Abandoned,
     /// The client is closed. This is the last event.
     Closed,
     /// An acquire waits for a block of the client that has lost the same lock and still runs, or passes that block.
-    /// This kind also reports a job that the mark of another schedule blocks.
+    /// This kind also reports a job that the mark of another schedule blocks, a long wait and a slow listener.
+    #[doc(hidden)]
     Blocked,
 }
 
@@ -99,11 +105,33 @@ pub(super) struct Reporter(Arc<Reports>);
 struct Reports {
     listener: Listener,
     last: Mutex<Option<EventKind>>,
+    /// Events for the program's listener. Without one, the queue has ended.
+    observed: Queue<listener::Event>,
+    is_observed: bool,
 }
 
 impl Reporter {
-    pub(super) fn new(listener: Listener) -> Self {
-        Reporter(Arc::new(Reports { listener, last: Mutex::new(None) }))
+    pub(super) fn new(listener: Listener, is_observed: bool) -> Self {
+        let observed = Queue::new(OBSERVED_MAX);
+        if !is_observed {
+            observed.end();
+        }
+        Reporter(Arc::new(Reports { listener, last: Mutex::new(None), observed, is_observed }))
+    }
+
+    #[inline]
+    pub(super) fn is_observed(&self) -> bool {
+        self.0.is_observed
+    }
+
+    pub(super) fn observed(&self) -> &Queue<listener::Event> {
+        &self.0.observed
+    }
+
+    pub(super) fn on_use(&self, ended: Use) {
+        if self.0.observed.push(listener::Event::Use(ended)) {
+            self.report(EventKind::Blocked, "the listener is too slow, so the client drops events");
+        }
     }
 
     /// Reports an outage only once, although each call that fails in it notices it. Reports nothing after
@@ -117,7 +145,19 @@ impl Reporter {
             if kind != EventKind::Blocked {
                 *last = Some(kind);
             }
+            if !matches!(kind, EventKind::Blocked | EventKind::Abandoned) {
+                self.0.observed.push(listener::Event::State(kind));
+            }
+            if kind == EventKind::Closed {
+                self.0.observed.end();
+            }
             (self.0.listener)(Event { kind, message: message.to_string() });
         }
+    }
+}
+
+impl Drop for Reports {
+    fn drop(&mut self) {
+        self.observed.end();
     }
 }

@@ -10,6 +10,7 @@ use plumeria::testing::Cluster;
 
 mod blocks;
 mod guide;
+mod listener;
 mod locks;
 mod losses;
 mod samples;
@@ -36,10 +37,17 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         _ => {
-            let trials = [blocks::trials(), locks::trials(), losses::trials(), transfers::trials(), guide::trials()]
-                .into_iter()
-                .flatten()
-                .collect();
+            let trials = [
+                blocks::trials(),
+                listener::trials(),
+                locks::trials(),
+                losses::trials(),
+                transfers::trials(),
+                guide::trials(),
+            ]
+            .into_iter()
+            .flatten()
+            .collect();
             libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
         }
     }

@@ -99,7 +99,7 @@ impl<W> CachedLock<W> {
 
     /// Whether a local user relies on the grant.
     #[inline]
-    pub(super) fn has_users(&self) -> bool {
+    pub(crate) fn has_users(&self) -> bool {
         self.users > 0 || self.stale.is_some() || self.is_kept_for_block()
     }
 }

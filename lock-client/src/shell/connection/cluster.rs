@@ -84,13 +84,13 @@ pub(crate) struct Cluster {
     pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
     moved: Mutex<Option<String>>,
-    /// The member whose failure of TLS was logged, until a dial to it succeeds.
-    warned_of: Mutex<Option<Endpoint>>,
+    /// Each member whose failure of TLS was logged, until a dial to it succeeds.
+    warned_of: Mutex<Vec<Endpoint>>,
 }
 
 impl Cluster {
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), warned_of: Mutex::new(None) })
+        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), warned_of: Mutex::default() })
     }
 
     /// The same cluster, for a child of `fork()`.
@@ -143,9 +143,9 @@ impl Cluster {
     pub(super) fn warn_of_tls(&self, endpoint: &Endpoint, error: Option<&DialError>) {
         let mut warned_of = unpoisoned(self.warned_of.lock());
         match error {
-            None => _ = warned_of.take_if(|failed| failed == endpoint),
-            Some(error) if error.is_tls_mismatch() && warned_of.is_none() => {
-                *warned_of = Some(endpoint.clone());
+            None => warned_of.retain(|failed| failed != endpoint),
+            Some(error) if error.is_tls_mismatch() && !warned_of.contains(endpoint) => {
+                warned_of.push(endpoint.clone());
                 tracing::warn!(%endpoint, %error, "TLS fails with another member, and so would a failover");
             }
             Some(_) => {}

@@ -94,6 +94,11 @@ impl PermitTable {
         self.core.lock().has_users()
     }
 
+    /// Whether a user has a permit of this semaphore.
+    pub(crate) fn is_granted(&self, name: &lock_protocol::LockName) -> bool {
+        self.core.lock().is_granted(name)
+    }
+
     /// Waits until the server has answered all releases, or the session has ended.
     pub(super) async fn until_all_released(&self) {
         self.until_permits(|permits| !permits.is_releasing()).await;

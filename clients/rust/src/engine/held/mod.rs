@@ -14,8 +14,10 @@ use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
 use super::guard::{Guard, transfer};
+use super::observation::Record;
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
+use crate::listener::Outcome;
 use grace::Work;
 
 /// The use of a lock or permit, until it is released, lost or dropped.
@@ -51,6 +53,8 @@ struct State {
     calls: Vec<Weak<Mutex<Call>>>,
     /// The task that releases the lock after the maximum hold, and its thread.
     expiry: Option<(tokio::task::AbortHandle, Arc<Timer>)>,
+    /// Exists until the end of the use, if the client has a listener.
+    record: Option<Box<Record>>,
 }
 
 struct Call {
@@ -72,11 +76,18 @@ impl Held {
             Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
         let receipt = guard.lock().and_then(Receipt::take);
-        let (is_block, work, running, is_read_late, releasing, calls, expiry) = Default::default();
+        let (is_block, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
         let guard = Ok(Arc::new(guard));
-        let state = State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry };
+        let state =
+            State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry, record };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, is_claimed: false, state }
+    }
+
+    pub(super) fn report_to(&self, mut record: Record) {
+        // The maximum hold can have ended the use already.
+        record.outcome = Outcome::Lost;
+        self.while_held(|state| state.record = Some(Box::new(record)));
     }
 
     pub(super) fn claimed(mut self, is_claimed: bool) -> Self {
@@ -228,6 +239,7 @@ impl Held {
         let cause = self.cause_in(&state);
         let checked = self.check_end_in(&state, cause);
         let loss = cause.and_then(|_| self.loss_in(&state));
+        state.report(if checked.is_ok() { Outcome::Released } else { Outcome::Lost });
         state.release(loss.or(cause.filter(|_| checked.is_err())).unwrap_or(Loss::Released));
         checked
     }
@@ -384,10 +396,24 @@ impl State {
         self.end_block();
     }
 
+    /// Only the first call has an effect.
+    fn report(&mut self, outcome: Outcome) {
+        if let Some(mut record) = self.record.take() {
+            record.outcome = outcome;
+        }
+    }
+
     /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the use has ended before.
     fn take_guard(&mut self, loss: Loss) -> Option<Guard> {
         let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
         let guard = std::mem::replace(&mut self.guard, Err(loss)).ok()?;
+        if self.record.is_some() {
+            self.report(match loss {
+                Loss::Transferred => Outcome::Transferred,
+                Loss::Released if guard.loss().is_none() => Outcome::Released,
+                _ => Outcome::Lost,
+            });
+        }
         for call in self.calls.drain(..).filter_map(|call| call.upgrade()) {
             let mut call = call.lock();
             call.future = Err(loss);

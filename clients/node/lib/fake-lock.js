@@ -1,0 +1,58 @@
+// A lock that needs no server, for the unit tests of a program. testing.d.ts describes it.
+'use strict';
+
+const { RULES, check, checkOptions } = require('./arguments.js');
+const { InvalidArgumentError, lostError } = require('./errors.js');
+
+/** The default lease. */
+const VALID_FOR_MS = 15_000;
+
+/** @type {typeof import('../testing.js').fakeLock} */
+const fakeLock = (name, options = {}) => {
+  check('the name', name, RULES.text);
+  checkOptions(options, { token: ['a whole number from 1', (token) => Number.isSafeInteger(token) && Number(token) > 0], mode: RULES.mode });
+  const loss = new AbortController();
+  let isReleased = false;
+  let end = () => {};
+  /** @type {Promise<void>} */
+  const ended = new Promise((resolve) => (end = resolve));
+  /** @type {import('../testing.js').FakeLock} */
+  const lock = {
+    name,
+    token: options.token ?? 1,
+    mode: options.mode ?? 'exclusive',
+    claimed: false,
+    signal: loss.signal,
+    get valid() {
+      return !isReleased && !loss.signal.aborted;
+    },
+    get validFor() {
+      return lock.valid ? VALID_FOR_MS : 0;
+    },
+    check() {
+      loss.signal.throwIfAborted();
+      if (isReleased) throw lostError({ message: `'${name}' was released`, reason: 'released' });
+    },
+    confirm: async () => lock.check(),
+    async publish(value) {
+      lock.check();
+      lock.value = value;
+    },
+    transfer: () => Promise.reject(new InvalidArgumentError('a fake lock has no ticket; use a test cluster')),
+    lost: () => ended,
+    lose() {
+      if (!isReleased) loss.abort(lostError({ message: `'${name}' is lost, because a test has ended it`, reason: 'session_lost' }));
+      end();
+    },
+    release() {
+      if (isReleased) return;
+      isReleased = true;
+      end();
+      loss.signal.throwIfAborted();
+    },
+    [Symbol.dispose]: () => lock.release(),
+  };
+  return lock;
+};
+
+module.exports = { fakeLock };

@@ -1,0 +1,103 @@
+"""Locks that need no server, for the unit tests of a program."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from typing import TYPE_CHECKING, NoReturn
+
+from plumeria import _native
+from plumeria._async_locks import AsyncHeld
+from plumeria._locks import Held
+from plumeria.errors import InvalidArgument, LockLost
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_LEASE_S = 15.0
+_POLL_S = 0.005
+
+
+class _Fake(_native.Held):
+    name = ""
+    token = 0
+    shared = False
+    claimed = False
+    _has_grace = False
+    value: str | None = None
+    """The text that the program has published last."""
+
+    def __new__(cls, *args: object, **kwargs: object) -> Self:
+        return super().__new__(cls)
+
+    def __init__(self, name: str, token: int = 1, *, shared: bool = False) -> None:
+        if not (isinstance(name, str) and isinstance(token, int) and token > 0):
+            raise InvalidArgument("a fake lock needs a name, and a token of at least 1")
+        self.name, self.token, self.shared = name, token, shared
+        self._is_lost = threading.Event()
+
+    def lose(self) -> None:
+        """Makes the lock invalid for good."""
+        self._is_lost.set()
+
+    @property
+    def valid(self) -> bool:
+        """Whether `lose` was not called."""
+        return not self._is_lost.is_set()
+
+    @property
+    def valid_for(self) -> float:
+        """The default lease, or 0 after `lose`."""
+        return _LEASE_S if self.valid else 0.0
+
+    def check(self) -> None:
+        """Raises `LockLost` after `lose`."""
+        if not self.valid:
+            error = LockLost(f"'{self.name}' is lost, because a test has ended it")
+            error.name = self.name
+            raise error
+
+    def transfer(self, within: float) -> NoReturn:
+        """Raises `InvalidArgument`."""
+        raise InvalidArgument("a fake lock has no ticket; use a test cluster")
+
+    def __repr__(self) -> str:
+        return f"<fake lock {self.name!r} with token {self.token}>"
+
+
+class FakeHeld(_Fake, Held):
+    """A `Held` with a chosen name and token, which `fenced` accepts."""
+
+    def confirm(self) -> None:
+        """Like `check`."""
+        self.check()
+
+    def publish(self, value: str) -> None:
+        """Sets the attribute `value`."""
+        self.check()
+        self.value = value
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits for `lose`."""
+        return self._is_lost.wait(timeout)
+
+
+class FakeAsyncHeld(_Fake, AsyncHeld):
+    """Like `FakeHeld`, for asyncio."""
+
+    async def confirm(self) -> None:
+        """Like `check`."""
+        self.check()
+
+    async def publish(self, value: str) -> None:
+        """Sets the attribute `value`."""
+        self.check()
+        self.value = value
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits for `lose`, which any thread can call."""
+        began = time.monotonic()
+        while self.valid and (timeout is None or time.monotonic() - began < timeout):
+            await asyncio.sleep(_POLL_S)
+        return not self.valid

@@ -1,0 +1,114 @@
+"""Passes the uses and state changes of a client to the program's listener (C15)."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import inspect
+import logging
+import math
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Literal
+
+from plumeria._background import Consumer
+
+if TYPE_CHECKING:
+    from plumeria._native import Client, Row
+
+# Shortest time between two reports of a listener's failure.
+_FAILURE_INTERVAL_S = 60.0
+
+
+@dataclasses.dataclass(frozen=True)
+class UseEvent:
+    """A use has ended, or a call has failed to begin it.
+
+    Attributes:
+        name: Name of the lock, semaphore or job. Each lock of a set has its own event.
+        kind: What the call has asked for.
+        wait: Seconds from the call to its grant or failure.
+        hold: Seconds from the grant to the end of the use. 0 without a grant.
+        outcome: Only "released", "transferred" and "lost" follow a grant.
+    """
+
+    name: str
+    kind: Literal["lock", "permit", "run"]
+    wait: float
+    hold: float
+    outcome: Literal[
+        "released",
+        "transferred",
+        "lost",
+        "timeout",
+        "skipped",
+        "unavailable",
+        "cancelled",
+        "error",
+    ]
+
+
+@dataclasses.dataclass(frozen=True)
+class StateEvent:
+    """The state of the client has changed."""
+
+    change: Literal[
+        "connected", "disconnected", "suspended", "resumed", "lost", "closed"
+    ]
+
+
+Listener = Callable[[UseEvent | StateEvent], object]
+
+
+class Delivery:
+    """Runs a listener on a thread of its own, and logs its failures."""
+
+    def __init__(self, listener: Listener) -> None:
+        if inspect.iscoroutinefunction(listener):
+            raise TypeError("the listener runs on a thread, so it must not be async")
+        self._listener = listener
+        self._next_report = -math.inf
+        self.consumer = Consumer("listener")
+
+    def start(self, client: Client) -> None:
+        """Starts the thread if this process has none."""
+        if self.consumer.thread is None:
+            # Some versions of Python start no thread in an atexit handler.
+            with contextlib.suppress(RuntimeError):
+                self.consumer.start(client.observed().next, self._deliver)
+
+    def _deliver(self, rows: list[Row]) -> None:
+        for use, word in rows:
+            try:
+                self._listener(UseEvent(*use, word) if use else StateEvent(word))
+            except BaseException:
+                # Even SystemExit must not end this thread.
+                self._report()
+
+    @contextlib.contextmanager
+    def waiting(self, name: str, kind: str) -> Iterator[None]:
+        """Runs a wait inside the listener's `waiting`, which cannot change its end."""
+        end: Callable[..., object] | None = None
+        error: tuple[Any, ...] = (None, None, None)
+        try:
+            if hook := getattr(self._listener, "waiting", None):
+                (span := hook(name, kind)).__enter__()
+                end = span.__exit__
+        except Exception:
+            self._report()
+        try:
+            yield
+        except BaseException as raised:
+            error = (type(raised), raised, raised.__traceback__)
+            raise
+        finally:
+            try:
+                if end is not None:
+                    end(*error)
+            except Exception:
+                self._report()
+
+    def _report(self) -> None:
+        if time.monotonic() >= self._next_report:
+            self._next_report = time.monotonic() + _FAILURE_INTERVAL_S
+            logging.getLogger("plumeria").exception("the listener failed")

@@ -1,0 +1,92 @@
+//! A bounded queue whose reader can be in another language.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::Mutex;
+
+/// Clones refer to the same queue. A forked child must not use it.
+#[derive(Clone, Debug)]
+pub struct Queue<T>(Arc<Shared<T>>);
+
+#[derive(Debug)]
+struct Shared<T> {
+    /// Most items that wait. A reader that does not take them loses the oldest ones.
+    capacity: usize,
+    state: Mutex<State<T>>,
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct State<T> {
+    items: VecDeque<T>,
+    /// Whether `push` has reported a loss since the reader last took all items.
+    has_reported: bool,
+    has_ended: bool,
+}
+
+impl<T> Queue<T> {
+    /// Makes an empty queue.
+    pub fn new(capacity: usize) -> Self {
+        let state = Mutex::new(State { items: VecDeque::new(), has_reported: false, has_ended: false });
+        Queue(Arc::new(Shared { capacity, state, changed: Notify::new() }))
+    }
+
+    /// Adds an item, unless the queue has ended. Returns true for the first item that it loses.
+    pub fn push(&self, item: T) -> bool {
+        let mut state = self.0.state.lock();
+        if state.has_ended {
+            return false;
+        }
+        let has_lost = state.items.len() == self.0.capacity && state.items.pop_front().is_some();
+        state.items.push_back(item);
+        let is_first_loss = has_lost && !std::mem::replace(&mut state.has_reported, true);
+        drop(state);
+        self.0.changed.notify_waiters();
+        is_first_loss
+    }
+
+    /// The reader gets no further items after those that wait.
+    pub fn end(&self) {
+        self.0.state.lock().has_ended = true;
+        self.0.changed.notify_waiters();
+    }
+
+    /// Takes the next item if there is one.
+    pub fn try_next(&self) -> Option<T> {
+        self.0.state.lock().items.pop_front()
+    }
+
+    /// Waits for the next item. Returns `None` after the end. Dropping the future loses no item.
+    pub fn next(&self) -> impl Future<Output = Option<T>> + use<T> {
+        self.take(|state| state.items.pop_front())
+    }
+
+    /// Like [`Queue::next`], for all items that wait.
+    pub fn next_all(&self) -> impl Future<Output = Option<Vec<T>>> + use<T> {
+        self.take(|state| {
+            state.has_reported = false;
+            Some(Vec::from_iter(state.items.drain(..))).filter(|items| !items.is_empty())
+        })
+    }
+
+    fn take<R>(&self, take: fn(&mut State<T>) -> Option<R>) -> impl Future<Output = Option<R>> + use<T, R> {
+        let shared = Arc::clone(&self.0);
+        async move {
+            loop {
+                let mut changed = pin!(shared.changed.notified());
+                changed.as_mut().enable();
+                {
+                    let mut state = shared.state.lock();
+                    if state.has_ended || !state.items.is_empty() {
+                        return take(&mut state);
+                    }
+                }
+                changed.await;
+            }
+        }
+    }
+}

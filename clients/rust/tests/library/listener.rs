@@ -1,0 +1,42 @@
+//! What goes to `tracing`. The conformance suite checks most events of the listener.
+
+use std::io::{Read, Seek};
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use plumeria::listener::{self, Event, Outcome};
+use tracing::Instrument;
+use tracing::instrument::WithSubscriber;
+use tracing_subscriber::fmt::format::FmtSpan;
+
+use crate::cluster;
+
+crate::trials![a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use];
+
+async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
+    let (cluster, events) = (cluster(1), Arc::new(Mutex::new(Vec::new())));
+    let heard = Arc::clone(&events);
+    let builder = cluster.builder().listener(move |event| heard.lock().expect("no panic").push(event.clone()));
+    let client = builder.build().expect("a client");
+    let guard = client.lock("a").await.expect("the lock");
+    let file = Arc::new(tempfile::tempfile().expect("a file"));
+    let log = tracing_subscriber::fmt().with_ansi(false).with_span_events(FmtSpan::NEW).with_writer(Arc::clone(&file));
+    let steps = async {
+        assert!(client.lock("a").instrument(tracing::info_span!("request")).now_or_never().is_none());
+        drop(guard);
+        client.close().await.expect("it closes");
+        while !events.lock().expect("no panic").contains(&Event::State(listener::Change::Closed)) {
+            tokio::task::yield_now().await;
+        }
+        events.lock().expect("no panic").iter().for_each(listener::trace);
+    };
+    steps.with_subscriber(log.finish()).await;
+
+    let outcome = |event: &Event| if let Event::Use(ended) = event { Some(ended.outcome) } else { None };
+    let outcomes: Vec<_> = events.lock().expect("no panic").iter().filter_map(outcome).collect();
+    assert_eq!(outcomes, [Outcome::Cancelled, Outcome::Released]);
+    let mut text = String::new();
+    (&*file).rewind().and_then(|()| (&*file).read_to_string(&mut text)).expect("the log");
+    assert!(text.contains(r#"request:plumeria.wait{plumeria.name="a" plumeria.kind="lock"}"#), "{text}");
+    assert!(text.contains(r#"plumeria.outcome="cancelled" plumeria.client.wait.duration="#), "{text}");
+}

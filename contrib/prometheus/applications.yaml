@@ -1,0 +1,17 @@
+# An alert for applications whose Plumeria client reports metrics. Name this file under `rule_files`.
+groups:
+  - name: plumeria-applications
+    rules:
+      # The first loss creates its series, which then has no increase.
+      - alert: PlumeriaLockLost
+        expr: >
+          sum by (job, plumeria_prefix) (
+            increase(plumeria_client_hold_duration_seconds_count{plumeria_outcome="lost"}[10m]) > 0
+            or (plumeria_client_hold_duration_seconds_count{plumeria_outcome="lost"} > 0
+              unless plumeria_client_hold_duration_seconds_count{plumeria_outcome="lost"} offset 10m))
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/guides/observing.md#dashboard-and-alert
+          summary: "{{ $labels.job }} has lost a lock ({{ $labels.plumeria_prefix }})."
+          description: The work under the lock may be incomplete. The application's log has the cause.
