@@ -50,7 +50,7 @@ export interface FakeLock extends Lock {
 
 /**
  * Declares that the test rolls back each transaction that it opens on `db`, and returns `db`. In such a transaction,
- * `fenced` uses a savepoint and commits nothing.
+ * `fenced` uses a savepoint and commits nothing. The declaration ends when the connection returns to its pool.
  *
  * @param db A transaction of Knex, or one connection of pg, mysql2 or better-sqlite3.
  */

@@ -3,6 +3,7 @@
 
 const { InvalidArgumentError } = require('./errors.js');
 const { hasCode, unsafe } = require('./sql-errors.js');
+const { enclosing } = require('./transactions.js');
 
 /** @typedef {import('../sql.js').Adapter<any>} Adapter */
 
@@ -59,7 +60,8 @@ const prisma = (db) => ({
 const typeorm = (db) => ({
   dialect: dialectOf(db.options.type),
   transaction(body, { isolationLevel }) {
-    const work = (/** @type {any} */ manager) => body(manager).finally(() => refuseStatements(manager.queryRunner));
+    const outside = enclosing.getStore();
+    const work = (/** @type {any} */ manager) => body(manager).finally(() => refuseStatements(manager.queryRunner, outside));
     return isolationLevel ? db.transaction(isolationLevel.toUpperCase(), work) : db.transaction(work);
   },
   run: (manager, statement, values) => manager.query(statement, values),
@@ -68,10 +70,11 @@ const typeorm = (db) => ({
 /**
  * TypeORM would run a statement that the program has not awaited after the commit.
  * @param {any} runner
+ * @param {unknown} outside The context of TypeORM's own statements and those of its subscribers.
  */
-function refuseStatements(runner) {
+function refuseStatements(runner, outside) {
   const query = runner.query.bind(runner);
-  runner.query = (/** @type {string} */ sql) => (/^(COMMIT|ROLLBACK)$/.test(sql) ? query(sql) : Promise.reject(unsafe('late')));
+  runner.query = (/** @type {unknown[]} */ ...all) => (enclosing.getStore() === outside ? query(...all) : Promise.reject(unsafe('late')));
 }
 
 /** @type {(db: any) => Adapter} */

@@ -40,7 +40,7 @@ async function transact(db, options, steps) {
   // A nested call could wait forever for the row that its caller has locked.
   const outer = openCalls();
   const isTransaction = db?.isTransaction || db?.nestedIndex !== undefined;
-  const isDeclared = Object.hasOwn(call.source ?? {}, ROLLED_BACK);
+  const isDeclared = Object.hasOwn(call.source ?? {}, ROLLED_BACK) && call.source[ROLLED_BACK] === call.source.release;
   if ((isTransaction && !isDeclared) || outer.some(({ source }) => source === call.source)) throw unsafe('enclosed');
   if (isSqlite(call.source)) return transactSynchronously(db, call.source, steps, isDeclared);
 

@@ -233,7 +233,7 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
   const lock = await strict.acquire(t.name);
   const builder = knex({ client: 'pg', connection: url });
   const [trx, client, file] = [await builder.transaction(), await pool.connect(), new Database(':memory:')];
-  t.after(() => Promise.all([builder.destroy(), client.release(true)]));
+  t.after(() => builder.destroy());
   file.exec('CREATE TABLE orders AS SELECT 0 AS items');
   await createTable(file);
   const before = await items();
@@ -259,6 +259,12 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
     await (db === trx ? trx.rollback() : run('ROLLBACK'));
   }
   assert.equal(await items(), before);
+  client.release();
+  const again = await pool.connect();
+  t.after(() => again.release(true));
+  assert.equal(again, client);
+  await again.query('BEGIN');
+  await assert.rejects(fenced(again, lock, nothing), /outermost/);
   assert.throws(() => rolledBack(pool), InvalidArgumentError);
   const lost = fakeLock('lost');
   lost.lose();
@@ -268,6 +274,8 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
 test('TypeORM runs no statement that the block has not awaited outside the transaction', async (t) => {
   const source = await new DataSource({ type: 'postgres', url }).initialize();
   t.after(() => source.destroy());
+  const audit = (/** @type {import('typeorm').TransactionCommitEvent} */ event) => event.manager.query('SELECT 1');
+  source.subscribers.push({ beforeTransactionCommit: audit, afterTransactionCommit: audit });
   /** @type {Promise<never> | undefined} */
   let forgotten;
   await fenced(source, await locks.acquire(t.name), (tx) => {

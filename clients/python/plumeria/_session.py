@@ -58,12 +58,13 @@ class Session(_native.Client):
     delivery: Delivery | None = None
     # What `LOCK_ENDPOINTS` was at its start, if the program has passed no endpoints.
     default_endpoints: str | None = None
-    # Whether a fixture has set that variable.
-    is_in_test: ClassVar[bool] = False
+    # What a running fixture has set that variable to.
+    test_endpoints: ClassVar[str | None] = None
 
     def prepare(self, takes_lock: bool = False) -> None:
         """Call this before each operation that can open a session."""
-        if self.is_in_test and self.default_endpoints not in (None, _variable()):
+        test = self.test_endpoints
+        if test and self.default_endpoints not in (None, test, _variable()):
             raise InvalidArgument(_OTHER_CLUSTER)
         _exit.expect_exit_of_child()
         self.reporter.start(self)

@@ -36,6 +36,7 @@ class Listener:
         if isinstance(prefixes, str):
             raise TypeError("prefixes must be a list, not a single string")
         self._prefixes = sorted(prefixes, key=len, reverse=True)
+        self._providers = (meter_provider, tracer_provider)
         self._tracer = trace.get_tracer("plumeria", VERSION, tracer_provider)
         meter = metrics.get_meter("plumeria", VERSION, meter_provider)
         self._wait, self._hold = (
@@ -53,6 +54,12 @@ class Listener:
         self._changes = meter.create_counter(
             "plumeria.client.state.changes", "{change}", "Changes of a client's state."
         )
+
+    def __reduce__(self) -> tuple[type[Listener], tuple[list[str]]]:
+        """A copy uses the global providers of its own process."""
+        if any(self._providers):
+            raise TypeError("a listener with its own providers cannot be pickled")
+        return type(self), (self._prefixes,)
 
     def __call__(self, event: UseEvent | StateEvent) -> None:
         """Records the metrics of an event."""

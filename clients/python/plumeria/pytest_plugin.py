@@ -28,7 +28,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _scope(fixture_name: str, config: pytest.Config) -> Any:
-    return config.getini("plumeria_scope")
+    # A program can import the fixtures without the plugin.
+    with contextlib.suppress(ValueError):
+        return config.getini("plumeria_scope")
+    return "function"
 
 
 @pytest.fixture(scope=_scope)
@@ -49,7 +52,7 @@ def plumeria_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         patch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
         for variable in _TLS_VARIABLES:
             patch.delenv(variable, raising=False)
-        own.setattr(Session, "is_in_test", True)
+        own.setattr(Session, "test_endpoints", ",".join(cluster.endpoints))
         yield cluster
 
 
@@ -66,6 +69,10 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
 @pytest.fixture(autouse=True)
 def _plumeria_marker(request: pytest.FixtureRequest) -> None:
     """Refuses a marker that the shared cluster would ignore."""
-    if request.config.getini("plumeria_scope") != "function":
-        if any(it.name == "plumeria" for it in request.node.own_markers):
-            pytest.fail("plumeria_scope shares the cluster, so a test cannot mark it")
+    scope = _scope("", request.config)
+    shared = {"class": pytest.Class, "module": pytest.Module, "package": pytest.Package}
+    marked = next(request.node.iter_markers_with_node("plumeria"), None)
+    if marked and scope != "function":
+        owner = request.node.getparent(shared.get(scope, pytest.Session))
+        if owner and marked[0] not in owner.listchain():
+            pytest.fail(f"the {scope} shares the cluster, so a test cannot mark it")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 
 import pytest
 from opentelemetry.sdk.metrics import MeterProvider
@@ -9,7 +10,7 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from support import example, until
+from support import example
 
 import plumeria
 import plumeria.otel
@@ -86,14 +87,18 @@ def test_a_hook_for_spans_can_neither_fail_a_call_nor_hide_its_error(name, caplo
 
 def test_a_cancelled_wait_is_reported(name, other):
     async def main():
-        async with plumeria.AsyncClient(listener=events.append) as client:
+        async with plumeria.AsyncClient(listener=listener) as client:
             with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(client.lock(name).acquire(), 0.05)
+
+    def listener(event):
+        time.sleep(0.01)
+        events.append(event)
 
     events = []
     with other.lock(name):
         asyncio.run(main())
-    until(lambda: plumeria.StateEvent("closed") in events)
+    assert events[-1] == plumeria.StateEvent("closed")
     uses = [event for event in events if isinstance(event, plumeria.UseEvent)]
     assert [(use.outcome, use.hold) for use in uses] == [("cancelled", 0)]
 
@@ -104,7 +109,8 @@ from opentelemetry import metrics
 from opentelemetry.sdk.metrics import MeterProvider, export
 reader = export.InMemoryMetricReader()
 metrics.set_meter_provider(MeterProvider([reader]))
-with client, client.lock("orders/" + NAME):
+import pickle
+with pickle.loads(pickle.dumps(client)) as client, client.lock("orders/" + NAME):
     pass
 print('"plumeria.prefix": "orders/"' in reader.get_metrics_data().to_json())
 """

@@ -235,11 +235,10 @@ impl Client {
     /// No primary confirmed the close, or the hook failed. In the second case, `close` can be called again.
     pub async fn close(&self) -> Result<(), Error> {
         let sessions = self.sessions_outside_hook()?;
+        let listening = self.inner()?.listening.clone().and_then(|ended| Some((ended, sessions.timer().ok()?)));
         let closed = sessions.close().await;
-        if let Some(mut listening) = self.inner()?.listening.clone()
-            && let Ok(timer) = sessions.timer()
-        {
-            timer.within(LISTENER_WAIT_MAX, listening.changed()).await;
+        if let Some((mut ended, timer)) = listening {
+            timer.within(LISTENER_WAIT_MAX, ended.changed()).await;
         }
         closed
     }

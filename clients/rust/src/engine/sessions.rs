@@ -286,6 +286,7 @@ impl Sessions {
         };
         if !matches!(closed, Err(CloseError::Unflushed { .. })) {
             self.take();
+            self.timer.lock().take();
             self.reporter.report(EventKind::Closed, "the client is closed");
         }
         unless_lost(closed)

@@ -16,7 +16,10 @@ crate::trials![a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use];
 async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
     let (cluster, events) = (cluster(1), Arc::new(Mutex::new(Vec::new())));
     let heard = Arc::clone(&events);
-    let builder = cluster.builder().listener(move |event| heard.lock().expect("no panic").push(event.clone()));
+    let builder = cluster.builder().listener(move |event| {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        heard.lock().expect("no panic").push(event.clone());
+    });
     let client = builder.build().expect("a client");
     let guard = client.lock("a").await.expect("the lock");
     let file = Arc::new(tempfile::tempfile().expect("a file"));
@@ -27,9 +30,7 @@ async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
         assert!(client.lock("a").instrument(tracing::info_span!("request")).now_or_never().is_none());
         drop(guard);
         client.close().await.expect("it closes");
-        while !events.lock().expect("no panic").contains(&Event::State(listener::Change::Closed)) {
-            tokio::task::yield_now().await;
-        }
+        assert_eq!(events.lock().expect("no panic").last(), Some(&Event::State(listener::Change::Closed)));
         events.lock().expect("no panic").iter().for_each(listener::trace);
     };
     steps.with_subscriber(log.finish()).await;
