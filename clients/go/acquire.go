@@ -58,14 +58,18 @@ type options struct {
 	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
 	periodLeft time.Duration
 	// Nil without the option.
-	ticket  *Ticket
-	mode    Mode
-	caching Caching
-	isTry   bool
+	ticket *Ticket
+	// Nil without a listener.
+	observation *observation
+	mode        Mode
+	caching     Caching
+	isTry       bool
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the fields of hold.
-	isBlock, isOfHook bool
+	isBlock, isOfHook, isJob bool
+	// The call cancels a ticket, so it is not a use.
+	isCancellation bool
 }
 
 // with applies the program's options and the client's defaults.
@@ -198,10 +202,50 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 			return nil, invalid("%d is not a value of Mode", one.mode)
 		}
 	}
+	// A job always needs a request.
+	if s := c.current.Load(); s != nil && len(wanted) == 1 && !o.isJob && ctx.Err() == nil {
+		if guard := s.acquireCached(ctx, wanted[0], &o); guard != nil {
+			return guard, nil
+		}
+	}
+	kind, names := KindLock, make([]string, len(wanted))
+	if o.isJob {
+		kind = KindRun
+	}
+	for i, one := range wanted {
+		names[i] = one.name
+	}
 	g := gate{mayPass: !o.isBlock}
 	o.beginTry(c)
 	patience := func() time.Duration { return o.patience(ctx, c) }
-	return withSession(ctx, c, patience, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g, nil) })
+	return observeWait(ctx, c, &o, kind, names, patience, func(s *session) (*Guard, error) {
+		return s.acquire(ctx, wanted, o, &g, nil)
+	})
+}
+
+// acquireCached returns nil unless the cache serves the call at once.
+func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *options) *Guard {
+	flushed := s.lockOfHook(ctx)
+	s.enter()
+	defer s.mu.Unlock()
+	l := s.locks[wanted.name]
+	o.isOfHook = s.isCallOfHook(flushed)
+	if !s.servesAtOnce(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.lostBlocks[wanted.name]) > 0 {
+		return nil
+	}
+	if s.config.Listener != nil {
+		o.observation = &observation{kind: KindLock, names: []string{l.name}, began: s.now.mono}
+	}
+	guard := &Guard{hold: new(hold)}
+	guard.use(l, wanted.mode, o.caching)
+	s.begin(guard.hold, *o)
+	guard.handOut(guard)
+	return guard
+}
+
+// servesAtOnce reports whether a user can start without a place in the queue of l, which can be nil.
+func (s *session) servesAtOnce(l *lock, mode Mode, caching Caching) bool {
+	return l != nil && s.isLive && l.waiters.Len() == 0 && l.admits(mode, caching) && l.grant.demand == demandNothing
 }
 
 func checkName(name string) error {
@@ -255,8 +299,7 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool,
 	secret *wire.Secret) (*hold, error) {
 	name, mode := wanted[0].name, wanted[0].mode
-	if l := s.locks[name]; l != nil && len(wanted) == 1 && s.isLive &&
-		l.waiters.Len() == 0 && l.admits(mode, o.caching) && l.grant.demand == demandNothing {
+	if l := s.locks[name]; len(wanted) == 1 && s.servesAtOnce(l, mode, o.caching) {
 		h := new(hold)
 		h.use(l, mode, o.caching)
 		s.begin(h, o)

@@ -67,7 +67,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 		}
 		return untilDeadline(ctx, longer(o.grace, transferMax))
 	}
-	return withSession(ctx, c, patience, func(s *session) (*Guard, error) {
+	return observeWait(ctx, c, &o, KindLock, []string{ticket.Name}, patience, func(s *session) (*Guard, error) {
 		if ticket.Cluster != s.cluster {
 			return nil, invalid("the ticket belongs to another cluster: %v, but this client uses %v", ticket.Cluster, s.cluster)
 		}

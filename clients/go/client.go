@@ -23,7 +23,8 @@ type Client struct {
 	config       Config
 	certificates *certificates
 	route        route
-	log          logQueue
+	log          callQueue
+	events       events
 	lineage      lineage
 	// Nil while the client has no session.
 	current atomic.Pointer[session]
@@ -33,6 +34,9 @@ type Client struct {
 
 	mu      sync.Mutex
 	opening *opening
+
+	// Whether Connect has returned the client.
+	isHandedOut bool
 
 	closeOnce  sync.Once
 	closeError error
@@ -56,12 +60,14 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	}
 	c := &Client{config: config, certificates: certificates}
 	c.route.configured, c.lineage.lostBlocks = config.Endpoints, map[string][]*hold{}
+	c.lineage.longWaits.logged = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())
 	if _, err := c.session(ctx, func() time.Duration { return untilDeadline(ctx, 0) }); err != nil {
 		// A session that has just been opened holds nothing, so the caller need not wait for its end.
 		go c.Close()
 		return nil, err
 	}
+	c.isHandedOut = true
 	return c, nil
 }
 
@@ -96,6 +102,10 @@ func (c *Client) Close() error {
 				c.inform("plumeria: session %d is closed", s.id)
 			}
 		}
+		if c.isHandedOut {
+			c.onChange(ChangeClosed)
+		}
+		c.events.drain()
 		c.log.drain()
 	})
 	return c.closeError
@@ -176,6 +186,7 @@ func (c *Client) open() error {
 	s := newSession(c, opened.Session, open.Nonce, own)
 	s.cluster = conn.Cluster
 	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
+	c.onChange(ChangeConnected)
 	// First, because the end of the session removes it again.
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn))

@@ -62,8 +62,10 @@ type Config struct {
 	// OnSessionLost is called in a goroutine of its own when the cluster has ended a session. The cached
 	// locks of that session are gone, and OnRevoke is not called for them.
 	OnSessionLost func()
-	// Logf receives one line for each change of the session and each failed hook. Default: [log.Printf],
-	// without the lines about the start and the normal end of a session.
+	// Listener gets each use and each change of the session. It may also be a [WaitTracer].
+	Listener Listener
+	// Logf receives one line for each change of the session, each failed hook, and a wait of 5 s. Default:
+	// [log.Printf], without the lines about the start and the normal end of a session.
 	Logf func(format string, arguments ...any)
 	// Strict is for tests. With it, [Database.Fenced] fails with [ErrUnsafeTransaction] if its work has not used the
 	// transaction. Otherwise that is a warning.

@@ -85,6 +85,9 @@ const lockSlot = -1
 
 // claims returns what the holder presents. The order of the names keeps two sets from deadlocking.
 func (h *hold) claims() ([]fenceRow, error) {
+	if h == nil {
+		return nil, invalid("the guard does not come from a client; in a test, use plumeriatest.FakeGuard")
+	}
 	// The token comes first, so that a valid hold has read it before the release (C3).
 	token := int64(h.Token())
 	if err := h.check(); err != nil {

@@ -20,10 +20,7 @@ var (
 )
 
 // mayWarnOfUnused allows one warning in a minute. A single one would let a harmless block hide all later ones.
-func mayWarnOfUnused() bool {
-	last, now := lastUnusedWarning.Load(), time.Now()
-	return (last == nil || now.Sub(*last) >= time.Minute) && lastUnusedWarning.CompareAndSwap(last, &now)
-}
+func mayWarnOfUnused() bool { return mayWarn(&lastUnusedWarning, time.Minute) }
 
 // examine runs the program's work and the check of the mark. It reports work that has not used the transaction.
 func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, run func() error) error {

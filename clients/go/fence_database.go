@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"strings"
+
+	"example.org/plumeria/clients/go/internal/testhook"
 )
 
 // Database runs fenced transactions, whose type is Tx. Get one from [SQL], or from the modules pgxfence,
@@ -85,12 +87,17 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		if err != nil {
 			return withTableRemedy(err)
 		}
-		return h.examine(ctx, tx, d.Dialect, func() error {
+		run := func() error {
 			if err := work(ctx, handle); err != nil {
 				return err
 			}
 			return d.Dialect.checkMark(ctx, tx, mark)
-		})
+		}
+		if _, isOfTest := d.Pool.(testhook.Savepoints); isOfTest && d.Dialect == PostgreSQL {
+			// The examination counts new table locks, and the test's transaction can have them already.
+			return run()
+		}
+		return h.examine(ctx, tx, d.Dialect, run)
 	})
 }
 
@@ -205,7 +212,7 @@ const (
 	inFailedTransaction = "25P02"
 
 	transactionEnclosed = "a transaction is already open, so the lock could be released before its commit; " +
-		"the fenced transaction must be the outermost one: end the other one first"
+		"the fenced transaction must be the outermost one: end the other one first, or in a test use plumeriatest.RolledBack"
 	transactionEnded = "the fenced transaction ended inside its block, so the statements after that point had no " +
 		"fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, " +
 		"and let database errors leave it"

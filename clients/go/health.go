@@ -2,7 +2,7 @@ package plumeria
 
 import (
 	"log"
-	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -48,7 +48,7 @@ func (c *Client) warn(format string, arguments ...any) {
 	if logf == nil {
 		logf = log.Printf
 	}
-	c.log.add(func() { logf(format, arguments...) })
+	c.log.add(func() { logf(format, arguments...) }, logLinesMax)
 }
 
 // inform logs a normal event. The package log has no levels, so only the program's Logf gets it.
@@ -58,64 +58,11 @@ func (c *Client) inform(format string, arguments ...any) {
 	}
 }
 
-const (
-	// Further lines are dropped while the log blocks.
-	logLinesMax = 256
-	// Longest time for which Close waits for the log.
-	logWait = time.Second
-)
+// Further lines are dropped while the log blocks.
+const logLinesMax = 256
 
-// logQueue writes lines in their order, in a goroutine of its own. So a full pipe stops no renewal.
-type logQueue struct {
-	mu    sync.Mutex
-	lines []func()
-	// Closed when the goroutine ends. Nil if there is none.
-	done chan struct{}
-}
-
-func (q *logQueue) add(line func()) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if len(q.lines) < logLinesMax {
-		q.lines = append(q.lines, line)
-	}
-	if q.done == nil {
-		q.done = make(chan struct{})
-		go q.write()
-	}
-}
-
-// write gives each line a goroutine, because Logf can end it, for example with t.Fatal (C12).
-func (q *logQueue) write() {
-	if line := q.next(); line != nil {
-		defer func() { go q.write() }()
-		line()
-	}
-}
-
-func (q *logQueue) next() (line func()) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if len(q.lines) == 0 {
-		close(q.done)
-		q.lines, q.done = nil, nil
-		return nil
-	}
-	line, q.lines = q.lines[0], q.lines[1:]
-	return line
-}
-
-func (q *logQueue) drain() {
-	q.mu.Lock()
-	done := q.done
-	q.mu.Unlock()
-	if done == nil {
-		return
-	}
-	timer := time.NewTimer(logWait)
-	defer timer.Stop()
-	select {
-	case <-done:
-	case <-timer.C:
-	}
+// mayWarn allows one warning in each interval. last has the time of the latest one.
+func mayWarn(last *atomic.Pointer[time.Time], interval time.Duration) bool {
+	before, now := last.Load(), time.Now()
+	return (before == nil || now.Sub(*before) >= interval) && last.CompareAndSwap(before, &now)
 }

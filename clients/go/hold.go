@@ -58,8 +58,10 @@ type hold struct {
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
 	promised time.Duration
-	// Made at the first call of Context.
-	context context.Context
+	// Nil without a listener, and after the use is reported.
+	observation *observation
+	// Made at the first call of Context. As a pointer, it keeps the hold in the size class of 256 bytes.
+	context *leaseContext
 	// Cancel the contexts that end with the hold.
 	cancels []*context.CancelFunc
 }
@@ -87,7 +89,7 @@ func (h *hold) Context() context.Context {
 	defer h.session.mu.Unlock()
 	if h.context == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		h.context = leaseContext{ctx, h}
+		h.context = &leaseContext{ctx, h}
 		h.cancelAtEnd(&cancel)
 	}
 	return h.context
@@ -212,6 +214,10 @@ func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 func (s *session) begin(h *hold, o options) {
 	h.session, h.entry = s, s.holds.PushBack(h)
 	h.caching, h.isHook, h.isBlock, h.grace = o.caching, o.isOfHook, o.isBlock, o.grace
+	if own := o.observation; own != nil {
+		h.observation, own.isGranted, own.granted = own, true, s.now.mono
+	}
+	s.longWaits.onObtained(h)
 	if o.hasMaxHold {
 		h.limit(o.maxHold)
 	}
@@ -238,6 +244,9 @@ func (h *hold) invalidate(err error) {
 // release ends the hold. The caller must settle the session.
 func (h *hold) release() {
 	h.invalidate(errReleased)
+	if h.observation != nil {
+		h.reportEnd()
+	}
 	h.openGate()
 	h.retire()
 }

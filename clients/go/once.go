@@ -119,7 +119,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	o := options{isTry: true, isBlock: true, isJob: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
 	o.periodLeft = job.Period.End.Sub(time.Unix(0, int64(c.config.clock().wall)))
 	for _, option := range given {
 		switch option.(type) {
@@ -137,6 +137,9 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	hasResult := false
 	defer func() {
+		if !once.Ran {
+			guard.reportUnstartedJob(err)
+		}
 		if loss := guard.Release(); once.Ran && !hasResult && (loss == nil || err != loss) {
 			err = withLoss(ctx, err, loss)
 		}

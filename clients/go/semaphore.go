@@ -92,7 +92,7 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 	}
 	o.beginTry(m.client)
 	patience := func() time.Duration { return o.patience(ctx, m.client) }
-	return withSession(ctx, m.client, patience, func(s *session) (*Permit, error) {
+	return observeWait(ctx, m.client, &o, KindPermit, []string{m.name}, patience, func(s *session) (*Permit, error) {
 		if err := s.enablePermits(ctx, m.name, o); err != nil {
 			return nil, err
 		}

@@ -19,6 +19,8 @@ type session struct {
 	id      uint64
 	nonce   wire.Uint128
 	cluster wire.Cluster
+	// The session belongs to a fake guard of a test, and has no cluster.
+	isFake bool
 	// Ends with the session, and stops its goroutines.
 	context context.Context
 	cancel  context.CancelFunc
@@ -88,6 +90,7 @@ type lineage struct {
 	lostBlocks map[string][]*hold
 	// Greatest token or session id so far. The cluster takes both from one counter.
 	greatestToken uint64
+	longWaits     longWaits
 }
 
 func (l *lineage) onToken(token uint64) {
@@ -125,6 +128,7 @@ func (s *session) onEntered() {
 		s.isLive, s.pace.lastKeepAlive = false, 0
 		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
 		s.client.warn("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
+		s.client.onChange(ChangeSuspended)
 	}
 	if s.outage != nil {
 		s.endGraces()
@@ -213,6 +217,7 @@ func (s *session) renew(sent instant) {
 	close(s.outage.ended)
 	s.isLive, s.outage = true, nil
 	s.client.warn("plumeria: the lease of session %d is in force again", s.id)
+	s.client.onChange(ChangeResumed)
 	for _, l := range s.locks {
 		s.touch(l)
 	}
@@ -273,6 +278,7 @@ func (s *session) end(cause error) {
 	}
 	if isLoss {
 		s.client.warn("plumeria: session %d is lost, with all its locks", s.id)
+		s.client.onChange(ChangeLost)
 		if s.config.OnSessionLost != nil {
 			go s.config.OnSessionLost()
 		}

@@ -31,7 +31,7 @@ func (c *Client) CancelTicket(ctx context.Context, ticket string) (bool, error) 
 		defer cancel()
 		ctx = limited
 	}
-	guard, err := c.Claim(ctx, ticket, NeverCache)
+	guard, err := c.claim(ctx, ticket, options{caching: NeverCache, isCancellation: true})
 	if errors.Is(err, ErrTicketSpent) {
 		return false, nil
 	} else if err != nil {

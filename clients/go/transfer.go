@@ -91,6 +91,8 @@ func (h *hold) checkTransfer(within time.Duration) error {
 		return invalid("a lock can be parked for 1 ms to 1 h, not for %v", within)
 	case len(h.locks) > 1 || h.mode(0) == Shared:
 		return invalid("only a single exclusive lock can be transferred, not a shared lock or a set")
+	case h.session.isFake:
+		return invalid("a fake guard cannot be transferred; use a cluster of plumeriatest.Start")
 	case h.isJob:
 		return invalid("the lock of a run-once job cannot be transferred")
 	case h.err == nil && k != nil && k.conn.Revision < wire.RevisionTransfers:

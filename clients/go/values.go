@@ -26,7 +26,7 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 		return err
 	}
 	write, err := g.beginWrite()
-	if err != nil {
+	if err != nil || g.session.isFake {
 		return err
 	}
 	answer, err := g.askForProgram(ctx, wire.Publish(write, value))

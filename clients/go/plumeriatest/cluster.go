@@ -1,11 +1,11 @@
-// Package plumeriatest starts throw-away Plumeria clusters for tests.
+// Package plumeriatest provides throw-away Plumeria clusters, fake guards and rolled-back transactions for tests.
 //
 //	func TestReport(t *testing.T) {
 //		client := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{})
 //		...
 //	}
 //
-// It needs the program lock-server in PATH, or its path in the variable PLUMERIA_SERVER.
+// A cluster needs the program lock-server in PATH, or its path in the variable PLUMERIA_SERVER.
 package plumeriatest
 
 import (

@@ -46,6 +46,11 @@ var scenarios = []struct {
 	{"a suspended guard waits outside of its transaction", suspendedGuard},
 	{"a suspended guard waits outside of a transaction of GORM", suspendedGuardWithGORM},
 	{"a suspended guard waits outside of a transaction of pgx", suspendedGuardWithPgx},
+	{"the blocks of a rolled-back test commit nothing", rolledBack},
+	{"the blocks of a rolled-back test commit nothing with GORM", rolledBackWithGORM},
+	{"the blocks of a rolled-back test commit nothing with sqlx", rolledBackWithSqlx},
+	{"the blocks of a rolled-back test commit nothing with pgx", rolledBackWithPgx},
+	{"the sample of the guide for tests leaves the row", sampleForTests},
 	{"the sample of the guide changes the row", sampleOfTheGuide},
 }
 

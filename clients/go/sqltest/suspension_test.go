@@ -70,26 +70,34 @@ func suspendedGuard(s stage) {
 	withSuspensions(s, plumeria.SQL(s.db, s.dialect, nil), addItem)
 }
 
-func suspendedGuardWithGORM(s stage) {
+func (s stage) gorm() *gorm.DB {
 	db, err := gorm.Open(map[plumeria.Dialect]gorm.Dialector{
 		plumeria.PostgreSQL: postgres.New(postgres.Config{Conn: s.db}),
 		plumeria.MySQL:      mysql.New(mysql.Config{Conn: s.db}),
 		plumeria.SQLite:     sqlite.New(sqlite.Config{Conn: s.db}),
 	}[s.dialect])
 	check(s.T, err)
-	withSuspensions(s, gormfence.New(db, nil), func(tx *gorm.DB) error { return tx.Exec(increment).Error })
+	return db
+}
+
+func suspendedGuardWithGORM(s stage) {
+	withSuspensions(s, gormfence.New(s.gorm(), nil), func(tx *gorm.DB) error { return tx.Exec(increment).Error })
+}
+
+func (s stage) pgx() *pgx.Conn {
+	var port int
+	check(s.T, s.db.QueryRow("SHOW port").Scan(&port))
+	conn, err := pgx.Connect(s.ctx, fmt.Sprintf("postgresql://test@127.0.0.1:%d/postgres?sslmode=disable", port))
+	check(s.T, err)
+	s.Cleanup(func() { conn.Close(context.Background()) })
+	return conn
 }
 
 func suspendedGuardWithPgx(s stage) {
 	if s.dialect != plumeria.PostgreSQL {
 		return
 	}
-	var port int
-	check(s.T, s.db.QueryRow("SHOW port").Scan(&port))
-	conn, err := pgx.Connect(s.ctx, fmt.Sprintf("postgresql://test@127.0.0.1:%d/postgres?sslmode=disable", port))
-	check(s.T, err)
-	defer conn.Close(s.ctx)
-	withSuspensions(s, pgxfence.New(conn, pgx.TxOptions{}), func(tx pgx.Tx) error {
+	withSuspensions(s, pgxfence.New(s.pgx(), pgx.TxOptions{}), func(tx pgx.Tx) error {
 		_, err := tx.Exec(s.ctx, increment)
 		return err
 	})

@@ -35,7 +35,8 @@ type driver struct {
 	// Number of lost sessions.
 	losses atomic.Int32
 	// Outage grace of later uses, in ns.
-	graceNs atomic.Int64
+	graceNs  atomic.Int64
+	recorder recorder
 }
 
 func main() {
@@ -89,6 +90,8 @@ func (d *driver) configure(arguments []string) plumeria.Config {
 			config.ConnectTimeout = milliseconds(value)
 		case key == "grace_ms":
 			d.graceNs.Store(int64(milliseconds(value)))
+		case setting == "listener=record" || setting == "listener=faulty":
+			d.recorder.isFaulty, config.Listener = value == "faulty", &d.recorder
 		case key == "hook":
 			config.OnRevoke = func(_ context.Context, r *plumeria.Revocation) error { return appendLine(value, r.Name) }
 		default:
@@ -190,6 +193,8 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 		return d.watch(arguments[0], arguments[1] == "exact")
 	case "state":
 		return fmt.Sprint("state ", d.client.State(), " ", d.losses.Load()), nil
+	case "events":
+		return d.recorder.events(), nil
 	case "close":
 		return "closed", d.client.Close()
 	}

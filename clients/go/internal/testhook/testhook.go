@@ -8,3 +8,9 @@ var LoseSession func(ctx context.Context, client any) error
 
 // EndLease makes the lease of a *plumeria.Client run out on its side. The client must have a session.
 var EndLease func(client any)
+
+// FakeGuard returns a *plumeria.Guard without a server, and a function that makes it lose its lock.
+var FakeGuard func(name string, token uint64) (guard any, lose func(), err error)
+
+// Savepoints is the Pool of a plumeria.Database whose transactions are savepoints in the transaction of a test.
+type Savepoints struct{ Pool any }

@@ -1,0 +1,75 @@
+package plumeria
+
+import (
+	"sync"
+	"time"
+)
+
+// Longest time for which Close waits for the log, and for the listener.
+const drainWait = time.Second
+
+// callQueue calls the program in order, in a goroutine of its own. So a call that blocks stops no renewal.
+type callQueue struct {
+	mu    sync.Mutex
+	calls []func()
+	// Whether a call was dropped since the queue was empty.
+	hasDropped bool
+	// Closed when the goroutine ends. Nil if there is none.
+	done chan struct{}
+}
+
+// add drops the call if limit calls are queued.
+func (q *callQueue) add(call func(), limit int) (isFirstDrop bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.calls) >= limit {
+		isFirstDrop, q.hasDropped = !q.hasDropped, true
+		return isFirstDrop
+	}
+	q.calls = append(q.calls, call)
+	if q.done == nil {
+		q.done = make(chan struct{})
+		go q.run()
+	}
+	return false
+}
+
+// run continues in a new goroutine if a call ends this one, for example with t.Fatal (C12).
+func (q *callQueue) run() {
+	call := q.next()
+	defer func() {
+		if call != nil {
+			go q.run()
+		}
+	}()
+	for ; call != nil; call = q.next() {
+		call()
+	}
+}
+
+func (q *callQueue) next() (call func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.calls) == 0 {
+		close(q.done)
+		q.calls, q.done, q.hasDropped = nil, nil, false
+		return nil
+	}
+	call, q.calls = q.calls[0], q.calls[1:]
+	return call
+}
+
+func (q *callQueue) drain() {
+	q.mu.Lock()
+	done := q.done
+	q.mu.Unlock()
+	if done == nil {
+		return
+	}
+	timer := time.NewTimer(drainWait)
+	defer timer.Stop()
+	select {
+	case <-done:
+	case <-timer.C:
+	}
+}

@@ -1,0 +1,32 @@
+package plumeria
+
+import (
+	"time"
+
+	"example.org/plumeria/clients/go/internal/testhook"
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+func init() { testhook.FakeGuard = fakeGuard }
+
+// fakeGuard returns a guard whose session has no connection. Its clock stands still, so its lease never ends.
+func fakeGuard(name string, token uint64) (guard any, lose func(), err error) {
+	if err := checkName(name); err != nil {
+		return nil, nil, err
+	}
+	c := &Client{config: Config{clock: func() instant { return instant{} }}}
+	s := newSession(c, 0, wire.Uint128{}, lease{length: 15 * time.Second})
+	s.timer.Stop()
+	s.isFake = true
+	l, h := s.lock(name), new(hold)
+	l.grant = &grant{token: token}
+	h.use(l, Exclusive, NeverCache)
+	s.begin(h, options{caching: NeverCache})
+	return &Guard{hold: h}, func() {
+		s.enter()
+		defer s.mu.Unlock()
+		if h.err == nil {
+			h.lose(nil, "the test has lost this fake guard")
+		}
+	}, nil
+}

@@ -1,0 +1,77 @@
+package plumeria
+
+import "time"
+
+const (
+	// The client logs a call that has waited for this time.
+	longWait = 5 * time.Second
+	// Shortest time between two such lines.
+	longWaitInterval = 10 * time.Second
+	// The client forgets an arbitrary logged name to stay within this number.
+	longWaitNamesMax = 1000
+)
+
+// longWaits limits the warnings, so that a candidate for leadership does not fill the log. The session's mutex guards it.
+type longWaits struct {
+	// Names that the client has logged, and has not obtained since.
+	logged map[string]struct{}
+	// Monotonic time before which the client logs no further line.
+	quietUntil time.Duration
+}
+
+func (c *Client) warnOfLongWait(kind UseKind, names []string) {
+	c.lineage.mu.Lock()
+	defer c.lineage.mu.Unlock()
+	waits, now := &c.lineage.longWaits, c.config.clock().mono
+	if now < waits.quietUntil {
+		return
+	}
+	name, cause := c.causeOfWait(kind, names)
+	if _, isLogged := waits.logged[name]; isLogged {
+		return
+	}
+	for old := range waits.logged {
+		if len(waits.logged) < longWaitNamesMax {
+			break
+		}
+		delete(waits.logged, old)
+	}
+	waits.logged[name], waits.quietUntil = struct{}{}, now+longWaitInterval
+	c.warn("plumeria: '%s': a call has waited for %d s; %s", name, longWait/time.Second, cause)
+}
+
+// causeOfWait chooses the first name that another user of this client holds, or else the first one. It needs the mutex.
+func (c *Client) causeOfWait(kind UseKind, names []string) (name, cause string) {
+	s := c.current.Load()
+	if s != nil {
+		s.onEntered()
+	}
+	if s == nil || !s.isServed() {
+		return names[0], "no primary answers"
+	}
+	for _, name := range names {
+		if s.isHeld(kind, name) {
+			return name, "another user of this client holds it"
+		}
+	}
+	return names[0], "this client does not hold it"
+}
+
+// isHeld reports whether a user of this client has the lock or a permit with this name.
+func (s *session) isHeld(kind UseKind, name string) bool {
+	if kind == KindPermit {
+		return s.firstUser(func(h *hold) bool { return h.permit != nil && h.name == name }) != nil
+	}
+	l := s.locks[name]
+	return l != nil && l.users > 0 || len(s.lostBlocks[name]) > 0
+}
+
+// onObtained allows a further warning for the names of this hold.
+func (w *longWaits) onObtained(h *hold) {
+	if len(w.logged) > 0 {
+		delete(w.logged, h.name)
+		for _, l := range h.locks {
+			delete(w.logged, l.name)
+		}
+	}
+}

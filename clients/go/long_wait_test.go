@@ -1,0 +1,58 @@
+package plumeria
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+func TestC15TwentyLocalWaitsAreLoggedOnceAndReachTheListener(t *testing.T) {
+	var log lines
+	var events recorder
+	client := commonCluster(t).connect(t, Config{Logf: log.logf, Listener: &events})
+	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	for i := 0; i < 20; i++ {
+		ctx := limited(t)
+		go func() {
+			if guard, err := client.Acquire(ctx, t.Name()); err == nil {
+				guard.Release()
+			}
+		}()
+	}
+	log.await(t, fmt.Sprintf("'%s': a call has waited for 5 s; another user of this client holds it", t.Name()))
+	check(t, guard.Release())
+	eventually(t, "all uses", func() bool { return events.count("released") == 21 })
+	equal(t, log.count("has waited"), 1)
+	if last, _ := events.uses.Load(t.Name() + " released"); last.(Use).Wait < longWait/2 {
+		t.Fatal(last)
+	}
+}
+
+func TestC15ALongWaitForAPermitIsLoggedWithoutAListener(t *testing.T) {
+	var log lines
+	c := commonCluster(t)
+	held := must(c.connect(t, Config{}).Semaphore(t.Name(), 1).Acquire(limited(t)))(t)
+	client, ctx := c.connect(t, Config{Logf: log.logf}), limited(t)
+	waiting := start(func() (*Permit, error) { return client.Semaphore(t.Name(), 1).Acquire(ctx) })
+	log.await(t, "a call has waited for 5 s; this client does not hold it")
+	check(t, held.Release())
+	check(t, must(waiting.get())(t).Release())
+}
+
+func TestC15ANameIsLoggedAgainOnlyAfterTheClientHasObtainedIt(t *testing.T) {
+	client, name := commonCluster(t).connectForCut(t, Config{}), t.Name()
+	log := &client.lines
+	linesAfter := func(pause time.Duration, name string) int {
+		client.clock.mono.Add(int64(pause))
+		client.warnOfLongWait(KindLock, []string{name})
+		client.log.drain()
+		return log.count("has waited")
+	}
+	equal(t, linesAfter(0, name), 1)
+	equal(t, linesAfter(0, "other"), 1)
+	equal(t, linesAfter(longWaitInterval, name), 1)
+	use(t, client.Client, name)
+	client.cut(t)
+	equal(t, linesAfter(0, name), 2)
+	equal(t, log.count("5 s; no primary answers"), 1)
+}

@@ -1,0 +1,106 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// observation follows one call for the listener, until its use ends. From the grant on, the session's mutex guards it.
+type observation struct {
+	kind  UseKind
+	names []string
+	// Monotonic times of the call and of the grant.
+	began, granted time.Duration
+	isGranted      bool
+}
+
+// observeWait is [withSession] for an acquire that the cache has not served. It sets o.observation first.
+func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind, names []string,
+	patience patience, use func(*session) (T, error)) (result T, err error) {
+	acquire := func() (T, error) { return withSession(ctx, c, patience, use) }
+	if o.isCancellation {
+		return acquire()
+	}
+	defer time.AfterFunc(longWait, func() { c.warnOfLongWait(kind, names) }).Stop()
+	if c.config.Listener == nil {
+		return acquire()
+	}
+	own := &observation{kind: kind, names: names, began: c.config.clock().mono}
+	o.observation = own
+	end := c.beginSpan(ctx, names[0], kind)
+	// It stays if a method of ctx panics.
+	err = errInterrupted
+	defer func() {
+		failure := err
+		if !own.isGranted {
+			outcome := outcomeOfFailure(kind, err)
+			if own.reportFailure(c, outcome); outcome == OutcomeSkipped {
+				failure = nil
+			}
+		}
+		if end != nil {
+			defer c.recoverListener()
+			end(failure)
+		}
+	}()
+	return acquire()
+}
+
+// beginSpan can return nil.
+func (c *Client) beginSpan(ctx context.Context, name string, kind UseKind) (end func(error)) {
+	if tracer, traces := c.config.Listener.(WaitTracer); traces {
+		defer c.recoverListener()
+		end = tracer.BeginWait(ctx, name, kind)
+	}
+	return end
+}
+
+// outcomeOfFailure takes the error of a call without a grant. It is nil for a job whose period has a mark.
+func outcomeOfFailure(kind UseKind, err error) Outcome {
+	switch {
+	case kind == KindRun && (err == nil || errors.Is(err, ErrInUse)):
+		return OutcomeSkipped
+	case errors.Is(err, context.Canceled):
+		return OutcomeCancelled
+	case errors.Is(err, ErrLimit):
+		return OutcomeError
+	case errors.Is(err, ErrUnavailable):
+		return OutcomeUnavailable
+	case errors.Is(err, ErrInUse) || errors.Is(err, context.DeadlineExceeded):
+		return OutcomeTimeout
+	}
+	return OutcomeError
+}
+
+func (o *observation) reportFailure(c *Client, outcome Outcome) {
+	o.report(c, outcome, c.config.clock().mono-o.began, 0)
+}
+
+func (o *observation) report(c *Client, outcome Outcome, wait, hold time.Duration) {
+	for _, name := range o.names {
+		c.onUse(Use{Name: name, Kind: o.kind, Outcome: outcome, Wait: wait, Hold: hold})
+	}
+}
+
+// reportEnd reports an invalid hold that has an observation.
+func (h *hold) reportEnd() {
+	o, outcome := h.observation, OutcomeLost
+	switch h.observation = nil; h.err {
+	case errReleased:
+		outcome = OutcomeReleased
+	case errTransferred:
+		outcome = OutcomeTransferred
+	}
+	o.report(h.session.client, outcome, o.granted-o.began, h.session.now.mono-o.granted)
+}
+
+// reportUnstartedJob reports a job that got its lock but has not run as a call without a grant. It takes the mutex.
+func (h *hold) reportUnstartedJob(err error) {
+	h.session.mu.Lock()
+	defer h.session.mu.Unlock()
+	if o := h.observation; o != nil {
+		h.observation = nil
+		o.reportFailure(h.session.client, outcomeOfFailure(KindRun, err))
+	}
+}

@@ -1,0 +1,104 @@
+// Package plumeriaotel reports a client's locks to OpenTelemetry, as metrics and spans. It is a module of its own,
+// so that the library does not depend on OpenTelemetry.
+//
+//	config.Listener = plumeriaotel.New(plumeriaotel.Options{Prefixes: []string{"orders/"}})
+package plumeriaotel
+
+import (
+	"context"
+	"errors"
+	"sort"
+	"strings"
+
+	plumeria "example.org/plumeria/clients/go"
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/metric"
+	"go.opentelemetry.io/otel/trace"
+)
+
+// Name of the instrumentation scope.
+const scope = "plumeria"
+
+// Options are the settings of [New]. The zero value is valid.
+type Options struct {
+	// Prefixes group the names of locks in metrics. The attribute plumeria.prefix is the longest one with which a
+	// name begins, or else "other".
+	Prefixes []string
+	// MeterProvider gets the metrics. Default: the global one.
+	MeterProvider metric.MeterProvider
+	// TracerProvider gets the spans. Default: the global one.
+	TracerProvider trace.TracerProvider
+}
+
+type listener struct {
+	// The longest one is first.
+	prefixes   []string
+	tracer     trace.Tracer
+	wait, hold metric.Float64Histogram
+	changes    metric.Int64Counter
+}
+
+// New returns a value for [plumeria.Config.Listener]. Errors of the meter go to [otel.Handle].
+func New(options Options) plumeria.Listener {
+	if options.MeterProvider == nil {
+		options.MeterProvider = otel.GetMeterProvider()
+	}
+	if options.TracerProvider == nil {
+		options.TracerProvider = otel.GetTracerProvider()
+	}
+	l := &listener{prefixes: append([]string(nil), options.Prefixes...), tracer: options.TracerProvider.Tracer(scope)}
+	sort.Slice(l.prefixes, func(i, j int) bool { return len(l.prefixes[i]) > len(l.prefixes[j]) })
+
+	meter, seconds := options.MeterProvider.Meter(scope), metric.WithUnit("s")
+	buckets := metric.WithExplicitBucketBoundaries(0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 300)
+	var errs [3]error
+	l.wait, errs[0] = meter.Float64Histogram("plumeria.client.wait.duration", seconds, buckets,
+		metric.WithDescription("Time from a call to its grant or failure."))
+	l.hold, errs[1] = meter.Float64Histogram("plumeria.client.hold.duration", seconds, buckets,
+		metric.WithDescription("Time from a grant to the end of its use."))
+	l.changes, errs[2] = meter.Int64Counter("plumeria.client.state.changes", metric.WithUnit("{change}"),
+		metric.WithDescription("Changes of the client's state."))
+	if err := errors.Join(errs[:]...); err != nil {
+		otel.Handle(err)
+	}
+	return l
+}
+
+func (l *listener) OnUse(use plumeria.Use) {
+	with := func(outcome plumeria.Outcome) metric.RecordOption {
+		return metric.WithAttributes(attribute.String("plumeria.kind", string(use.Kind)),
+			attribute.String("plumeria.prefix", l.prefix(use.Name)), attribute.String("plumeria.outcome", string(outcome)))
+	}
+	outcome := use.Outcome
+	if outcome.IsGranted() {
+		l.hold.Record(context.Background(), use.Hold.Seconds(), with(outcome))
+		outcome = "granted"
+	}
+	l.wait.Record(context.Background(), use.Wait.Seconds(), with(outcome))
+}
+
+func (l *listener) prefix(name string) string {
+	for _, prefix := range l.prefixes {
+		if strings.HasPrefix(name, prefix) {
+			return prefix
+		}
+	}
+	return "other"
+}
+
+func (l *listener) OnChange(change plumeria.Change) {
+	l.changes.Add(context.Background(), 1, metric.WithAttributes(attribute.String("plumeria.change", string(change))))
+}
+
+func (l *listener) BeginWait(ctx context.Context, name string, kind plumeria.UseKind) func(error) {
+	_, span := l.tracer.Start(ctx, "plumeria.wait",
+		trace.WithAttributes(attribute.String("plumeria.name", name), attribute.String("plumeria.kind", string(kind))))
+	return func(err error) {
+		if err != nil {
+			span.SetStatus(codes.Error, err.Error())
+		}
+		span.End()
+	}
+}

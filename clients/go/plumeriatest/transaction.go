@@ -1,0 +1,60 @@
+package plumeriatest
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/internal/testhook"
+)
+
+// RolledBack begins a transaction that is rolled back at the end of the test. It returns a database for the code
+// under test, and the transaction for the test's own statements. It works with each adapter.
+//
+// Fenced on that database runs in a savepoint: the fence checks the token, an error undoes the block, and nothing
+// is committed. A block that begins during another one is refused with [plumeria.ErrUnsafeTransaction].
+// In PostgreSQL, [plumeria.Config.Strict] does not examine these blocks. In MySQL, create all tables before the
+// call, because DDL statements commit.
+func RolledBack[Tx any](t testing.TB, database plumeria.Database[Tx]) (plumeria.Database[Tx], Tx) {
+	t.Helper()
+	handle, outer, err := database.Begin(context.Background())
+	if err != nil {
+		t.Fatal("plumeriatest: the transaction of the test does not begin: ", err)
+	}
+	t.Cleanup(outer.Close)
+	var isOpen atomic.Bool
+	database.Pool = testhook.Savepoints{Pool: database.Pool}
+	database.Begin = func(ctx context.Context) (Tx, plumeria.Transaction, error) {
+		if isOpen.Swap(true) {
+			return handle, plumeria.Transaction{}, plumeria.ErrUnsafeTransaction
+		}
+		inner, err := savepoint(ctx, outer, func() { isOpen.Store(false) })
+		return handle, inner, err
+	}
+	return database, handle
+}
+
+// savepoint calls onEnd when the savepoint is closed, or after an error.
+func savepoint(ctx context.Context, outer plumeria.Transaction, onEnd func()) (plumeria.Transaction, error) {
+	const name = "SAVEPOINT plumeria_test"
+	if _, err := outer.Exec(ctx, name); err != nil {
+		onEnd()
+		return plumeria.Transaction{}, err
+	}
+	inner, isReleased := outer, false
+	inner.Commit = func(ctx context.Context) error {
+		_, err := outer.Exec(ctx, "RELEASE "+name)
+		isReleased = err == nil
+		return err
+	}
+	inner.Close = func() {
+		defer onEnd()
+		if !isReleased {
+			// These fail only if the test's transaction has ended, which its next statement reports.
+			_, _ = outer.Exec(context.Background(), "ROLLBACK TO "+name)
+			_ = inner.Commit(context.Background())
+		}
+	}
+	return inner, nil
+}
