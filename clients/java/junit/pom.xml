@@ -7,7 +7,18 @@
     <version>0.1.5</version>
   </parent>
   <artifactId>plumeria-junit</artifactId>
-  <description>A throw-away Plumeria cluster for tests with JUnit</description>
+  <description>A throw-away Plumeria cluster and fake guards for tests</description>
+  <dependencyManagement>
+    <dependencies>
+      <dependency>
+        <groupId>org.springframework.boot</groupId>
+        <artifactId>spring-boot-dependencies</artifactId>
+        <version>${spring-boot.version}</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
   <dependencies>
     <dependency>
       <groupId>org.example.plumeria</groupId>
@@ -18,6 +29,11 @@
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter-api</artifactId>
       <version>${junit.version}</version>
+      <scope>provided</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-tx</artifactId>
       <scope>provided</scope>
     </dependency>
   </dependencies>

@@ -1,6 +1,7 @@
 """Runs three instances of the application, built outside the checkout from the packaged jars.
 
-It does so with Spring Boot 4 and 3. It installs the jars into the local Maven repository.
+It does so with Spring Boot 4 and 3, and runs the tests with their JUnit 6 and 5.
+It installs the jars into the local Maven repository.
 lock-server and lockctl must be in PATH.
 """
 
@@ -97,8 +98,8 @@ def check(instances: list[Instance], endpoints: str) -> None:
 
 
 def main() -> None:
-    maven = ["mvn", "-q", "-B", "-DskipTests"]
-    install = [*maven, "-pl", "spring-boot-starter", "-am", "install"]
+    maven = ["mvn", "-q", "-B"]
+    install = [*maven, "-pl", "spring-boot-starter,junit", "-am", "install"]
     subprocess.run(install, cwd=HERE.parent, check=True)
     run(maven, {})
     run(maven, BOOT_3)

@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Objects;
@@ -36,6 +37,7 @@ public final class Builder {
     private @Nullable String tlsCluster;
     private @Nullable RevokeHook onRevoke;
     private Runnable onSessionLost = () -> {};
+    private final List<Listener> listeners = new ArrayList<>();
     private boolean isStrict;
     /** Tests replace it. */
     LongSupplier timeOfDayMs = System::currentTimeMillis;
@@ -188,6 +190,17 @@ public final class Builder {
     }
 
     /**
+     * Adds a listener. Several listeners share one thread and one queue.
+     *
+     * @param listener gets each use and each change of the state
+     * @return this builder
+     */
+    public Builder listener(Listener listener) {
+        listeners.add(Objects.requireNonNull(listener, "listener"));
+        return this;
+    }
+
+    /**
      * For tests: turns two warnings into a {@link FenceException}. One is for a fenced block that has not used its
      * transaction. The other is for a release before the commit of a transaction of Spring, which then rolls back.
      *
@@ -202,9 +215,10 @@ public final class Builder {
     /** {@return a client that connects at its first use} */
     public Plumeria build() {
         Caching chosen = caching != null ? caching : onRevoke != null ? Caching.EXPLICIT : Caching.HOT;
-        List<Endpoint> members = endpoints != null ? endpoints : endpointsOfVariable();
+        List<Endpoint> members = endpoints != null ? endpoints : defaultEndpoints();
         return new Plumeria(new Settings(
                 members,
+                endpoints == null,
                 name,
                 lease,
                 lockDelay,
@@ -216,6 +230,7 @@ public final class Builder {
                 tlsSettings(),
                 onRevoke,
                 onSessionLost,
+                List.copyOf(listeners),
                 isStrict,
                 timeOfDayMs));
     }
@@ -280,15 +295,16 @@ public final class Builder {
         return new Tls(source, tlsCluster != null ? tlsCluster : variable("LOCK_TLS_CLUSTER", "plumeria"));
     }
 
-    private static List<Endpoint> endpointsOfVariable() {
+    private static List<Endpoint> defaultEndpoints() {
+        List<Endpoint> ofTest = TestHooks.defaultEndpoints();
         try {
-            return parse(variable("LOCK_ENDPOINTS", DEV_CLUSTER));
+            return ofTest != null ? ofTest : parse(variable("LOCK_ENDPOINTS", DEV_CLUSTER));
         } catch (IllegalArgumentException e) {
             throw new IllegalArgumentException("LOCK_ENDPOINTS: " + e.getMessage(), e);
         }
     }
 
-    private static List<Endpoint> parse(String list) {
+    static List<Endpoint> parse(String list) {
         String[] addresses = list.strip().replaceFirst(",$", "").split(",", -1);
         return Arrays.stream(addresses)
                 .map(String::strip)

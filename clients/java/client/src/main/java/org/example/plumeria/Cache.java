@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
@@ -51,6 +52,9 @@ final class Cache {
         lock.onStarted(caching);
         Guard guard = new Guard(clerk, lock.alone, caching);
         guard.state.begin(guard, use, use.runner());
+        if (clerk.events.isOn) {
+            guard.state.usage = new Usage(clerk, List.of(name), Listener.Kind.LOCK);
+        }
         return Optional.of(guard);
     }
 

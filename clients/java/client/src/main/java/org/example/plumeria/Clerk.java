@@ -17,6 +17,7 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
+import org.example.plumeria.Listener.Change;
 import org.example.plumeria.wire.Notice;
 import org.jspecify.annotations.Nullable;
 
@@ -68,6 +69,8 @@ final class Clerk {
     final Cache cache = new Cache(this);
     final Blocks blocks = new Blocks(this);
     final Mistakes mistakes = new Mistakes(this);
+    final LongWaits longWaits = new LongWaits(this);
+    final Events events;
     final Hooks hooks;
     final Pace pace;
     final Keeper keeper;
@@ -102,6 +105,7 @@ final class Clerk {
 
     Clerk(Settings settings) {
         this.settings = settings;
+        events = new Events(this);
         hooks = new Hooks(this, settings.onRevoke());
         pace = new Pace(settings.lease().toNanos());
         keeper = new Keeper(this);
@@ -211,6 +215,7 @@ final class Clerk {
         if (left <= 0) {
             isLive = false;
             ticker.soon();
+            events.onChange(Change.SUSPENDED);
             for (HoldState hold : holds()) {
                 // After a step of the time of day, users get the rest of the lease to stop.
                 hold.promised = Math.max(hold.promised, current.lease.deadline());
@@ -294,6 +299,7 @@ final class Clerk {
         if (isClosing) {
             throw closed(name);
         }
+        TestHooks.checkCluster(settings, name);
         ticker.soon();
         if (!isStarted) {
             isStarted = true;
@@ -411,6 +417,9 @@ final class Clerk {
         }
         if (!isLive && renewed.left(now, wall) > 0 && !current.isAbandoned) {
             isLive = true;
+            if (current.hasBegun) {
+                events.onChange(Change.RESUMED);
+            }
             current.hasBegun = true;
             writer.wake();
             OutageGrace.resumeAll(this);
@@ -439,6 +448,9 @@ final class Clerk {
         sessionEndedAt = now;
         ticker.soon();
         isLive = false;
+        if (!isClosing) {
+            events.onChange(Change.LOST);
+        }
         for (HoldState hold : holds()) {
             hold.invalidate(isClosing ? Loss.CLOSED : Loss.SESSION_LOST);
             hold.stopCounting();
@@ -464,6 +476,8 @@ final class Clerk {
         keeper.stop();
         ticker.cancel();
         blocks.stop();
+        longWaits.stop();
+        events.onChange(Change.CLOSED);
         isStopped = true;
         writer.wake();
         onProgress();

@@ -6,7 +6,12 @@ import org.jspecify.annotations.Nullable;
 public final class ClosedException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
-    ClosedException(String name) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     */
+    public ClosedException(String name) {
         this(name, null);
     }
 

@@ -44,6 +44,7 @@ final class Closing {
                 clerk.stop();
                 return true;
             });
+            clerk.events.flush();
         }
     }
 
@@ -150,7 +151,10 @@ final class Closing {
             hold.invalidate(Loss.CLOSED);
             hold.counts = false;
         }
-        clerk.waiters.forEach(waiter -> waiter.result.fail(clerk.closed(waiter.name)));
+        for (Waiter<?> waiter : clerk.waiters) {
+            waiter.result.fail(clerk.closed(waiter.name));
+            waiter.report(Listener.Outcome.ERROR);
+        }
         clerk.log(Level.ERROR, "an error has closed the client, and its locks end with the lease", clerk.failure);
         clerk.stop();
         clerk.callbacks.execute(clerk.settings.onSessionLost());

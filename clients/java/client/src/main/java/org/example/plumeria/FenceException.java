@@ -4,7 +4,13 @@ package org.example.plumeria;
 public final class FenceException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
-    FenceException(String name, String message) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param message the cause
+     */
+    public FenceException(String name, String message) {
         super(name, message);
     }
 

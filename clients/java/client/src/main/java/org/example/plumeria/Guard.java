@@ -86,7 +86,9 @@ public final class Guard extends Hold implements AutoCloseable {
             throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + state.locks.size());
         }
         state.confirm();
-        checked(ask(Call.publish(nextWrite(), value)));
+        if (!isFake()) {
+            checked(ask(Call.publish(nextWrite(), value)));
+        }
     }
 
     /**
@@ -106,7 +108,15 @@ public final class Guard extends Hold implements AutoCloseable {
      * @throws RefusedException if the cluster is too old or a limit is reached
      */
     public String transfer(Duration within) {
+        if (isFake()) {
+            throw new UnsupportedOperationException("a fake guard cannot be transferred; use a PlumeriaCluster");
+        }
         return new Transfer(this, within).run();
+    }
+
+    /** Whether {@link TestHooks} has made this guard. */
+    boolean isFake() {
+        return state.clerk.settings.endpoints().isEmpty();
     }
 
     /** Numbers a value or mark. */

@@ -25,6 +25,9 @@ final class HoldState {
     /** Null without the option. */
     @Nullable
     OutageGrace outage;
+    /** Null unless a listener gets this use. */
+    @Nullable
+    Usage usage;
     /** Whether the work has ended under a valid hold. The release then reports only a forced release. */
     volatile boolean isFinished;
 
@@ -234,6 +237,13 @@ final class HoldState {
     void invalidate(Loss because) {
         if (loss == null) {
             loss = because;
+            // The program need not release a hold that ends by itself.
+            if (usage != null
+                    && because != Loss.RELEASED
+                    && !isFinished
+                    && (because == Loss.CLOSED || deadline != Long.MAX_VALUE)) {
+                usage.end(Listener.Outcome.LOST);
+            }
             if (use != Use.BARE && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
                 clerk.blocks.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
@@ -320,6 +330,21 @@ final class HoldState {
         return released.earlierLoss();
     }
 
+    /** Gives the listener the outcome of this use, unless it has one. */
+    void report(Listener.Outcome outcome) {
+        if (usage != null) {
+            usage.end(outcome);
+        }
+    }
+
+    /** A run has its lock, but does not begin. The failure is null if the run is skipped. */
+    void reportNoRun(@Nullable Throwable failure) {
+        if (usage != null) {
+            clerk.step(() ->
+                    report(failure == null ? Listener.Outcome.SKIPPED : Usage.outcomeOf(failure, Listener.Kind.RUN)));
+        }
+    }
+
     private record Released(
             @Nullable Loss earlierLoss, @Nullable Link unwrittenOn) {}
 
@@ -333,6 +358,7 @@ final class HoldState {
     private Released stop() {
         Loss before = isReleased ? null : lossAtRelease();
         isReleased = true;
+        report(before == null ? Listener.Outcome.RELEASED : Listener.Outcome.LOST);
         invalidate(Loss.RELEASED);
         stopCounting();
         clerk.blocks.end(this);

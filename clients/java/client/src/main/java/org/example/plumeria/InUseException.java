@@ -4,7 +4,12 @@ package org.example.plumeria;
 public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
-    InUseException(String name) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     */
+    public InUseException(String name) {
         super(name, "it is in use, or others were first in its queue");
     }
 

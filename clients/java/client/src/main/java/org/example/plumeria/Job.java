@@ -217,7 +217,7 @@ public final class Job {
         Duration left = Duration.between(Instant.now(), end);
         // A program can choose a past period on purpose.
         LockRequest request = left.isNegative() && !isRegular ? lock : lock.within(left);
-        Guard guard = request.attempt(use);
+        Guard guard = request.as(Listener.Kind.RUN).attempt(use);
         if (guard == null) {
             return new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
@@ -227,7 +227,13 @@ public final class Job {
             Answers.Mark other = run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
             runs = other == null;
+            if (!runs) {
+                guard.state.reportNoRun(null);
+            }
             return turn;
+        } catch (InterruptedException | RuntimeException e) {
+            guard.state.reportNoRun(e);
+            throw e;
         } finally {
             if (!runs) {
                 guard.state.release(true);

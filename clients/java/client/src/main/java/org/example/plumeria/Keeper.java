@@ -166,6 +166,7 @@ final class Keeper {
         hasSession = clerk.session != null;
         if (!hasWarned && !clerk.isClosing) {
             hasWarned = true;
+            clerk.events.onChange(Listener.Change.DISCONNECTED);
             clerk.log(Level.WARNING, "no primary answers: " + route.failures(), null);
         }
         if (route.allFailedInTls()) {
@@ -240,6 +241,7 @@ final class Keeper {
                     clerk.greatestToken = Math.max(clerk.greatestToken, session.id);
                     clerk.session = session;
                     clerk.link = link;
+                    clerk.events.onChange(Listener.Change.CONNECTED);
                     // The lease counts from the first attempt, so a session that opens late must renew it first.
                     Lease lease = session.lease;
                     if (known.isEmpty()
@@ -318,6 +320,7 @@ final class Keeper {
             rounds = link.hasServed ? 0 : rounds;
             hasSession = clerk.session != null;
             if (clerk.session != null) {
+                clerk.events.onChange(Listener.Change.DISCONNECTED);
                 clerk.log(
                         Level.INFO,
                         "session " + clerk.session.id + " leaves " + endpoint + ": " + why.getMessage(),

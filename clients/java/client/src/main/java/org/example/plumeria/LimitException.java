@@ -4,7 +4,13 @@ package org.example.plumeria;
 public final class LimitException extends RefusedException {
     private static final long serialVersionUID = 1;
 
-    LimitException(String name, String reason) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param reason the limit
+     */
+    public LimitException(String name, String reason) {
         super(name, reason);
     }
 }

@@ -9,6 +9,16 @@ public final class LockLostException extends PlumeriaException {
     /** Why it is invalid. */
     private final Loss loss;
 
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param loss why it is invalid
+     */
+    public LockLostException(String name, Loss loss) {
+        this(name, loss, "");
+    }
+
     LockLostException(String name, Loss loss, String detail) {
         this(name, LOST + loss.text + detail, loss);
     }

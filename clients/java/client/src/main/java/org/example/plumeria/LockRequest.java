@@ -128,6 +128,14 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
+    /** Returns a request that the listener gets as this kind, or not at all. */
+    LockRequest as(Listener.@Nullable Kind reported) {
+        LockRequest request = new LockRequest(clerk, locks, caching, maxHold, outageGrace, ticket);
+        request.outageWait = outageWait;
+        request.kind = reported;
+        return request;
+    }
+
     @Override
     Waiter<Guard> waiter() {
         return ticket == null
@@ -138,7 +146,7 @@ public final class LockRequest extends Request<Guard> {
     @Override
     @Nullable
     Guard useCached(Use use) {
-        return locks.size() == 1 && maxHold == null && outageGrace == 0 && ticket == null
+        return locks.size() == 1 && maxHold == null && outageGrace == 0 && ticket == null && kind == Listener.Kind.LOCK
                 ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, use)
                 : null;
     }

@@ -3,6 +3,7 @@ package org.example.plumeria;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
 import java.util.SortedMap;
@@ -30,6 +31,11 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         super(clerk, modes.firstKey(), maxHold);
         this.modes = modes;
         this.caching = caching;
+    }
+
+    @Override
+    Collection<String> names() {
+        return modes.keySet();
     }
 
     boolean isSet() {

@@ -55,6 +55,8 @@ final class Mistakes {
         boolean isSampled = number <= EXAMINED_FIRST || number % EXAMINED_INTERVAL == 0;
         if (db.dialect == Dialect.SQLITE || !(isSampled || clerk.settings.isStrict())) {
             return -1;
+        } else if (db.dialect == Dialect.POSTGRESQL && PROBE != null && PROBE.isOfTest()) {
+            return -1; // The activity does not count a table that the test has used before.
         }
         return db.activity() + (db.dialect == Dialect.MYSQL ? 2 : 0);
     }

@@ -142,7 +142,12 @@ public final class Plumeria implements AutoCloseable {
      */
     public boolean cancelTicket(String ticket) throws InterruptedException {
         try {
-            requestClaim(ticket).cache(false).acquire(Duration.ZERO).state.release(true);
+            requestClaim(ticket)
+                    .cache(false)
+                    .as(null)
+                    .acquire(Duration.ZERO)
+                    .state
+                    .release(true);
             return true;
         } catch (TicketSpentException e) {
             return false;

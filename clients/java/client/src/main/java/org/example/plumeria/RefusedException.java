@@ -7,7 +7,13 @@ import org.example.plumeria.wire.Refusal;
 public sealed class RefusedException extends PlumeriaException permits LimitException {
     private static final long serialVersionUID = 1;
 
-    RefusedException(String name, String reason) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param reason the cause
+     */
+    public RefusedException(String name, String reason) {
         super(name, reason);
     }
 

@@ -41,6 +41,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     final long outageGrace;
     /** Longest wait for a primary without a timeout, in ns. It changes only before the first use. */
     long outageWait;
+    /** What the listener gets, or null if this is no use. It changes only before the first use. */
+    Listener.@Nullable Kind kind = Listener.Kind.LOCK;
 
     Request(Clerk clerk, long outageGrace) {
         this.clerk = clerk;
@@ -329,7 +331,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         waiter.result.onDone(() -> clerk.callbacks.execute(deliver));
         try {
             waiter.start(timeout);
-        } catch (ClosedException e) {
+        } catch (PlumeriaException e) {
             future.completeExceptionally(e);
         }
         return future;
@@ -343,6 +345,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         waiter.outageGrace = outageGrace;
         waiter.outageWait = outageWait;
         waiter.runner = use.runner();
+        waiter.kind = clerk.events.isOn ? kind : null;
         return waiter;
     }
 }

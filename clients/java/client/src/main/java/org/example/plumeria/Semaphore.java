@@ -16,6 +16,7 @@ public final class Semaphore extends Request<Permit> {
             throw new IllegalArgumentException("the weight " + weight + " must be between 1 and the limit " + limit);
         }
         this.name = Names.check(name);
+        kind = Listener.Kind.PERMIT;
         this.limit = limit;
         this.weight = weight;
         this.maxHold = maxHold;

@@ -10,6 +10,7 @@ import org.jspecify.annotations.Nullable;
 /** The checked settings of a client. {@link Builder} describes them. */
 record Settings(
         List<Endpoint> endpoints,
+        boolean hasDefaultEndpoints,
         String name,
         Duration lease,
         Duration lockDelay,
@@ -21,5 +22,6 @@ record Settings(
         @Nullable Tls tls,
         @Nullable RevokeHook onRevoke,
         Runnable onSessionLost,
+        List<Listener> listeners,
         boolean isStrict,
         LongSupplier timeOfDayMs) {}

@@ -64,7 +64,11 @@ public final class TaskLock implements AutoCloseable {
             Plumeria client, String name, Instant start, Duration atLeast, Duration atMost, Duration outageGrace)
             throws InterruptedException {
         Duration longest = checked(start, atLeast, atMost);
-        Guard guard = client.request(name).cache(false).outageGrace(outageGrace).attempt(Use.TASK);
+        Guard guard = client.request(name)
+                .cache(false)
+                .outageGrace(outageGrace)
+                .as(Listener.Kind.RUN)
+                .attempt(Use.TASK);
         Optional<TaskLock> taken = Optional.empty();
         if (guard != null) {
             try {
@@ -73,7 +77,12 @@ public final class TaskLock implements AutoCloseable {
                     guard.state.confirm();
                     lock.limit(longest);
                     taken = Optional.of(lock);
+                } else {
+                    guard.state.reportNoRun(null);
                 }
+            } catch (InterruptedException | RuntimeException e) {
+                guard.state.reportNoRun(e);
+                throw e;
             } finally {
                 if (taken.isEmpty()) {
                     release(guard);

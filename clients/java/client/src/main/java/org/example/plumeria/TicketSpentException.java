@@ -4,7 +4,12 @@ package org.example.plumeria;
 public final class TicketSpentException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
-    TicketSpentException(String name) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     */
+    public TicketSpentException(String name) {
         super(name, "the ticket was already used, has expired, or was ended by an operator");
     }
 }

@@ -14,4 +14,9 @@ public interface TransactionProbe {
      * @param action its exception must roll the transaction back
      */
     void beforeCommit(Runnable action);
+
+    /** {@return whether a test has declared that it rolls back the open transaction of the calling thread} */
+    default boolean isOfTest() {
+        return false;
+    }
 }

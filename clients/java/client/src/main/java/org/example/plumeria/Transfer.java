@@ -16,6 +16,9 @@ final class Transfer {
     private final LocalLock lock;
     private final long withinMs;
     private final byte[] secret = new byte[Ticket.SECRET_BYTES];
+    /** Taken from the guard, because only the answer decides how the use has ended. */
+    private @Nullable Usage usage;
+
     private boolean isSent;
     private @Nullable Outcome outcome;
 
@@ -56,6 +59,8 @@ final class Transfer {
         clerk.openSession().transfers.put(lock, this);
         lock.giveUp();
         guard.state.isFinished = true;
+        usage = guard.state.usage;
+        guard.state.usage = null;
         guard.state.release(false);
         return clerk.openSession();
     }
@@ -80,13 +85,25 @@ final class Transfer {
     /** Throws unless the lock is parked. If the transfer was not sent, the grant goes back by a plain release. */
     private void end(Session session, String ticket) {
         session.transfers.remove(lock, this);
-        if (outcome == null) {
-            throw isSent ? new TransferUnknownException(lock.name, ticket) : whyUnsent(session);
-        } else if (outcome.isRefusal()) {
-            throw RefusedException.of(lock.name, outcome);
-        } else if (outcome.kind() != Outcome.Kind.RELEASED) {
-            throw new LockLostException(lock.name, Loss.FORCED, "");
+        PlumeriaException failure = failure(session, ticket);
+        if (usage != null) {
+            usage.end(
+                    failure == null || failure instanceof TransferUnknownException
+                            ? Listener.Outcome.TRANSFERRED
+                            : failure instanceof LockLostException ? Listener.Outcome.LOST : Listener.Outcome.RELEASED);
         }
+        if (failure != null) {
+            throw failure;
+        }
+    }
+
+    private @Nullable PlumeriaException failure(Session session, String ticket) {
+        if (outcome == null) {
+            return isSent ? new TransferUnknownException(lock.name, ticket) : whyUnsent(session);
+        } else if (outcome.isRefusal()) {
+            return RefusedException.of(lock.name, outcome);
+        }
+        return outcome.kind() == Outcome.Kind.RELEASED ? null : new LockLostException(lock.name, Loss.FORCED, "");
     }
 
     private PlumeriaException whyUnsent(Session session) {

@@ -10,7 +10,13 @@ public final class TransferUnknownException extends UnavailableException {
     /** Ticket of the transfer. The message does not contain it. */
     private final String ticket;
 
-    TransferUnknownException(String name, String ticket) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param ticket ticket of the transfer
+     */
+    public TransferUnknownException(String name, String ticket) {
         super(name, "the outcome of the transfer is unknown, because no primary has answered");
         this.ticket = ticket;
     }

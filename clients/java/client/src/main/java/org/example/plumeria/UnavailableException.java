@@ -9,7 +9,14 @@ public sealed class UnavailableException extends PlumeriaException permits Trans
     /** Whether a fenced transaction has met a suspended hold before its work, so it can begin again. */
     transient boolean isBeforeWork;
 
-    UnavailableException(String name, String answers, boolean isTimeout) {
+    /**
+     * Makes the exception, for example for a mock.
+     *
+     * @param name name of the lock
+     * @param answers what the members have answered, or an empty text
+     * @param isTimeout whether the caller's timeout has passed
+     */
+    public UnavailableException(String name, String answers, boolean isTimeout) {
         super(
                 name,
                 "no primary has answered" + (isTimeout ? " within the timeout" : "")

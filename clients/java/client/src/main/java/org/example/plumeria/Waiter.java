@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CancellationException;
@@ -31,6 +32,12 @@ abstract class Waiter<T extends Hold> {
 
     /** Longest wait for a primary without a timeout, in ns. */
     long outageWait;
+
+    /** Null unless a listener gets this call. */
+    Listener.@Nullable Kind kind;
+
+    private @Nullable Usage usage;
+    private volatile Listener.@Nullable Span span;
 
     boolean isTry;
     /** Whether the caller has set a timeout. That of a try is zero. */
@@ -67,15 +74,30 @@ abstract class Waiter<T extends Hold> {
     /** The locks or the permit that the waiter needs. */
     abstract List<? extends WaitCheck.Acquire> acquires();
 
+    Collection<String> names() {
+        return List.of(name);
+    }
+
     void start(@Nullable Duration timeout) {
-        clerk.getOrClose(() -> {
-            begin(timeout);
-            return true;
-        });
+        if (kind != null) {
+            span = clerk.events.onWait(name, kind);
+        }
+        try {
+            clerk.getOrClose(() -> {
+                begin(timeout);
+                return true;
+            });
+        } catch (PlumeriaException e) {
+            clerk.step(() -> report(Listener.Outcome.ERROR));
+            endSpan(e);
+            throw e;
+        }
     }
 
     private void begin(@Nullable Duration timeout) {
+        usage = kind == null ? null : new Usage(clerk, names(), kind);
         clerk.start(name);
+        clerk.longWaits.onWait();
         clerk.waiters.add(this);
         arrival = ++clerk.arrivals;
         began = clerk.now;
@@ -133,6 +155,11 @@ abstract class Waiter<T extends Hold> {
     void grant(T hold) {
         granted = hold;
         hold.state.begin(hold, use, runner);
+        clerk.longWaits.onObtained(names());
+        if (usage != null) {
+            usage.onGranted();
+            hold.state.usage = usage;
+        }
         if (outageGrace > 0) {
             hold.state.outage = new OutageGrace(hold.state, outageGrace);
         }
@@ -145,6 +172,7 @@ abstract class Waiter<T extends Hold> {
 
     /** Returns the hold of a wait that has ended, or throws its failure. Call it once. */
     T take() {
+        endSpan(result.failure());
         result.get();
         T hold = Objects.requireNonNull(granted);
         granted = null;
@@ -155,6 +183,9 @@ abstract class Waiter<T extends Hold> {
     void fail(RuntimeException failure) {
         if (!result.isDone()) {
             result.fail(failure);
+            if (kind != null) {
+                report(Usage.outcomeOf(failure, kind));
+            }
             end();
             leave();
         }
@@ -174,6 +205,21 @@ abstract class Waiter<T extends Hold> {
         } catch (Error e) {
             clerk.failure = e; // Otherwise the client would keep the lock forever.
             throw e;
+        }
+        endSpan(result.failure());
+    }
+
+    void report(Listener.Outcome outcome) {
+        if (usage != null) {
+            usage.end(outcome);
+        }
+    }
+
+    /** A skipped run is no failure of its call. */
+    private void endSpan(@Nullable Throwable failure) {
+        Listener.Span open = span;
+        if (open != null) {
+            open.end(kind == Listener.Kind.RUN && failure instanceof InUseException ? null : failure);
         }
     }
 

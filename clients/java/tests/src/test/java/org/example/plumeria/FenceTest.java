@@ -34,9 +34,13 @@ class FenceTest {
     static Path dir;
 
     static Stream<String> databases() {
+        return databasesIn(dir);
+    }
+
+    static Stream<String> databasesIn(Path folder) {
         String others = System.getenv().getOrDefault("PLUMERIA_JDBC_URLS", "");
         return Stream.concat(
-                Stream.of("jdbc:sqlite:" + dir.resolve("db")),
+                Stream.of("jdbc:sqlite:" + folder.resolve("db")),
                 Arrays.stream(others.split(" ", -1)).filter(url -> !url.isEmpty()));
     }
 

@@ -42,8 +42,11 @@ class TransactionsTest {
 
     private void increment(Lock lock) {
         lock.lock();
-        jdbc.update("UPDATE counter SET n = n + 1");
-        lock.unlock();
+        try {
+            jdbc.update("UPDATE counter SET n = n + 1");
+        } finally {
+            lock.unlock();
+        }
     }
 
     private int counter() {

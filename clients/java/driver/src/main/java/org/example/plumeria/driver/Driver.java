@@ -41,6 +41,8 @@ import org.example.plumeria.Watch;
 
 /** Executes the commands of tests/conformance/README.md, for the conformance suite and the fault campaign. */
 public final class Driver {
+    private static final Recorder RECORDER = new Recorder();
+
     private final Plumeria client;
     private final AtomicInteger losses;
     private final Map<String, Hold> holds = new ConcurrentHashMap<>();
@@ -95,6 +97,7 @@ public final class Driver {
                 case "cache" -> builder.cache(Boolean.parseBoolean(value));
                 case "lock_delay_ms" -> builder.lockDelay(millis(value));
                 case "connect_timeout_ms" -> builder.connectTimeout(millis(value));
+                case "listener" -> builder.listener(RECORDER.inMode(value));
                 case "grace_ms" -> {} // It is an option of each use.
                 case "hook" ->
                     builder.onRevoke(lock -> Files.writeString(
@@ -201,6 +204,7 @@ public final class Driver {
                         id, client.request(words.get(0)).ticket(words.get(2)).outageGrace(grace), words.get(1));
                 yield "granted " + guard.token() + " " + guard.isClaimed();
             }
+            case "events" -> RECORDER.answer();
             case "cancel" -> "cancelled " + client.cancelTicket(words.get(0));
             case "enter" -> enter(id, words);
             case "late" -> late(words.get(0), Integer.parseInt(words.get(1)));

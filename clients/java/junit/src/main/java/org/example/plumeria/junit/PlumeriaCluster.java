@@ -1,38 +1,62 @@
 package org.example.plumeria.junit;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import java.io.BufferedReader;
 import java.io.IOException;
-import java.io.UncheckedIOException;
-import java.nio.file.Files;
-import java.nio.file.Path;
+import java.lang.annotation.Annotation;
+import java.lang.reflect.AnnotatedElement;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import org.example.plumeria.Builder;
 import org.example.plumeria.Plumeria;
 import org.jspecify.annotations.Nullable;
+import org.junit.jupiter.api.TestInstance.Lifecycle;
 import org.junit.jupiter.api.extension.AfterAllCallback;
+import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeAllCallback;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.ExtensionContext;
 import org.junit.jupiter.api.extension.ParameterContext;
 import org.junit.jupiter.api.extension.ParameterResolver;
+import org.junit.jupiter.api.extension.TestInstanceFactoryContext;
+import org.junit.jupiter.api.extension.TestInstancePreConstructCallback;
+import org.junit.platform.commons.support.AnnotationSupport;
 
 /**
  * Real members on free ports of this host, for the tests of one class. Their data is removed at the end.
  *
  * <p>Register it as a static field with {@code RegisterExtension}, or name it in {@code ExtendWith}. Each parameter
- * of the type {@link Plumeria} gets a client of its own, which is closed after the test. The program {@code
- * lock-server} must be in {@code PATH}, or the system property {@code plumeria.server} must name it.
+ * of the type {@link Plumeria} gets a client of its own, which is closed after the test. A new client without endpoints
+ * also uses this cluster, and the calls of an earlier one fail.
+ *
+ * <p>Spring caches its contexts. So the tests of Spring with the same number of members share one cluster, which ends
+ * with the JVM. It replaces the application's property {@code plumeria.endpoints}.
+ *
+ * <p>The program {@code lock-server} comes from the system property {@code plumeria.server}, then from the artifact
+ * {@code plumeria-server}, then from {@code PATH}.
  */
-public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallback, ParameterResolver {
-    private static final ExtensionContext.Namespace CLIENTS = ExtensionContext.Namespace.create(PlumeriaCluster.class);
-
-    private record Running(Process process, BufferedReader answers, String endpoints) {}
+public final class PlumeriaCluster
+        implements TestInstancePreConstructCallback,
+                BeforeAllCallback,
+                AfterEachCallback,
+                AfterAllCallback,
+                ParameterResolver {
+    private static final String SPRING_ENDPOINTS = "plumeria.endpoints";
+    /** The clusters of Spring's tests, by their number of members. */
+    private static final Map<Integer, Members> OF_SPRING = new ConcurrentHashMap<>();
 
     private final int members;
+    /** The open clients of parameters, each with the id of its test or class. */
+    private final Map<Plumeria, String> clients = new ConcurrentHashMap<>();
+
     private volatile boolean isStrict;
-    private @Nullable Running running;
+    private @Nullable Members running;
     /** Number of test classes that use the cluster. A nested class adds one. */
     private int depth;
+    /** Whether a cached context of Spring may use the members. */
+    private boolean isKept;
+    /** Restores the system property for Spring. Null unless this extension has set it. */
+    private @Nullable Runnable restore;
 
     /** Describes a cluster of one member. */
     public PlumeriaCluster() {
@@ -50,7 +74,7 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
 
     /** {@return the addresses of the members, separated by commas} */
     public String endpoints() {
-        return running().endpoints();
+        return running().endpoints;
     }
 
     /** {@return a builder for a client of this cluster} */
@@ -74,7 +98,7 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
      * @param member its number, from 1
      */
     public void stopMember(int member) {
-        control("stop " + member);
+        running().stop(member);
     }
 
     /**
@@ -83,7 +107,7 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
      * @param member its number, from 1
      */
     public void startMember(int member) {
-        control("start " + member);
+        running().start(member);
     }
 
     /**
@@ -95,82 +119,95 @@ public final class PlumeriaCluster implements BeforeAllCallback, AfterAllCallbac
         client.loseLocks();
     }
 
+    /** With one instance for all tests, Spring loads its context before {@link #beforeAll}. */
     @Override
-    public synchronized void beforeAll(ExtensionContext context) {
-        running();
-        depth++;
-    }
-
-    @Override
-    public synchronized void afterAll(ExtensionContext context) throws IOException, InterruptedException {
-        if (--depth <= 0 && running != null) {
-            // The members end with this input, also if the JVM dies.
-            running.process().getOutputStream().close();
-            running.process().waitFor();
-            running = null;
+    public void preConstructTestInstance(TestInstanceFactoryContext factory, ExtensionContext context) {
+        if (context.getTestInstanceLifecycle().orElse(null) == Lifecycle.PER_CLASS) {
+            offerToSpring(context);
         }
     }
 
     @Override
+    public synchronized void beforeAll(ExtensionContext context) {
+        offerToSpring(context);
+        String endpoints = endpoints();
+        if (depth++ == 0) {
+            FakeGuards.HOOKS.activate(endpoints);
+        }
+    }
+
+    private synchronized void offerToSpring(ExtensionContext context) {
+        boolean isSpring =
+                AnnotationSupport.findRepeatableAnnotations(context.getTestClass(), ExtendWith.class).stream()
+                        .flatMap(extensions -> Arrays.stream(extensions.value()))
+                        .anyMatch(type -> type.getName()
+                                .equals("org.springframework.test.context.junit.jupiter.SpringExtension"));
+        if (isSpring && restore == null) {
+            isKept = true;
+            running = running != null ? running : OF_SPRING.computeIfAbsent(members, Members::launch);
+            String before = System.setProperty(SPRING_ENDPOINTS, endpoints());
+            restore = () -> System.getProperties().compute(SPRING_ENDPOINTS, (key, own) -> before);
+        }
+    }
+
+    /** JUnit closes the values of its store only from version 5.13 on, so the extension closes its clients itself. */
+    @Override
+    public void afterEach(ExtensionContext context) {
+        for (Plumeria client : List.copyOf(clients.keySet())) {
+            if (clients.getOrDefault(client, "").startsWith(context.getUniqueId())) {
+                clients.remove(client);
+                // A test may leave guards open, or the cluster stopped.
+                client.loseLocks();
+                client.close();
+            }
+        }
+    }
+
+    @Override
+    public synchronized void afterAll(ExtensionContext context) throws IOException, InterruptedException {
+        afterEach(context);
+        depth = Math.max(depth - 1, 0);
+        if (depth > 0 || running == null) {
+            return;
+        }
+        FakeGuards.HOOKS.deactivate(running.endpoints);
+        if (restore != null) {
+            restore.run();
+            restore = null;
+        }
+        if (isKept) {
+            running.startStopped();
+        } else {
+            running.end();
+            running = null;
+        }
+    }
+
+    /** A parameter with {@code Autowired} belongs to Spring. */
+    @Override
     public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
-        return parameter.getParameter().getType() == Plumeria.class;
+        return parameter.getParameter().getType() == Plumeria.class
+                && !isAutowired(parameter.getParameter())
+                && !isAutowired(parameter.getDeclaringExecutable());
+    }
+
+    private static boolean isAutowired(AnnotatedElement element) {
+        return Arrays.stream(element.getAnnotations())
+                .map(Annotation::annotationType)
+                .anyMatch(type -> type.getName().equals("org.springframework.beans.factory.annotation.Autowired"));
     }
 
     @Override
     public Object resolveParameter(ParameterContext parameter, ExtensionContext context) {
         Plumeria client = builder().strict(isStrict).build();
-        // A test may leave guards open, or the cluster stopped.
-        AutoCloseable end = () -> {
-            client.loseLocks();
-            client.close();
-        };
-        context.getStore(CLIENTS).put(client, end);
+        clients.put(client, context.getUniqueId());
         return client;
     }
 
-    private synchronized void control(String command) {
-        Running cluster = running();
-        try {
-            cluster.process().getOutputStream().write((command + "\n").getBytes(UTF_8));
-            cluster.process().getOutputStream().flush();
-            String answer = cluster.answers().readLine();
-            if (!"ok".equals(answer)) {
-                throw new IllegalStateException("the cluster answered '" + command + "' with: " + answer);
-            }
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
-        }
-    }
-
-    private synchronized Running running() {
+    private synchronized Members running() {
         if (running == null) {
-            String program = System.getProperty("plumeria.server", "lock-server");
-            try {
-                running = start(program);
-            } catch (IOException e) {
-                throw new UncheckedIOException(
-                        "'" + program + "' did not start a cluster; install it, or set the property plumeria.server: "
-                                + e.getMessage(),
-                        e);
-            }
+            running = Members.launch(members);
         }
         return running;
-    }
-
-    private Running start(String program) throws IOException {
-        Path errors = Files.createTempFile("plumeria", ".log");
-        try {
-            ProcessBuilder command = new ProcessBuilder(
-                    program, "dev", "--base-port=0", "--replicas=" + members, "--control", "--restart");
-            Process process = command.redirectError(errors.toFile()).start();
-            BufferedReader answers = process.inputReader(UTF_8);
-            String endpoints = answers.readLine();
-            if (endpoints == null) {
-                throw new IOException(Files.readString(errors));
-            }
-            return new Running(process, answers, endpoints);
-        } finally {
-            Files.delete(errors);
-        }
     }
 }

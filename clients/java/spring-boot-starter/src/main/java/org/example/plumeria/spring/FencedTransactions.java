@@ -88,6 +88,9 @@ public final class FencedTransactions {
      * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
      */
     public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
+        if (TestSavepoint.isAllowed(dataSource)) {
+            return Fence.whenConfirmed(hold, () -> attemptInTest(hold, work));
+        }
         boolean followsOther = isAfterCompletion();
         if (TransactionSynchronizationManager.isActualTransactionActive() && !followsOther) {
             throw new IllegalTransactionStateException(ENCLOSED);
@@ -119,6 +122,19 @@ public final class FencedTransactions {
         } catch (RuntimeException e) {
             jpa.disconnect(e);
             throw e;
+        }
+    }
+
+    private <T extends @Nullable Object> T attemptInTest(Hold hold, Supplier<T> work) {
+        if (jpa == null) {
+            return TestSavepoint.around(dataSource, () -> fence(hold, work));
+        }
+        jpa.flush();
+        Supplier<T> checked = jpa.forgetReads(work, false);
+        try {
+            return TestSavepoint.around(dataSource, () -> fence(hold, checked));
+        } finally {
+            jpa.clear();
         }
     }
 

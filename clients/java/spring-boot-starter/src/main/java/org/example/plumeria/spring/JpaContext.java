@@ -90,11 +90,20 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
                         + " that was loaded before it; load the entity again inside the transaction");
             }
         }
+        flush();
+    }
+
+    void flush() {
         try {
-            session.flush();
+            Objects.requireNonNull(session()).flush();
         } catch (RuntimeException e) {
             throw DataAccessUtils.translateIfNecessary(e, dialect);
         }
+    }
+
+    /** Detaches all entities, as the end of a transaction does. */
+    void clear() {
+        Objects.requireNonNull(session()).clear();
     }
 
     private @Nullable SessionImplementor session() {

@@ -5,6 +5,7 @@ import java.util.Locale;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.example.plumeria.Builder;
+import org.example.plumeria.Listener;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.PlumeriaException;
 import org.example.plumeria.State;
@@ -33,11 +34,15 @@ public final class PlumeriaAutoConfiguration {
     @Bean(destroyMethod = "closeAfterBlocks")
     @ConditionalOnMissingBean
     Plumeria plumeria(
-            PlumeriaProperties properties, Environment environment, ObjectProvider<PlumeriaCustomizer> customizers)
+            PlumeriaProperties properties,
+            Environment environment,
+            ObjectProvider<Listener> listeners,
+            ObjectProvider<PlumeriaCustomizer> customizers)
             throws InterruptedException {
         Builder builder = Plumeria.builder().name(environment.getProperty("spring.application.name", "spring"));
         properties.applyTo(builder);
         builder.strict(environment.getProperty("plumeria.strict", Boolean.class, false));
+        listeners.orderedStream().forEach(builder::listener);
         customizers.orderedStream().forEach(customizer -> customizer.customize(builder));
         return properties.failFast() ? builder.connect() : builder.build();
     }

@@ -6,6 +6,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 
 /** Shows the transactions of Spring to all clients. Applications do not use this class. */
 public final class SpringTransactionProbe implements TransactionProbe {
+    /** Only plumeria-junit has this class. */
+    private static final String DECLARATION = "org.example.plumeria.junit.RolledBackTransaction$Declaration";
+
     private static final boolean HAS_TRANSACTIONS = SpringTransactionProbe.class
                     .getClassLoader()
                     .getResource("org/springframework/transaction/support/TransactionSynchronization.class")
@@ -24,12 +27,23 @@ public final class SpringTransactionProbe implements TransactionProbe {
         new Commit(action).register();
     }
 
+    @Override
+    public boolean isOfTest() {
+        return HAS_TRANSACTIONS && Commit.isRuledOut();
+    }
+
     /** Only this class needs the optional dependency. */
     private record Commit(Runnable action) implements TransactionSynchronization {
         static boolean isExpected() {
             return TransactionSynchronizationManager.isActualTransactionActive()
                     && TransactionSynchronizationManager.isSynchronizationActive()
                     && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+        }
+
+        static boolean isRuledOut() {
+            return TransactionSynchronizationManager.isSynchronizationActive()
+                    && TransactionSynchronizationManager.getSynchronizations().stream()
+                            .anyMatch(other -> other.getClass().getName().equals(DECLARATION));
         }
 
         void register() {

@@ -1,0 +1,114 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
+import org.example.plumeria.Listener.Change;
+import org.example.plumeria.Listener.Span;
+
+/** Delivers events to the listeners of a client (C15). Steps add the events, and never wait for a listener. */
+final class Events {
+    /** Most events that wait for a slow listener. */
+    private static final int PENDING_MAX = 10_000;
+    /** Longest wait of a close for the delivery. */
+    private static final long FLUSH_WAIT = Clerk.SECOND;
+    /** Shortest time between two logged failures of a listener. */
+    private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
+
+    /** Whether the client has a listener. */
+    final boolean isOn;
+
+    private final Clerk clerk;
+    private final List<Listener> listeners;
+    private final Executor thread = Threads.withCurrentLoader(Threads.pool(1, Threads.named("listener")));
+    private final Queue<Consumer<Listener>> queue = new ConcurrentLinkedQueue<>();
+    /** Number of events that are queued or being delivered. The delivery runs while it is above zero. */
+    private final AtomicInteger pending = new AtomicInteger();
+
+    private boolean hasDropped;
+    private boolean isDisconnected;
+    /** Monotonic time from which a failure may be logged again. */
+    private volatile long nextWarning;
+
+    Events(Clerk clerk) {
+        this.clerk = clerk;
+        listeners = clerk.settings.listeners();
+        isOn = !listeners.isEmpty();
+    }
+
+    void onUse(Listener.Use use) {
+        add(listener -> listener.onUse(use));
+    }
+
+    /** An outage is one disconnection, however many members fail. */
+    void onChange(Change change) {
+        if (isOn && !(change == Change.DISCONNECTED && (isDisconnected || clerk.isClosing))) {
+            isDisconnected = change == Change.DISCONNECTED || (isDisconnected && change != Change.CONNECTED);
+            add(listener -> listener.onChange(change));
+        }
+    }
+
+    private void add(Consumer<Listener> event) {
+        if (pending.get() < PENDING_MAX) {
+            queue.add(event);
+            if (pending.getAndIncrement() == 0) {
+                hasDropped = false;
+                thread.execute(this::deliver);
+            }
+        } else if (!hasDropped) {
+            hasDropped = true;
+            clerk.log(Level.WARNING, "the listener is too slow, so the client drops events", null);
+        }
+    }
+
+    private void deliver() {
+        do {
+            callEach(listeners, Objects.requireNonNull(queue.poll()));
+        } while (pending.decrementAndGet() > 0);
+    }
+
+    /** Begins the spans of all listeners. Only the first end of the result counts. Call both outside a step. */
+    Span onWait(String name, Listener.Kind kind) {
+        List<Span> spans = new ArrayList<>();
+        callEach(listeners, listener -> {
+            Span span = listener.onWait(name, kind);
+            if (span != null) {
+                spans.add(span);
+            }
+        });
+        AtomicBoolean hasEnded = new AtomicBoolean();
+        return failure -> {
+            if (!hasEnded.getAndSet(true)) {
+                callEach(spans, span -> span.end(failure));
+            }
+        };
+    }
+
+    private <T> void callEach(List<T> targets, Consumer<T> call) {
+        for (T target : targets) {
+            try {
+                call.accept(target);
+            } catch (Throwable e) {
+                if (Clerk.mono() >= nextWarning) {
+                    nextWarning = Clerk.mono() + WARNING_INTERVAL;
+                    clerk.log(Level.WARNING, "the listener has failed", e);
+                }
+            }
+        }
+    }
+
+    /** Waits outside a step for the delivery of the queued events. */
+    void flush() {
+        for (long began = Clerk.mono(); pending.get() > 0 && Clerk.mono() - began < FLUSH_WAIT; ) {
+            LockSupport.parkNanos(Clerk.MS);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.util.Collection;
+import java.util.LinkedHashSet;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+
+/** Logs calls that have waited for 5 s (C15). One timer serves all waiters, so a short wait costs almost nothing. */
+final class LongWaits {
+    private static final long LONG = 5 * Clerk.SECOND;
+    /** Shortest time between two lines. */
+    private static final long LINE_INTERVAL = 10 * Clerk.SECOND;
+    /** Shortest time between two checks. Each one passes all earlier waiters. */
+    private static final long CHECK_INTERVAL = 100 * Clerk.MS;
+    /** Most names that the client remembers as logged. */
+    private static final int NAMES_MAX = 1000;
+
+    private final Clerk clerk;
+    /** Names that were logged and not obtained since, the oldest first. */
+    private final Set<String> logged = new LinkedHashSet<>();
+    /** Arrival of the last waiter that a check has found to be long. */
+    private long checked;
+    /** Monotonic time from which a line may be logged. */
+    private long nextLine;
+
+    private @Nullable Timer timer;
+
+    LongWaits(Clerk clerk) {
+        this.clerk = clerk;
+    }
+
+    void onWait() {
+        if (timer == null) {
+            timer = clerk.after(LONG, this::check);
+        }
+    }
+
+    void onObtained(Collection<String> names) {
+        if (!logged.isEmpty()) {
+            names.forEach(logged::remove);
+        }
+    }
+
+    void stop() {
+        if (timer != null) {
+            timer.cancel();
+        }
+    }
+
+    private void check() {
+        timer = null;
+        for (Waiter<?> waiter : clerk.waiters) {
+            long left = waiter.began + LONG - clerk.now;
+            if (left > 0) {
+                timer = clerk.after(Math.max(left, CHECK_INTERVAL), this::check);
+                return;
+            } else if (waiter.arrival > checked) {
+                checked = waiter.arrival;
+                if (clerk.now >= nextLine && logged.add(waiter.name)) {
+                    log(waiter);
+                }
+            }
+        }
+    }
+
+    /** For a set, the line names a lock that this client holds, if there is one. */
+    private void log(Waiter<?> waiter) {
+        nextLine = clerk.now + LINE_INTERVAL;
+        if (logged.size() > NAMES_MAX) {
+            logged.remove(logged.iterator().next());
+        }
+        String held = waiter.names().stream()
+                .filter(name -> isHeld(name, waiter instanceof PermitWaiter))
+                .findFirst()
+                .orElse(null);
+        String cause = !clerk.isServed()
+                ? "no primary answers"
+                : held != null ? "another user of this client holds it" : "this client does not hold it";
+        clerk.log(
+                Level.WARNING,
+                "'" + (held != null ? held : waiter.name) + "': a call has waited for 5 s; " + cause,
+                null);
+    }
+
+    private boolean isHeld(String name, boolean isPermit) {
+        if (isPermit) {
+            return clerk.holds().stream().anyMatch(hold -> hold.permit != null && hold.name.equals(name));
+        }
+        LocalLock lock = clerk.locks.get(name);
+        return lock != null && (lock.users > 0 || !lock.lostBlocks.isEmpty());
+    }
+}

@@ -1,0 +1,123 @@
+package org.example.plumeria;
+
+import java.lang.invoke.MethodHandles;
+import java.math.BigInteger;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The access of {@code plumeria-junit} to the client. It is no public API.
+ *
+ * @hidden
+ */
+@SuppressWarnings("InvalidBlockTag") // Error Prone does not know that a class can be hidden.
+public final class TestHooks {
+    /** Endpoints of the test clusters that are active. */
+    private static final List<List<Endpoint>> CLUSTERS = new CopyOnWriteArrayList<>();
+
+    /**
+     * Refuses all other modules.
+     *
+     * @param caller the lookup of the calling class
+     */
+    public TestHooks(MethodHandles.Lookup caller) {
+        if (!caller.hasFullPrivilegeAccess()
+                || !caller.lookupClass().getPackageName().equals("org.example.plumeria.junit")) {
+            throw new IllegalArgumentException("only plumeria-junit can use this class");
+        }
+    }
+
+    /**
+     * Makes a guard of a client that never connects, and whose lease does not end.
+     *
+     * @param name name of the lock
+     * @param token its fencing token
+     * @return a valid guard
+     */
+    public Guard guard(String name, long token) {
+        if (token < 1) {
+            throw new IllegalArgumentException("a token must be at least 1, not " + token);
+        }
+        Clerk clerk = new Clerk(new Settings(
+                List.of(),
+                false,
+                "",
+                Builder.LONGEST,
+                Duration.ZERO,
+                Duration.ZERO,
+                false,
+                Caching.NEVER,
+                0,
+                Duration.ZERO,
+                null,
+                null,
+                () -> {},
+                List.of(),
+                false,
+                () -> Clerk.mono() / Clerk.MS));
+        return clerk.get(() -> {
+            Lease lease = new Lease(Builder.LONGEST.toNanos(), clerk.now, clerk.wall, 0);
+            clerk.session = new Session(0, BigInteger.ZERO, Connection.NO_CLUSTER, lease);
+            LocalLock lock = clerk.lock(Names.check(name));
+            lock.grant = new Grant(token, Mode.EXCLUSIVE, 0);
+            lock.onStarted(Caching.NEVER);
+            Guard guard = new Guard(clerk, lock.alone, Caching.NEVER);
+            guard.state.begin(guard, Use.BARE, null);
+            return guard;
+        });
+    }
+
+    /**
+     * Makes a fake guard invalid.
+     *
+     * @param guard a result of {@link #guard}
+     */
+    public void lose(Guard guard) {
+        if (!guard.isFake()) {
+            throw new IllegalArgumentException("this guard is real; use loseLocks with its client");
+        }
+        guard.state.clerk.step(() -> guard.state.invalidate(Loss.SESSION_LOST));
+    }
+
+    /**
+     * Makes a cluster the default of new clients.
+     *
+     * @param endpoints addresses of its members
+     */
+    public void activate(String endpoints) {
+        CLUSTERS.add(Builder.parse(endpoints));
+    }
+
+    /**
+     * Undoes one call of {@link #activate}.
+     *
+     * @param endpoints the argument of that call
+     */
+    public void deactivate(String endpoints) {
+        CLUSTERS.remove(Builder.parse(endpoints));
+    }
+
+    /** Returns null unless a test cluster is active. */
+    static @Nullable List<Endpoint> defaultEndpoints() {
+        List<List<Endpoint>> active = List.copyOf(CLUSTERS).stream().distinct().toList();
+        if (active.size() > 1) {
+            throw new IllegalStateException(
+                    "several test clusters are active, so a client needs endpoints; make it with PlumeriaCluster.builder()");
+        }
+        return active.isEmpty() ? null : active.get(0);
+    }
+
+    /** Refuses a call of a client whose default endpoints are not those of an active test cluster. */
+    static void checkCluster(Settings settings, String name) {
+        if (!CLUSTERS.isEmpty() && settings.hasDefaultEndpoints() && !CLUSTERS.contains(settings.endpoints())) {
+            throw new PlumeriaException(
+                    name,
+                    "a test cluster is active, but this client was made before it and would use " + settings.endpoints()
+                            + "; make the client inside the test, or give it endpoints");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.Collection;
+import java.util.concurrent.CancellationException;
+import org.example.plumeria.Listener.Kind;
+import org.example.plumeria.Listener.Outcome;
+
+/** Times one call and its use for the listener. Only a client with a listener makes it, and only steps change it. */
+final class Usage {
+    private final Clerk clerk;
+    private final Collection<String> names;
+    private final Kind kind;
+    /** Monotonic times of the call and of its grant. */
+    private final long began;
+
+    private long granted;
+    private boolean hasEnded;
+
+    Usage(Clerk clerk, Collection<String> names, Kind kind) {
+        this.clerk = clerk;
+        this.names = names;
+        this.kind = kind;
+        began = granted = clerk.now;
+    }
+
+    void onGranted() {
+        granted = clerk.now;
+    }
+
+    /** The first outcome counts. */
+    void end(Outcome outcome) {
+        if (!hasEnded) {
+            hasEnded = true;
+            long waitEnd = outcome.isGranted() ? granted : clerk.now;
+            Duration waited = Duration.ofNanos(waitEnd - began);
+            Duration held = Duration.ofNanos(clerk.now - waitEnd);
+            names.forEach(name -> clerk.events.onUse(new Listener.Use(name, kind, waited, held, outcome)));
+        }
+    }
+
+    static Outcome outcomeOf(Throwable failure, Kind kind) {
+        if (failure instanceof InUseException) {
+            return kind == Kind.RUN ? Outcome.SKIPPED : Outcome.TIMEOUT;
+        } else if (failure instanceof CancellationException || failure instanceof InterruptedException) {
+            return Outcome.CANCELLED;
+        }
+        return failure instanceof UnavailableException ? Outcome.UNAVAILABLE : Outcome.ERROR;
+    }
+}

@@ -1,0 +1,112 @@
+package org.example.plumeria.junit;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.UncheckedIOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+
+/** A process of {@code lock-server dev}. It ends with its input, so also if the JVM dies. */
+final class Members {
+    /** The copy of the program from the class path, which lasts until the JVM exits. */
+    private static @Nullable Path unpacked;
+
+    final String endpoints;
+    private final Process process;
+    private final BufferedReader answers;
+    private final Set<Integer> stopped = new HashSet<>();
+
+    private Members(Process process, BufferedReader answers, String endpoints) {
+        this.process = process;
+        this.answers = answers;
+        this.endpoints = endpoints;
+    }
+
+    static Members launch(int count) {
+        String program = System.getProperty("plumeria.server");
+        try {
+            program = program != null ? program : defaultProgram();
+            Path errors = Files.createTempFile("plumeria", ".log");
+            try {
+                ProcessBuilder command = new ProcessBuilder(
+                        program, "dev", "--base-port=0", "--replicas=" + count, "--control", "--restart");
+                Process process = command.redirectError(errors.toFile()).start();
+                BufferedReader answers = process.inputReader(UTF_8);
+                String endpoints = answers.readLine();
+                if (endpoints == null) {
+                    throw new IOException(Files.readString(errors));
+                }
+                return new Members(process, answers, endpoints);
+            } finally {
+                Files.delete(errors);
+            }
+        } catch (IOException e) {
+            throw new UncheckedIOException(
+                    "'" + (program != null ? program : "lock-server")
+                            + "' did not start a cluster; install it, add the test dependency plumeria-server on Linux, or set the property plumeria.server: "
+                            + e.getMessage(),
+                    e);
+        }
+    }
+
+    /** contrib/server-packages puts the programs into the artifact. */
+    private static synchronized String defaultProgram() throws IOException {
+        if (unpacked == null) {
+            String platform = System.getProperty("os.name") + "-"
+                    + System.getProperty("os.arch").replace("amd64", "x86_64");
+            try (InputStream packed =
+                    Members.class.getResourceAsStream("/plumeria-server/" + platform + "/lock-server")) {
+                if (packed == null) {
+                    return "lock-server";
+                }
+                Path folder = Files.createTempDirectory("plumeria");
+                Path program = folder.resolve("lock-server");
+                folder.toFile().deleteOnExit();
+                program.toFile().deleteOnExit();
+                Files.copy(packed, program);
+                unpacked = Files.setPosixFilePermissions(program, PosixFilePermissions.fromString("rwx------"));
+            }
+        }
+        return unpacked.toString();
+    }
+
+    synchronized void stop(int member) {
+        control("stop " + member);
+        stopped.add(member);
+    }
+
+    synchronized void start(int member) {
+        control("start " + member);
+        stopped.remove(member);
+    }
+
+    synchronized void startStopped() {
+        List.copyOf(stopped).forEach(this::start);
+    }
+
+    void end() throws IOException, InterruptedException {
+        process.getOutputStream().close();
+        process.waitFor();
+    }
+
+    private void control(String command) {
+        try {
+            process.getOutputStream().write((command + "\n").getBytes(UTF_8));
+            process.getOutputStream().flush();
+            String answer = answers.readLine();
+            if (!"ok".equals(answer)) {
+                throw new IllegalStateException("the cluster answered '" + command + "' with: " + answer);
+            }
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+package org.example.plumeria.junit;
+
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Lets {@code FencedTransactions} run inside the transaction of a {@code @Transactional} test of Spring. */
+public final class RolledBackTransaction {
+    private RolledBackTransaction() {}
+
+    /**
+     * Declares the open transaction of this thread as the test's. Each fenced block then runs in a savepoint, and the
+     * transaction cannot commit. Call it in the test or in a {@code @BeforeEach} method.
+     *
+     * @throws IllegalStateException if the thread has no transaction
+     */
+    public static void declare() {
+        if (!TransactionSynchronizationManager.isActualTransactionActive()) {
+            throw new IllegalStateException("this thread has no transaction; annotate the test with @Transactional");
+        }
+        TransactionSynchronizationManager.registerSynchronization(new Declaration());
+    }
+
+    /** The starter looks for the name of this class, so an application without this module cannot declare anything. */
+    private static final class Declaration implements TransactionSynchronization {
+        @Override
+        public void beforeCommit(boolean isReadOnly) {
+            throw new IllegalStateException("a transaction that is declared as rolled back must not commit");
+        }
+    }
+}

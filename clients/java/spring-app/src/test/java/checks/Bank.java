@@ -1,0 +1,37 @@
+package checks;
+
+import jakarta.persistence.Entity;
+import jakarta.persistence.Id;
+import java.sql.Connection;
+import java.sql.SQLException;
+import javax.sql.DataSource;
+import org.example.plumeria.Fence;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.stereotype.Component;
+import org.springframework.transaction.annotation.Transactional;
+
+/** The application of the tests. */
+@SpringBootApplication
+class Bank {
+    @Entity
+    static class Account {
+        @Id
+        int id;
+
+        int balance;
+    }
+
+    @Component
+    static class Service {
+        Service(DataSource source) throws SQLException {
+            try (Connection db = source.getConnection()) {
+                Fence.createTable(db);
+            }
+        }
+
+        @Transactional
+        public void inTransaction(Runnable work) {
+            work.run();
+        }
+    }
+}

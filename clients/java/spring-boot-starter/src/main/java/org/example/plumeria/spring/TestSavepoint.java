@@ -1,0 +1,63 @@
+package org.example.plumeria.spring;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.Savepoint;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import org.springframework.jdbc.UncategorizedSQLException;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.NoTransactionException;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Takes the place of a fenced transaction inside a transaction that a test has declared as rolled back. */
+final class TestSavepoint {
+    private static final ThreadLocal<Boolean> IS_OPEN = ThreadLocal.withInitial(() -> false);
+
+    private TestSavepoint() {}
+
+    /** Whether the transaction is the test's, and the call would be outside any transaction in production. */
+    static boolean isAllowed(DataSource dataSource) {
+        return new SpringTransactionProbe().isOfTest()
+                && TransactionSynchronizationManager.hasResource(dataSource)
+                && !IS_OPEN.get()
+                && !isInTransactionalMethod();
+    }
+
+    private static boolean isInTransactionalMethod() {
+        try {
+            TransactionAspectSupport.currentTransactionStatus();
+            return true;
+        } catch (NoTransactionException e) {
+            return false;
+        }
+    }
+
+    static <T extends @Nullable Object> T around(DataSource dataSource, Supplier<T> block) {
+        Connection connection = DataSourceUtils.getConnection(dataSource);
+        IS_OPEN.set(true);
+        try {
+            Savepoint savepoint = connection.setSavepoint();
+            T result;
+            try {
+                result = block.get();
+            } catch (Throwable e) {
+                try {
+                    connection.rollback(savepoint);
+                } catch (SQLException failure) {
+                    e.addSuppressed(failure);
+                }
+                throw e;
+            }
+            connection.releaseSavepoint(savepoint);
+            return result;
+        } catch (SQLException e) {
+            throw new UncategorizedSQLException("savepoint", null, e);
+        } finally {
+            IS_OPEN.remove();
+            DataSourceUtils.releaseConnection(connection, dataSource);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+package org.example.plumeria.spring;
+
+import io.micrometer.tracing.Tracer;
+import java.util.Locale;
+import org.example.plumeria.Listener;
+import org.jspecify.annotations.Nullable;
+
+/** Adds each wait to the caller's trace. It begins no trace, because a candidate for leadership would make many. */
+record TracingListener(Tracer tracer) implements Listener {
+    @Override
+    public void onUse(Listener.Use use) {}
+
+    @Override
+    public @Nullable Span onWait(String name, Kind kind) {
+        if (tracer.currentSpan() == null) {
+            return null;
+        }
+        var span = tracer.nextSpan()
+                .name("plumeria.wait")
+                .tag("plumeria.name", name)
+                .tag("plumeria.kind", kind.name().toLowerCase(Locale.ROOT))
+                .start();
+        return failure -> {
+            if (failure != null) {
+                span.error(failure);
+            }
+            span.end();
+        };
+    }
+}

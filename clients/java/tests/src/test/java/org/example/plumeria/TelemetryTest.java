@@ -1,0 +1,73 @@
+package org.example.plumeria;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.micrometer.prometheusmetrics.PrometheusConfig;
+import io.micrometer.prometheusmetrics.PrometheusMeterRegistry;
+import io.micrometer.tracing.test.simple.SimpleSpan;
+import io.micrometer.tracing.test.simple.SimpleTracer;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.extension.RegisterExtension;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+
+/** Micrometer in the starter. */
+@ExtendWith(LongTimeouts.class)
+class TelemetryTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    @EnableAutoConfiguration
+    static class Application {}
+
+    @Test
+    void aWaitReachesTheMetricsTheTraceAndTheListenerOfTheApplication() throws Exception {
+        var registry = new PrometheusMeterRegistry(PrometheusConfig.DEFAULT);
+        var tracer = new SimpleTracer();
+        var uses = new AtomicInteger();
+        Listener own = use -> uses.incrementAndGet();
+        SimpleSpan request = tracer.nextSpan().start();
+        try (var application = new SpringApplicationBuilder(Application.class)
+                .properties("plumeria.metric-prefixes=or,orders/")
+                .initializers(context -> Map.of("registry", registry, "tracer", tracer, "own", own)
+                        .forEach(context.getBeanFactory()::registerSingleton))
+                .run()) {
+            Plumeria client = application.getBean(Plumeria.class);
+            try (Guard guard = client.acquire("orders/42");
+                    var scope = tracer.withSpan(request)) {
+                assertThrows(InUseException.class, () -> client.acquire("orders/42", Duration.ofMillis(20)));
+            }
+            client.semaphore("encode", 1).acquire().close();
+        }
+        assertEquals(3, uses.get());
+
+        String metrics = registry.scrape();
+        for (String line : List.of(
+                "wait_duration_seconds_count{kind='lock',outcome='timeout',prefix='orders/'} 1",
+                "wait_duration_seconds_bucket{kind='lock',outcome='timeout',prefix='orders/',le='0.01'} 0",
+                "wait_duration_seconds_count{kind='permit',outcome='granted',prefix='other'} 1",
+                "hold_duration_seconds_bucket{kind='lock',outcome='released',prefix='orders/',le='300.0'} 1",
+                "state_changes_total{change='connected'} 1")) {
+            String sample = line.replace('\'', '"').replaceAll("(kind|outcome|prefix|change)=", "plumeria_$0");
+            assertTrue(metrics.contains("plumeria_client_" + sample), sample + " in " + metrics);
+        }
+        assertFalse(metrics.contains("orders/42"), metrics);
+
+        assertEquals(2, tracer.getSpans().size());
+        SimpleSpan wait = tracer.lastSpan();
+        assertEquals("plumeria.wait", wait.getName());
+        assertEquals(request.getSpanId(), wait.getParentId());
+        assertEquals(Map.of("plumeria.name", "orders/42", "plumeria.kind", "lock"), wait.getTags());
+        assertInstanceOf(InUseException.class, wait.getError());
+    }
+}
