@@ -89,7 +89,8 @@ class ListenerTest {
             client.semaphore("s", 1).use(permit -> {});
             client.cancelTicket(client.acquire("t").transfer(DEADLINE));
             ThreadLock view = client.lock("v");
-            assertTrue(view.tryLock() && view.tryLock());
+            assertTrue(view.tryLock());
+            assertTrue(view.tryLock());
             view.unlock();
             view.unlock();
             Support.lossOf(client.request("m").maxHold(Duration.ofMillis(1)).acquire());
