@@ -275,6 +275,10 @@ func (h *hold) retire() {
 	h.entry = nil
 	if h.expiry != nil {
 		h.expiry.Stop()
+		// A program that relies on the maximum hold may never release.
+		if h.observation != nil {
+			h.reportEnd()
+		}
 	}
 	if h.permit != nil {
 		h.permit.abandon()

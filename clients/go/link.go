@@ -70,7 +70,7 @@ func (s *session) stayConnected(k *link) {
 			return
 		}
 		s.client.warn("plumeria: session %d leaves %s: %v", s.id, conn.Endpoint, conn.Err())
-		s.client.onChange(ChangeDisconnected)
+		s.onLinkChange(ChangeDisconnected)
 		// The pause also grows if servers accept the session and then fail at once.
 		if failures++; k.hasServed {
 			failures = 0
@@ -88,7 +88,7 @@ func (s *session) stayConnected(k *link) {
 			return
 		}
 		s.client.warn("plumeria: session %d is connected again, at %s", s.id, conn.Endpoint)
-		s.client.onChange(ChangeConnected)
+		s.onLinkChange(ChangeConnected)
 		k = s.attach(conn)
 	}
 }

@@ -118,6 +118,15 @@ func (c *Client) onChange(change Change) {
 	}
 }
 
+// onLinkChange reports nothing after the end of the session. It takes the mutex.
+func (s *session) onLinkChange(change Change) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ended == nil {
+		s.client.onChange(change)
+	}
+}
+
 // onUse needs a listener.
 func (c *Client) onUse(use Use) {
 	c.emit(func() {

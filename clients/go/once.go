@@ -137,7 +137,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	hasResult := false
 	defer func() {
-		if !once.Ran {
+		if !once.Ran && !errors.Is(err, ErrLost) {
 			guard.reportUnstartedJob(err)
 		}
 		if loss := guard.Release(); once.Ran && !hasResult && (loss == nil || err != loss) {

@@ -52,6 +52,6 @@ export interface FakeLock extends Lock {
  * Declares that the test rolls back each transaction that it opens on `db`, and returns `db`. In such a transaction,
  * `fenced` uses a savepoint and commits nothing. The declaration ends when the connection returns to its pool.
  *
- * @param db A transaction of Knex, or one connection of pg, mysql2 or better-sqlite3.
+ * @param db A transaction of Knex, or one connection of pg, mysql2/promise or better-sqlite3.
  */
 export function rolledBack<T extends object>(db: T): T;

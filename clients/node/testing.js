@@ -108,8 +108,8 @@ async function startCluster(options = {}) {
 
 /** @type {typeof import('./testing.js').rolledBack} */
 const rolledBack = (/** @type {any} */ db) => {
-  const isOne = db?.isTransaction || db?.escapeLiteral || db?.unprepare || typeof db?.inTransaction === 'boolean';
-  check('the argument', db, ['a transaction of Knex, or one connection of pg, mysql2 or better-sqlite3', () => Boolean(isOne)]);
+  const isOne = db?.isTransaction || db?.escapeLiteral || (db?.unprepare && !db.promise) || typeof db?.inTransaction === 'boolean';
+  check('the argument', db, ['a transaction of Knex, or one connection of pg, mysql2/promise or better-sqlite3', () => Boolean(isOne)]);
   // sql.js can belong to a separate copy of this package. A pool of pg replaces `release` for each borrower.
   db[Symbol.for('plumeria.rolledBack')] = db.release;
   return db;

@@ -15,7 +15,8 @@ import (
 // Fenced on that database runs in a savepoint: the fence checks the token, an error undoes the block, and nothing
 // is committed. A block that begins during another one is refused with [plumeria.ErrUnsafeTransaction].
 // In PostgreSQL, [plumeria.Config.Strict] does not examine these blocks. In MySQL, create all tables before the
-// call, because DDL statements commit.
+// call, because DDL statements commit. The block gets the test's own transaction, so its commit or rollback ends that.
+// So does a failed [plumeria.Guard.Fence].
 func RolledBack[Tx any](t testing.TB, database plumeria.Database[Tx]) (plumeria.Database[Tx], Tx) {
 	t.Helper()
 	handle, outer, err := database.Begin(context.Background())

@@ -60,9 +60,9 @@ const prisma = (db) => ({
 const typeorm = (db) => ({
   dialect: dialectOf(db.options.type),
   transaction(body, { isolationLevel }) {
-    const outside = enclosing.getStore();
-    const work = (/** @type {any} */ manager) => body(manager).finally(() => refuseStatements(manager.queryRunner, outside));
-    return isolationLevel ? db.transaction(isolationLevel.toUpperCase(), work) : db.transaction(work);
+    const own = [...(enclosing.getStore() ?? [])];
+    const work = (/** @type {any} */ manager) => body(manager).finally(() => refuseStatements(manager.queryRunner, own));
+    return enclosing.run(own, () => (isolationLevel ? db.transaction(isolationLevel.toUpperCase(), work) : db.transaction(work)));
   },
   run: (manager, statement, values) => manager.query(statement, values),
 });
@@ -70,11 +70,11 @@ const typeorm = (db) => ({
 /**
  * TypeORM would run a statement that the program has not awaited after the commit.
  * @param {any} runner
- * @param {unknown} outside The context of TypeORM's own statements and those of its subscribers.
+ * @param {unknown} own The context of TypeORM's own statements and those of its subscribers.
  */
-function refuseStatements(runner, outside) {
+function refuseStatements(runner, own) {
   const query = runner.query.bind(runner);
-  runner.query = (/** @type {unknown[]} */ ...all) => (enclosing.getStore() === outside ? query(...all) : Promise.reject(unsafe('late')));
+  runner.query = (/** @type {unknown[]} */ ...all) => (enclosing.getStore() === own ? query(...all) : Promise.reject(unsafe('late')));
 }
 
 /** @type {(db: any) => Adapter} */

@@ -1,6 +1,7 @@
 // Tests that the lines of the scenarios cannot express. They need an empty PostgreSQL database.
 
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import Database from 'better-sqlite3';
@@ -278,10 +279,11 @@ test('TypeORM runs no statement that the block has not awaited outside the trans
   source.subscribers.push({ beforeTransactionCommit: audit, afterTransactionCommit: audit });
   /** @type {Promise<never> | undefined} */
   let forgotten;
+  const elsewhere = AsyncLocalStorage.snapshot();
   await fenced(source, await locks.acquire(t.name), (tx) => {
-    forgotten = (async () => {
+    forgotten = elsewhere(async () => {
       for (;;) assert((await tx.query('SELECT txid_current_if_assigned() AS id FROM orders'))[0].id);
-    })();
+    });
     forgotten.catch(nothing);
   });
   await assert.rejects(forgotten ?? assert.fail(), /await each statement/);

@@ -16,7 +16,7 @@ from plumeria._async_locks import (
     finish,
     task_of_block,
 )
-from plumeria._decorators import AsyncLockDecorator
+from plumeria._decorators import AsyncLockDecorator, by_name
 from plumeria._functions import has_run
 from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
@@ -93,7 +93,7 @@ class AsyncClient(BaseClient):
             check_terms(terms)
             if callable(name):
                 return AsyncLockDecorator(
-                    name, lambda it: AsyncLock(self._session, it, shared, terms)
+                    name, by_name(AsyncLock, self._session, shared, terms)
                 )
             raise
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, overload
 
 from plumeria._background import has_other_threads
-from plumeria._decorators import LockDecorator
+from plumeria._decorators import LockDecorator, by_name
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
 from plumeria._locks import Claim, Lock, LockSet, RLock, TicketLock
@@ -109,9 +109,7 @@ class Client(BaseClient):
         except TypeError:
             check_terms(terms)
             if callable(name):
-                return LockDecorator(
-                    name, lambda it: Lock(self._session, it, shared, terms)
-                )
+                return LockDecorator(name, by_name(Lock, self._session, shared, terms))
             raise
 
     @overload
@@ -155,9 +153,7 @@ class Client(BaseClient):
         except TypeError:
             check_terms(terms)
             if callable(name):
-                return LockDecorator(
-                    name, lambda it: RLock(self._session, it, shared, terms)
-                )
+                return LockDecorator(name, by_name(RLock, self._session, shared, terms))
             raise
 
     def lock_all(

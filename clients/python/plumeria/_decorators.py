@@ -58,6 +58,13 @@ class AsyncLockDecorator:
         return locked
 
 
+def by_name(
+    kind: Callable[..., R], session: object, shared: bool, terms: object
+) -> Callable[[str], R]:
+    """A closure in `Client.lock` itself would slow down each of its calls."""
+    return lambda name: kind(session, name, shared, terms)
+
+
 def _name_of(
     name: Callable[..., str],
     function: Callable[..., object],
