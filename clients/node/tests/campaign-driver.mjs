@@ -28,7 +28,7 @@ let losses = 0;
 const heard = [];
 let events = 0;
 
-/** @type {import('plumeria').Listener} */
+/** @param {import('plumeria').UseEvent | import('plumeria').StateEvent} event */
 function listener(event) {
   const isFaulty = settings.listener === 'faulty';
   if (isFaulty && events++ === 0) throw new Error('a faulty listener');

@@ -66,6 +66,6 @@ test('a fake lock is valid until the test loses it', async () => {
   lock.lose();
   await lock.lost();
   assert(!lock.valid && lock.signal.aborted && lock.validFor === 0);
-  await assert.rejects(lock.confirm(), LockLostError);
+  await assert.rejects(lock.publish('late'), LockLostError);
   assert.throws(() => lock.release(), LockLostError);
 });

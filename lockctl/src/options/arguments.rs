@@ -100,6 +100,7 @@ pub(crate) struct TlsOptions {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "the program has one value of this type")]
 pub(crate) enum Action {
     /// Run a command under locks, under a semaphore, or once per period
     #[command(after_help = super::run_help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
