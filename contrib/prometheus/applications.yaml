@@ -14,4 +14,4 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/guides/observing.md#dashboard-and-alert
           summary: "{{ $labels.job }} has lost a lock ({{ $labels.plumeria_prefix }})."
-          description: The work under the lock may be incomplete. The application's log has the cause.
+          description: The work under the lock may be incomplete. The error that the application has got names the cause.

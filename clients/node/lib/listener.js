@@ -3,6 +3,7 @@
 
 const { performance } = require('node:perf_hooks');
 const { clearTimeout, setTimeout } = require('node:timers');
+const { setImmediate: nextTurn } = require('node:timers/promises');
 const { inspect } = require('node:util');
 const { wait } = require('./waiting.js');
 
@@ -41,6 +42,8 @@ class Delivery {
   async #follow(client) {
     for (let events; (events = await wait(() => client.nextObserved(), undefined, false)); ) {
       for (const event of events) await this.#shielded(() => this.#listener(event));
+      // A listener that causes events would otherwise starve timers and I/O.
+      await nextTurn();
     }
   }
 

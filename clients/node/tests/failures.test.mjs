@@ -149,3 +149,11 @@ test('a generator function as a callback causes a warning', async ({ program }) 
   `).finish();
   assert.deepEqual(lines, ['the callback', 'the job']);
 });
+
+test('a listener that takes locks does not freeze the close', async ({ program }) => {
+  const text = `const locks = await connect({ listener: () => locks.request(NAME + '/audit', () => {}).catch(() => {}) });
+    await locks.request(NAME, () => {});
+    await locks.close();
+    console.log('closed');`;
+  assert.deepEqual(await program(text).finish(), ['closed']);
+});

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Literal
 
 from plumeria._background import Consumer
+from plumeria._functions import has_run
 
 if TYPE_CHECKING:
     from plumeria._native import Client, Row
@@ -66,6 +67,8 @@ class Delivery:
     def __init__(self, listener: Listener) -> None:
         if inspect.iscoroutinefunction(listener):
             raise TypeError("the listener runs on a thread, so it must not be async")
+        if isinstance(listener, type):
+            raise TypeError(f"pass an instance as the listener: {listener.__name__}()")
         self._listener = listener
         self._next_report = -math.inf
         self.consumer = Consumer("listener")
@@ -80,7 +83,8 @@ class Delivery:
     def _deliver(self, rows: list[Row]) -> None:
         for use, word in rows:
             try:
-                self._listener(UseEvent(*use, word) if use else StateEvent(word))
+                event = UseEvent(*use, word) if use else StateEvent(word)
+                has_run(self._listener, self._listener(event))
             except BaseException:
                 # Even SystemExit must not end this thread.
                 self._report()

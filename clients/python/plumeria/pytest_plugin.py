@@ -67,8 +67,8 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
 
 
 @pytest.fixture(autouse=True)
-def _plumeria_marker(request: pytest.FixtureRequest) -> None:
-    """Refuses a marker that the shared cluster would ignore."""
+def _plumeria_sharing(request: pytest.FixtureRequest) -> None:
+    """Refuses a marker that a shared cluster would ignore, and restarts its members."""
     scope = _scope("", request.config)
     shared = {"class": pytest.Class, "module": pytest.Module, "package": pytest.Package}
     marked = next(request.node.iter_markers_with_node("plumeria"), None)
@@ -76,3 +76,7 @@ def _plumeria_marker(request: pytest.FixtureRequest) -> None:
         owner = request.node.getparent(shared.get(scope, pytest.Session))
         if owner and marked[0] not in owner.listchain():
             pytest.fail(f"the {scope} shares the cluster, so a test cannot mark it")
+    if scope != "function" and "plumeria_cluster" in request.fixturenames:
+        cluster: Cluster = request.getfixturevalue("plumeria_cluster")
+        for number in sorted(cluster._stopped_members):
+            cluster.start_member(number)

@@ -116,14 +116,16 @@ def test_a_fixture_of_a_module_can_use_a_shared_cluster(tmp_path):
 def held(plumeria_cluster):
     with plumeria.Client() as client, client.lock("a") as held:
         yield held
-def test_one(held, plumeria_client):
+def test_one(held, plumeria_client, plumeria_cluster):
     assert plumeria_client.inspect("a").holders
+    plumeria_cluster.stop_member(1)
 test_two = test_one
 @pytest.mark.plumeria(members=3)
 def test_three(): pass
+def test_four(plumeria_cluster): pass
 """
     output = run_pytest(tmp_path, text, "-o", "plumeria_scope=module")
-    assert "2 passed, 1 error" in output and "cannot mark it" in output, output
+    assert "3 passed, 1 error" in output and "cannot mark it" in output, output
 
 
 def test_a_decorator_from_the_import_reaches_no_other_cluster(tmp_path):
