@@ -1,6 +1,7 @@
 package checks;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import checks.Bank.Account;
@@ -18,6 +19,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.annotation.Transactional;
 
 /** Fenced JPA in a test that Spring rolls back. */
@@ -51,6 +53,22 @@ class RolledBackTest {
                     throw new InUseException("other");
                 }));
         assertEquals(1, entities.find(Account.class, 0).balance);
+    }
+
+    @Test
+    void aCaughtFailureOfAServiceRollsTheBlockBack(@Autowired Bank.Service service) {
+        Runnable failure = () -> {
+            throw new InUseException("other");
+        };
+        assertThrows(
+                UnexpectedRollbackException.class,
+                () -> fenced.run(guard, () -> {
+                    entities.persist(new Account());
+                    entities.flush();
+                    assertThrows(InUseException.class, () -> service.inTransaction(failure));
+                }));
+        assertNull(entities.find(Account.class, 0));
+        fenced.run(guard, () -> service.inTransaction(() -> {}));
     }
 
     @Test

@@ -318,8 +318,10 @@ public final class Plumeria implements AutoCloseable {
         });
     }
 
-    private @Nullable Guard useCached(String name) throws InterruptedException {
-        Threads.checkInterrupt();
+    private @Nullable Guard useCached(String name) {
+        if (Thread.currentThread().isInterrupted()) {
+            return null; // The request throws, and reports the call to the listener.
+        }
         return clerk.cache.use(name, Mode.EXCLUSIVE, clerk.settings.caching(), Use.BARE);
     }
 

@@ -276,8 +276,18 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         return failure;
     }
 
-    T await(@Nullable Duration timeout, Use use) throws InterruptedException {
+    /** Ends the call of an interrupted thread before it asks for anything. */
+    void checkInterrupt() throws InterruptedException {
+        Listener.Kind kind = this.kind;
+        if (clerk.events.isOn && kind != null && Thread.currentThread().isInterrupted()) {
+            Waiter<T> waiter = waiter();
+            clerk.step(() -> new Usage(clerk, waiter.names(), kind).end(Listener.Outcome.CANCELLED));
+        }
         Threads.checkInterrupt();
+    }
+
+    T await(@Nullable Duration timeout, Use use) throws InterruptedException {
+        checkInterrupt();
         T cached = useCached(use);
         if (cached != null) {
             return cached;

@@ -139,7 +139,7 @@ public final class ThreadLock implements Lock {
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
-        Threads.checkInterrupt();
+        checkInterrupt();
         try {
             if (reenters(false)) {
                 return;
@@ -163,12 +163,20 @@ public final class ThreadLock implements Lock {
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
         Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
-        Threads.checkInterrupt();
+        checkInterrupt();
         try {
             return reenters(true) || keep(request.await(timeout, Use.BLOCK), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
+    }
+
+    /** A re-entry is no use, so it has no event. */
+    private void checkInterrupt() throws InterruptedException {
+        if (Thread.currentThread().isInterrupted() && !isHeldByCurrentThread()) {
+            request.checkInterrupt();
+        }
+        Threads.checkInterrupt();
     }
 
     /**

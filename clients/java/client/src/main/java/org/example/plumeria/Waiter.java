@@ -198,6 +198,7 @@ abstract class Waiter<T extends Hold> {
                 if (clerk.waiters.contains(this)) {
                     fail(new CancellationException());
                 } else if (result.isDone() && result.failure() == null) {
+                    report(Listener.Outcome.CANCELLED);
                     result.get().release(false);
                 }
                 return true;

@@ -12,9 +12,11 @@ import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.stream.Stream;
 import org.example.plumeria.junit.FakeGuards;
+import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.junit.RolledBackTransaction;
 import org.example.plumeria.spring.FencedTransactions;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
@@ -22,10 +24,14 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Fake guards and rolled-back tests, without a server. It uses the same databases as {@link FenceTest}. */
+/** Fake guards and rolled-back tests. It uses the same databases as {@link FenceTest}. */
 class FakesTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster().strict();
+
     @TempDir
     static Path dir;
 
@@ -65,7 +71,7 @@ class FakesTest {
 
     @ParameterizedTest
     @MethodSource("databases")
-    void aDeclaredTransactionRunsFencedBlocksInSavepoints(String url) throws Exception {
+    void aDeclaredTransactionRunsFencedBlocksInSavepoints(String url, Plumeria strict) throws Exception {
         var source = new DriverManagerDataSource(url);
         var jdbc = new JdbcTemplate(source);
         var manager = new JdbcTransactionManager(source);
@@ -76,6 +82,7 @@ class FakesTest {
         }
         jdbc.execute("CREATE TABLE rolled_back (n INTEGER)");
         Guard guard = FakeGuards.guard("rolled-back", 7);
+        Guard real = strict.acquire("rolled-back/strict");
         Runnable insert = () -> jdbc.update("INSERT INTO rolled_back VALUES (1)");
         String count = "SELECT COUNT(*) FROM rolled_back";
 
@@ -92,7 +99,21 @@ class FakesTest {
                     }));
             assertThrows(RuntimeException.class, () -> fenced.run(guard, () -> jdbc.execute("SELECT * FROM missing")));
             assertThrows(FenceException.class, () -> fenced.run(FakeGuards.guard("rolled-back", 6), insert));
-            assertEquals(2, jdbc.queryForObject(count, Integer.class));
+            for (int round = 0; round < 2; round++) {
+                assertThrows(
+                        UnexpectedRollbackException.class,
+                        () -> fenced.run(guard, () -> {
+                            insert.run();
+                            assertThrows(
+                                    InUseException.class,
+                                    () -> test.executeWithoutResult(joined -> {
+                                        throw new InUseException("other");
+                                    }));
+                        }));
+                assertFalse(status.isRollbackOnly());
+            }
+            // A strict client accepts a block that uses only a table that the test has used before.
+            assertEquals(2, fenced.call(real, () -> jdbc.queryForObject(count, Integer.class)));
             status.setRollbackOnly();
         });
         assertThrows(IllegalStateException.class, RolledBackTransaction::declare);

@@ -117,6 +117,17 @@ class ListenerTest {
     }
 
     @Test
+    void theCallOfAnInterruptedThreadIsCancelled() throws Exception {
+        try (Plumeria client = recorded.connect()) {
+            Thread.currentThread().interrupt();
+            assertThrows(InterruptedException.class, () -> client.acquire("a"));
+            Thread.currentThread().interrupt();
+            assertThrows(InterruptedException.class, client.lock("v")::lockInterruptibly);
+        }
+        assertUses("LOCK a CANCELLED", "LOCK v CANCELLED");
+    }
+
+    @Test
     void aRunThatIsActiveOrDoneIsSkipped() throws Exception {
         try (Plumeria client = recorded.connect()) {
             Job job = client.job("j", Instant.now(), Instant.now().plusSeconds(3600));

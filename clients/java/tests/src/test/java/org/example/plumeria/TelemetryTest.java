@@ -18,8 +18,11 @@ import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.annotation.Bean;
 
 /** Micrometer in the starter. */
 @ExtendWith(LongTimeouts.class)
@@ -29,6 +32,42 @@ class TelemetryTest {
 
     @EnableAutoConfiguration
     static class Application {}
+
+    /** Each bean needs the client, and one uses it during the start. */
+    static class Dependents {
+        final AtomicInteger uses = new AtomicInteger();
+
+        @Bean
+        Listener own(Plumeria client) throws InterruptedException {
+            client.acquire("early").close();
+            return use -> uses.incrementAndGet();
+        }
+
+        @Bean
+        PrometheusMeterRegistry registry(Plumeria client) {
+            return new PrometheusMeterRegistry(PrometheusConfig.DEFAULT);
+        }
+
+        @Bean
+        SimpleTracer tracer(Plumeria client) {
+            return new SimpleTracer();
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void observersCanDependOnTheClientAndGetItsFirstEvents(boolean isLazy) throws Exception {
+        try (var application = new SpringApplicationBuilder(Application.class, Dependents.class)
+                .lazyInitialization(isLazy)
+                .run()) {
+            var registry = application.getBean(PrometheusMeterRegistry.class);
+            AtomicInteger uses = application.getBean(Dependents.class).uses;
+            application.getBean(Plumeria.class).close();
+            assertEquals(1, uses.get());
+            assertEquals(
+                    1, registry.get("plumeria.client.hold.duration").timer().count());
+        }
+    }
 
     @Test
     void aWaitReachesTheMetricsTheTraceAndTheListenerOfTheApplication() throws Exception {

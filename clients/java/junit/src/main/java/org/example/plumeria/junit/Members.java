@@ -19,12 +19,14 @@ final class Members {
     /** The copy of the program from the class path, which lasts until the JVM exits. */
     private static @Nullable Path unpacked;
 
+    final int count;
     final String endpoints;
     private final Process process;
     private final BufferedReader answers;
     private final Set<Integer> stopped = new HashSet<>();
 
-    private Members(Process process, BufferedReader answers, String endpoints) {
+    private Members(int count, Process process, BufferedReader answers, String endpoints) {
+        this.count = count;
         this.process = process;
         this.answers = answers;
         this.endpoints = endpoints;
@@ -44,7 +46,7 @@ final class Members {
                 if (endpoints == null) {
                     throw new IOException(Files.readString(errors));
                 }
-                return new Members(process, answers, endpoints);
+                return new Members(count, process, answers, endpoints);
             } finally {
                 Files.delete(errors);
             }
@@ -92,8 +94,16 @@ final class Members {
         List.copyOf(stopped).forEach(this::start);
     }
 
-    void end() throws IOException, InterruptedException {
-        process.getOutputStream().close();
+    void endLater() {
+        try {
+            process.getOutputStream().close();
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+    }
+
+    void end() throws InterruptedException {
+        endLater();
         process.waitFor();
     }
 

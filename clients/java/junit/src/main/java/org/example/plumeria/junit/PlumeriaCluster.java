@@ -29,8 +29,8 @@ import org.junit.platform.commons.support.AnnotationSupport;
  * of the type {@link Plumeria} gets a client of its own, which is closed after the test. A new client without endpoints
  * also uses this cluster, and the calls of an earlier one fail.
  *
- * <p>Spring caches its contexts. So the tests of Spring with the same number of members share one cluster, which ends
- * with the JVM. It replaces the application's property {@code plumeria.endpoints}.
+ * <p>In a test of Spring, the first cluster of a class replaces the application's property {@code plumeria.endpoints}.
+ * Classes that share a cached context also share that cluster. A cached context with other endpoints is loaded again.
  *
  * <p>The program {@code lock-server} comes from the system property {@code plumeria.server}, then from the artifact
  * {@code plumeria-server}, then from {@code PATH}.
@@ -41,10 +41,6 @@ public final class PlumeriaCluster
                 AfterEachCallback,
                 AfterAllCallback,
                 ParameterResolver {
-    private static final String SPRING_ENDPOINTS = "plumeria.endpoints";
-    /** The clusters of Spring's tests, by their number of members. */
-    private static final Map<Integer, Members> OF_SPRING = new ConcurrentHashMap<>();
-
     private final int members;
     /** The open clients of parameters, each with the id of its test or class. */
     private final Map<Plumeria, String> clients = new ConcurrentHashMap<>();
@@ -53,10 +49,8 @@ public final class PlumeriaCluster
     private @Nullable Members running;
     /** Number of test classes that use the cluster. A nested class adds one. */
     private int depth;
-    /** Whether a cached context of Spring may use the members. */
-    private boolean isKept;
-    /** Restores the system property for Spring. Null unless this extension has set it. */
-    private @Nullable Runnable restore;
+    /** Null unless Spring's contexts use this cluster. */
+    private @Nullable SpringContexts spring;
 
     /** Describes a cluster of one member. */
     public PlumeriaCluster() {
@@ -142,11 +136,14 @@ public final class PlumeriaCluster
                         .flatMap(extensions -> Arrays.stream(extensions.value()))
                         .anyMatch(type -> type.getName()
                                 .equals("org.springframework.test.context.junit.jupiter.SpringExtension"));
-        if (isSpring && restore == null) {
-            isKept = true;
-            running = running != null ? running : OF_SPRING.computeIfAbsent(members, Members::launch);
-            String before = System.setProperty(SPRING_ENDPOINTS, endpoints());
-            restore = () -> System.getProperties().compute(SPRING_ENDPOINTS, (key, own) -> before);
+        var store = context.getStore(ExtensionContext.Namespace.create(PlumeriaCluster.class));
+        if (spring == null && isSpring && store.get(SpringContexts.class) == null) {
+            spring = new SpringContexts(context.getRequiredTestClass(), running, members);
+            running = spring.cluster;
+        }
+        if (spring != null) {
+            store.put(SpringContexts.class, spring);
+            spring.prepare(context.getRequiredTestClass());
         }
     }
 
@@ -171,16 +168,13 @@ public final class PlumeriaCluster
             return;
         }
         FakeGuards.HOOKS.deactivate(running.endpoints);
-        if (restore != null) {
-            restore.run();
-            restore = null;
-        }
-        if (isKept) {
+        if (spring != null && spring.finish()) {
             running.startStopped();
         } else {
             running.end();
-            running = null;
         }
+        spring = null;
+        running = null;
     }
 
     /** A parameter with {@code Autowired} belongs to Spring. */

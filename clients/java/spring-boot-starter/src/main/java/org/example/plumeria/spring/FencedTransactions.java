@@ -127,12 +127,12 @@ public final class FencedTransactions {
 
     private <T extends @Nullable Object> T attemptInTest(Hold hold, Supplier<T> work) {
         if (jpa == null) {
-            return TestSavepoint.around(dataSource, () -> fence(hold, work));
+            return TestSavepoint.around(manager, dataSource, () -> fence(hold, work));
         }
         jpa.flush();
         Supplier<T> checked = jpa.forgetReads(work, false);
         try {
-            return TestSavepoint.around(dataSource, () -> fence(hold, checked));
+            return TestSavepoint.around(manager, dataSource, () -> fence(hold, checked));
         } finally {
             jpa.clear();
         }

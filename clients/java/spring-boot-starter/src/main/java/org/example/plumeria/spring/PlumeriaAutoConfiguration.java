@@ -9,6 +9,7 @@ import org.example.plumeria.Listener;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.PlumeriaException;
 import org.example.plumeria.State;
+import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -36,15 +37,20 @@ public final class PlumeriaAutoConfiguration {
     Plumeria plumeria(
             PlumeriaProperties properties,
             Environment environment,
-            ObjectProvider<Listener> listeners,
+            ObjectProvider<LateListeners<?>> listeners,
             ObjectProvider<PlumeriaCustomizer> customizers)
             throws InterruptedException {
         Builder builder = Plumeria.builder().name(environment.getProperty("spring.application.name", "spring"));
         properties.applyTo(builder);
         builder.strict(environment.getProperty("plumeria.strict", Boolean.class, false));
-        listeners.orderedStream().forEach(builder::listener);
+        listeners.forEach(late -> late.addTo(builder));
         customizers.orderedStream().forEach(customizer -> customizer.customize(builder));
         return properties.failFast() ? builder.connect() : builder.build();
+    }
+
+    @Bean
+    LateListeners<Listener> plumeriaListeners(ListableBeanFactory beans) {
+        return new LateListeners<>(beans, Listener.class, ObjectProvider::orderedStream);
     }
 
     @Bean

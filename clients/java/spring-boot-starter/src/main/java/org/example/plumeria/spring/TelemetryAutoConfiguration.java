@@ -3,7 +3,8 @@ package org.example.plumeria.spring;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.tracing.Tracer;
 import java.util.List;
-import org.springframework.beans.factory.ObjectProvider;
+import java.util.stream.Stream;
+import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.context.properties.bind.Bindable;
@@ -21,12 +22,15 @@ public final class TelemetryAutoConfiguration {
     @ConditionalOnClass(MeterRegistry.class)
     static class ForMetrics {
         @Bean
-        PlumeriaCustomizer plumeriaMetrics(ObjectProvider<MeterRegistry> registries, Environment environment) {
+        LateListeners<MeterRegistry> plumeriaMetrics(ListableBeanFactory beans, Environment environment) {
             List<String> prefixes = Binder.get(environment)
                     .bind("plumeria.metric-prefixes", Bindable.listOf(String.class))
                     .orElseGet(List::of);
-            return builder ->
-                    registries.ifUnique(registry -> builder.listener(new MetricsListener(registry, prefixes)));
+            return new LateListeners<>(
+                    beans,
+                    MeterRegistry.class,
+                    registries -> Stream.ofNullable(registries.getIfUnique())
+                            .map(registry -> new MetricsListener(registry, prefixes)));
         }
     }
 
@@ -34,8 +38,11 @@ public final class TelemetryAutoConfiguration {
     @ConditionalOnClass(Tracer.class)
     static class ForTracing {
         @Bean
-        PlumeriaCustomizer plumeriaTracing(ObjectProvider<Tracer> tracers) {
-            return builder -> tracers.ifUnique(tracer -> builder.listener(new TracingListener(tracer)));
+        LateListeners<Tracer> plumeriaTracing(ListableBeanFactory beans) {
+            return new LateListeners<>(
+                    beans,
+                    Tracer.class,
+                    tracers -> Stream.ofNullable(tracers.getIfUnique()).map(TracingListener::new));
         }
     }
 }

@@ -7,8 +7,12 @@ import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.UncategorizedSQLException;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.NoTransactionException;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -18,7 +22,10 @@ final class TestSavepoint {
 
     private TestSavepoint() {}
 
-    /** Whether the transaction is the test's, and the call would be outside any transaction in production. */
+    /**
+     * Whether the transaction is the test's, and no fenced block or {@code @Transactional} method encloses the call.
+     * Spring shows neither the propagation of such a method nor a {@code TransactionTemplate} that has joined.
+     */
     static boolean isAllowed(DataSource dataSource) {
         return new SpringTransactionProbe().isOfTest()
                 && TransactionSynchronizationManager.hasResource(dataSource)
@@ -35,7 +42,11 @@ final class TestSavepoint {
         }
     }
 
-    static <T extends @Nullable Object> T around(DataSource dataSource, Supplier<T> block) {
+    static <T extends @Nullable Object> T around(
+            PlatformTransactionManager manager, DataSource dataSource, Supplier<T> block) {
+        // This status only joins the test's transaction, so it needs no commit.
+        TransactionStatus status = manager.getTransaction(null);
+        boolean wasRollbackOnly = status.isRollbackOnly();
         Connection connection = DataSourceUtils.getConnection(dataSource);
         IS_OPEN.set(true);
         try {
@@ -43,11 +54,20 @@ final class TestSavepoint {
             T result;
             try {
                 result = block.get();
+                if (!wasRollbackOnly && status.isRollbackOnly()) {
+                    throw new UnexpectedRollbackException(
+                            "the fenced transaction was rolled back because it has been marked as rollback-only");
+                }
             } catch (Throwable e) {
                 try {
                     connection.rollback(savepoint);
                 } catch (SQLException failure) {
                     e.addSuppressed(failure);
+                }
+                if (!wasRollbackOnly
+                        && TransactionSynchronizationManager.getResource(dataSource)
+                                instanceof ConnectionHolder holder) {
+                    holder.resetRollbackOnly();
                 }
                 throw e;
             }

@@ -1,0 +1,75 @@
+package org.example.plumeria.spring;
+
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Function;
+import java.util.stream.Stream;
+import org.example.plumeria.Builder;
+import org.example.plumeria.Listener;
+import org.jspecify.annotations.Nullable;
+import org.springframework.beans.factory.BeanFactoryUtils;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+
+/**
+ * Makes listeners from the beans of one type after all singletons exist, because those beans can depend on the client.
+ * Earlier events wait in the client's queue.
+ */
+final class LateListeners<T> implements SmartInitializingSingleton, DisposableBean {
+    private final ListableBeanFactory beans;
+    private final Class<T> type;
+    private final Function<ObjectProvider<T>, Stream<? extends Listener>> make;
+    private final CompletableFuture<List<? extends Listener>> listeners = new CompletableFuture<>();
+
+    LateListeners(
+            ListableBeanFactory beans, Class<T> type, Function<ObjectProvider<T>, Stream<? extends Listener>> make) {
+        this.beans = beans;
+        this.type = type;
+        this.make = make;
+    }
+
+    /** Without such a bean the client gets no listener, so its cached uses stay as fast as possible. */
+    void addTo(Builder builder) {
+        int count = BeanFactoryUtils.beanNamesForTypeIncludingAncestors(beans, type, true, false).length;
+        for (int index = 0; index < count; index++) {
+            builder.listener(new Forwarder(listeners.thenApply(at(index))));
+        }
+    }
+
+    private static Function<List<? extends Listener>, Optional<? extends Listener>> at(int index) {
+        return all -> all.stream().skip(index).findFirst();
+    }
+
+    @Override
+    public void afterSingletonsInstantiated() {
+        listeners.complete(make.apply(beans.getBeanProvider(type)).toList());
+    }
+
+    /** Frees the listener's thread if the application fails to start. */
+    @Override
+    public void destroy() {
+        listeners.complete(List.of());
+    }
+
+    private record Forwarder(CompletableFuture<Optional<? extends Listener>> target) implements Listener {
+        @Override
+        public void onUse(Listener.Use use) {
+            target.join().ifPresent(listener -> listener.onUse(use));
+        }
+
+        @Override
+        public void onChange(Change change) {
+            target.join().ifPresent(listener -> listener.onChange(change));
+        }
+
+        @Override
+        public @Nullable Span onWait(String name, Kind kind) {
+            return target.getNow(Optional.empty())
+                    .map(listener -> listener.onWait(name, kind))
+                    .orElse(null);
+        }
+    }
+}
