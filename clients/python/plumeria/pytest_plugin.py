@@ -67,7 +67,7 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
 
 
 @pytest.fixture(autouse=True)
-def _plumeria_sharing(request: pytest.FixtureRequest) -> None:
+def _plumeria_sharing(request: pytest.FixtureRequest) -> Iterator[None]:
     """Refuses a marker that a shared cluster would ignore, and restarts its members."""
     scope = _scope("", request.config)
     shared = {"class": pytest.Class, "module": pytest.Module, "package": pytest.Package}
@@ -76,7 +76,11 @@ def _plumeria_sharing(request: pytest.FixtureRequest) -> None:
         owner = request.node.getparent(shared.get(scope, pytest.Session))
         if owner and marked[0] not in owner.listchain():
             pytest.fail(f"the {scope} shares the cluster, so a test cannot mark it")
-    if scope != "function" and "plumeria_cluster" in request.fixturenames:
-        cluster: Cluster = request.getfixturevalue("plumeria_cluster")
-        for number in sorted(cluster._stopped_members):
-            cluster.start_member(number)
+    if scope == "function" or "plumeria_cluster" not in request.fixturenames:
+        yield
+        return
+    cluster: Cluster = request.getfixturevalue("plumeria_cluster")
+    stopped_before = set(cluster._stopped_members)
+    yield
+    for number in sorted(cluster._stopped_members - stopped_before):
+        cluster.start_member(number)

@@ -99,4 +99,19 @@ class ContextCacheTest {
             }
         }
     }
+
+    @Nested
+    @Order(5)
+    class WithNestedCluster extends WithClient {
+        @Nested
+        @ExtendWith(PlumeriaCluster.class)
+        class Inner {
+            @Test
+            void replacesTheEndpoints(Plumeria client, @Autowired Plumeria own) throws Exception {
+                try (Guard guard = own.acquire("a", Duration.ofSeconds(30))) {
+                    assertTrue(client.tryAcquire("a").isEmpty());
+                }
+            }
+        }
+    }
 }

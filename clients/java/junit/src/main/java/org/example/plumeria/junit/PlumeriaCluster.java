@@ -131,13 +131,8 @@ public final class PlumeriaCluster
     }
 
     private synchronized void offerToSpring(ExtensionContext context) {
-        boolean isSpring =
-                AnnotationSupport.findRepeatableAnnotations(context.getTestClass(), ExtendWith.class).stream()
-                        .flatMap(extensions -> Arrays.stream(extensions.value()))
-                        .anyMatch(type -> type.getName()
-                                .equals("org.springframework.test.context.junit.jupiter.SpringExtension"));
         var store = context.getStore(ExtensionContext.Namespace.create(PlumeriaCluster.class));
-        if (spring == null && isSpring && store.get(SpringContexts.class) == null) {
+        if (spring == null && isSpring(context) && store.get(SpringContexts.class) == null) {
             spring = new SpringContexts(context.getRequiredTestClass(), running, members);
             running = spring.cluster;
         }
@@ -145,6 +140,15 @@ public final class PlumeriaCluster
             store.put(SpringContexts.class, spring);
             spring.prepare(context.getRequiredTestClass());
         }
+    }
+
+    /** A nested class has the extensions of the enclosing ones. */
+    private static boolean isSpring(ExtensionContext context) {
+        return AnnotationSupport.findRepeatableAnnotations(context.getTestClass(), ExtendWith.class).stream()
+                        .flatMap(extensions -> Arrays.stream(extensions.value()))
+                        .anyMatch(type ->
+                                type.getName().equals("org.springframework.test.context.junit.jupiter.SpringExtension"))
+                || context.getParent().filter(PlumeriaCluster::isSpring).isPresent();
     }
 
     /** JUnit closes the values of its store only from version 5.13 on, so the extension closes its clients itself. */

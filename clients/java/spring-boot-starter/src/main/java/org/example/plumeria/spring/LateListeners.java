@@ -1,7 +1,6 @@
 package org.example.plumeria.spring;
 
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.stream.Stream;
@@ -35,12 +34,13 @@ final class LateListeners<T> implements SmartInitializingSingleton, DisposableBe
     void addTo(Builder builder) {
         int count = BeanFactoryUtils.beanNamesForTypeIncludingAncestors(beans, type, true, false).length;
         for (int index = 0; index < count; index++) {
-            builder.listener(new Forwarder(listeners.thenApply(at(index))));
+            builder.listener(new Forwarder(listeners.thenApply(at(index, index == count - 1))));
         }
     }
 
-    private static Function<List<? extends Listener>, Optional<? extends Listener>> at(int index) {
-        return all -> all.stream().skip(index).findFirst();
+    /** The last one also takes the rest, because a bean can be a listener without declaring it. */
+    private static Function<List<? extends Listener>, List<? extends Listener>> at(int index, boolean isLast) {
+        return all -> all.stream().skip(index).limit(isLast ? all.size() : 1).toList();
     }
 
     @Override
@@ -54,20 +54,21 @@ final class LateListeners<T> implements SmartInitializingSingleton, DisposableBe
         listeners.complete(List.of());
     }
 
-    private record Forwarder(CompletableFuture<Optional<? extends Listener>> target) implements Listener {
+    private record Forwarder(CompletableFuture<List<? extends Listener>> target) implements Listener {
         @Override
         public void onUse(Listener.Use use) {
-            target.join().ifPresent(listener -> listener.onUse(use));
+            target.join().forEach(listener -> listener.onUse(use));
         }
 
         @Override
         public void onChange(Change change) {
-            target.join().ifPresent(listener -> listener.onChange(change));
+            target.join().forEach(listener -> listener.onChange(change));
         }
 
         @Override
         public @Nullable Span onWait(String name, Kind kind) {
-            return target.getNow(Optional.empty())
+            return target.getNow(List.of()).stream()
+                    .findFirst()
                     .map(listener -> listener.onWait(name, kind))
                     .orElse(null);
         }
