@@ -41,9 +41,9 @@ class Delivery {
   /** @param {import('./native.js').Client} client */
   async #follow(client) {
     for (let events; (events = await wait(() => client.nextObserved(), undefined, false)); ) {
-      for (const event of events) await this.#shielded(() => this.#listener(event));
-      // A listener that causes events would otherwise starve timers and I/O.
+      // So `connect` returns before the first event, and a listener that causes events starves no timer.
       await nextTurn();
+      for (const event of events) await this.#shielded(() => this.#listener(event));
     }
   }
 
