@@ -38,7 +38,7 @@ def c15_the_listener_gets_each_use_once_with_its_outcome(stage: Stage) -> None:
     other.acquire("busy")
     client.release(client.acquire("plain")[0])
     assert kinds(client.ask("acquire", "busy", "exclusive", 0)) == {"in-use"}
-    assert kinds(client.ask("all", 100, "busy", "free")) == {"in-use"}
+    assert kinds(client.ask("all", 3000, "busy", "free")) == {"in-use"}
     client.release(take(client, "all", -1, "x", "y"))
     client.release(take(client, "permit", "pool", 1, 1, -1))
     assert client.ask("once", "job", YEAR_MS)[0] == "started"

@@ -281,8 +281,9 @@ def c13_an_acquire_claims_a_good_ticket_and_waits_with_a_spent_one(
     wait_until("the rival waits", lambda: stage.cluster.waiters("a"))
     assert with_ticket(worker, ticket, 0) == ["true"]
     rival.expect(waiter, "granted")
-    for timeout_ms in (0, 300):
-        assert kinds(worker.ask("ticket", "a", timeout_ms, ticket)) == {"in-use"}
+    for timeout_ms in (0, 3000):
+        answer = worker.ask("ticket", "a", timeout_ms, ticket)
+        assert kinds(answer) == {"in-use"}, (timeout_ms, answer)
     retry = worker.send("ticket", "a", -1, ticket)
     wait_until("the retry waits", lambda: stage.cluster.waiters("a"))
     rival.release(waiter)

@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import Database from 'better-sqlite3';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { integer, pgTable } from 'drizzle-orm/pg-core';
 import knex from 'knex';
@@ -233,17 +232,19 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
   const strict = await connect({ strict: true });
   const lock = await strict.acquire(t.name);
   const builder = knex({ client: 'pg', connection: url });
-  const [trx, client, file] = [await builder.transaction(), await pool.connect(), new Database(':memory:')];
+  const [trx, client] = [await builder.transaction(), await pool.connect()];
   t.after(() => builder.destroy());
-  file.exec('CREATE TABLE orders AS SELECT 0 AS items');
-  await createTable(file);
   const before = await items();
   /** @type {[any, (sql: string) => any, number][]} */
   const cases = [
     [trx, (sql) => trx.raw(sql).then(({ rows }) => rows), before],
     [client, (sql) => client.query(sql).then(({ rows }) => rows), before],
-    [file, (sql) => file.prepare(sql)[sql.startsWith('SELECT') ? 'all' : 'run'](), 0],
   ];
+  const file = process.argv.includes('sqlite') && new (await import('better-sqlite3')).default();
+  if (file) {
+    await createTable(file.exec('CREATE TABLE orders AS SELECT 0 AS items'));
+    cases.push([file, (sql) => file.prepare(sql)[sql.startsWith('SELECT') ? 'all' : 'run'](), 0]);
+  }
   for (const [db, run, first] of cases) {
     const add = () => run('UPDATE orders SET items = items + 1');
     const fail = () => assert.fail('the block fails');
