@@ -243,7 +243,9 @@ impl Client {
         closed
     }
 
-    /// Acquires a single lock if it is cached and free. Such a use is not observed, so a client with a listener has none.
+    /// Acquires a single lock if it is cached and free.
+    ///
+    /// Returns `None` if the client has a listener, because this path reports no event.
     #[inline]
     pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
         let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.terms.max_hold, plan.terms.grace) else {
