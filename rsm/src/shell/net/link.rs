@@ -48,7 +48,7 @@ const STABLE: Duration = Duration::from_millis(200);
 /// Minimum time between two reports that no process listens.
 const REFUSED_REPORT_MIN: Duration = Duration::from_millis(100);
 const NEW_INCARNATION: &str = "this member starts again as a new incarnation";
-/// The deadline for tarpc. The link's own timeout ends a call earlier.
+/// The deadline for tarpc; see [`far_deadline`].
 const FAR_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// The calls between members.
@@ -380,10 +380,16 @@ impl Link {
     }
 }
 
-async fn deliver(service: MemberServiceClient, envelopes: Vec<Envelope>, timeout: Duration) -> Result<(), Broken> {
+/// The context of each call to a member. The caller needs a timeout of its own. tarpc logs a missed deadline as an
+/// error, and a member that was paused would miss a near deadline together with that timeout.
+pub(crate) fn far_deadline() -> context::Context {
     let mut context = context::current();
     context.deadline = std::time::Instant::now() + FAR_DEADLINE;
-    match tokio::time::timeout(timeout, service.deliver(context, envelopes)).await {
+    context
+}
+
+async fn deliver(service: MemberServiceClient, envelopes: Vec<Envelope>, timeout: Duration) -> Result<(), Broken> {
+    match tokio::time::timeout(timeout, service.deliver(far_deadline(), envelopes)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(RpcError::Send(error))) => {
             tracing::warn!(%error, "dropped messages that do not fit into a frame");

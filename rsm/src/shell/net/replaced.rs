@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tarpc::{client, context};
+use tarpc::client;
 use tokio::sync::watch;
 use wire::{Endpoint, Expected, Hello, Role};
 
-use crate::shell::net::link::{LinkContext, MemberServiceClient};
+use crate::shell::net::link::{LinkContext, MemberServiceClient, far_deadline};
 use crate::{Identity, Incarnation, MemberId, Message, Status, View};
 
 /// First [`wire::REVISION`] with the call `serving_view`.
@@ -61,7 +61,7 @@ async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoi
     }
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
     tokio::select! {
-        view = new.client.serving_view(context::current()) => view.ok()?,
+        view = new.client.serving_view(far_deadline()) => view.ok()?,
         _ = new.dispatch => None,
     }
 }

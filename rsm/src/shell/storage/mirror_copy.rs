@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tarpc::{client, context};
+use tarpc::client;
 use wire::{Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::limits::{CHUNK_MAX_BYTES, MESSAGE_MAX_BYTES, SNAPSHOT_MAX_BYTES};
-use crate::shell::net::link::MemberServiceClient;
+use crate::shell::net::link::{MemberServiceClient, far_deadline};
 use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, Viewstamp};
 
 /// Maximum time to wait for a mirror that cannot be reached. Its process may be starting.
@@ -227,9 +227,7 @@ struct Source {
 
 impl Source {
     async fn ask(&self, request: CopyRequest) -> Result<CopyAnswer, Failure> {
-        let mut context = context::current();
-        context.deadline = Instant::now() + 2 * self.timeout; // The shorter timeout below applies.
-        match tokio::time::timeout(self.timeout, self.client.copy(context, request)).await {
+        match tokio::time::timeout(self.timeout, self.client.copy(far_deadline(), request)).await {
             Ok(Ok(CopyAnswer::Refused(why))) => Err(Failure::Refused(why)),
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(Failure::Broken(error.to_string())),
