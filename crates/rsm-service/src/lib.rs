@@ -55,6 +55,8 @@ mod standby;
 mod status;
 mod telemetry;
 
+#[doc(hidden)]
+pub use crate::calls::{Arrival, Responder, Shortcut, answer_calls_with_shortcut};
 pub use crate::calls::{Call, LargePlace, answer_calls, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 pub use crate::connections::{Clients, connections_max};

@@ -20,6 +20,7 @@ use crate::shell::edge::access::Access;
 use crate::shell::edge::features::enable_in_new_cluster;
 use crate::shell::edge::limits::seats::Seats;
 use crate::shell::edge::limits::usage::Resources;
+use crate::shell::edge::rounds::AllRounds;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::history::History;
 use crate::shell::metrics::{Counters, LockFamilies, count_after_replay};
@@ -149,6 +150,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             seats,
             resources,
             attaches: Semaphore::new(ATTACHES_MAX),
+            rounds: AllRounds::default(),
             handle,
         })
     };

@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -24,10 +25,11 @@ use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
 use tarpc::{ChannelError, RequestName, ServerError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 use wire::Connection;
 
 use self::dispatch::dispatch;
+pub use self::dispatch::{Arrival, Responder};
 use self::draining::Draining;
 use self::span::call_span;
 use crate::{ConnectionCounters, TurnedAway};
@@ -123,13 +125,42 @@ pub async fn answer_calls<In, Out, Answer>(
     Out: Serialize,
     Answer: Future<Output = Result<Out, ServerError>>,
 {
+    let never = |request, _: Arrival<'_, Out>, _: &Span| Shortcut::NotTaken(request);
+    answer_calls_with_shortcut(connection, counters, present, never, answer).await;
+}
+
+/// What a shortcut did with a request.
+pub enum Shortcut<In> {
+    /// It has taken the call's [`Responder`]. The call may first have to wait, and a cancel ends that wait.
+    Taken(Option<BoxFuture<'static, ()>>),
+    /// The request is for `answer`.
+    NotTaken(In),
+}
+
+/// Like [`answer_calls`], but `shortcut` gets each request first, with the span of its call.
+pub async fn answer_calls_with_shortcut<In, Out, Answer>(
+    connection: Connection,
+    counters: &ConnectionCounters,
+    present: watch::Sender<()>,
+    shortcut: impl Fn(In, Arrival<'_, Out>, &Span) -> Shortcut<In>,
+    answer: impl Fn(Context, In, Call) -> Answer,
+) where
+    In: for<'a> Deserialize<'a> + RequestName,
+    Out: Serialize,
+    Answer: Future<Output = Result<Out, ServerError>>,
+{
     let (peer, new_call) = (connection.peer(), call_maker());
-    let start = |request: tarpc::Request<In>| {
-        let (request_id, span, call) = (request.id, call_span(&request), new_call());
+    let start = |request: tarpc::Request<In>, arrival: Arrival<'_, Out>| {
+        let (request_id, span) = (request.id, call_span(&request));
+        let message = match shortcut(request.message, arrival, &span) {
+            Shortcut::Taken(wait) => return wait.map(|wait| wait.map(|()| None).left_future()),
+            Shortcut::NotTaken(message) => message,
+        };
+        let call = new_call();
         let large = call.large.clone();
         // Boxed, because it is large and would be copied several times.
-        let work = Box::pin(answer(request.context, request.message, call));
-        work.instrument(span).map(move |message| (tarpc::Response { request_id, message }, large))
+        let work = Box::pin(answer(request.context, message, call)).instrument(span);
+        Some(work.map(move |message| Some((tarpc::Response { request_id, message }, large))).right_future())
     };
     if let Err(error) = dispatch(transport(connection, present), start).await {
         report(counters, &peer, &error);

@@ -32,7 +32,7 @@ pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
 
 /// The transfers and claims of a submission.
 #[doc(hidden)]
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tickets(BTreeMap<RequestNumber, TicketUse>);
 
 impl Tickets {

@@ -11,18 +11,23 @@ mod next_primary;
 mod owners;
 mod permits;
 mod requests;
+pub(crate) mod rounds;
 mod service;
 mod sessions;
 
 use std::sync::Arc;
 
 use futures::{FutureExt, TryFutureExt};
-use lock_protocol::{About, Extended, LockCallbackClient, LockService, Refusal, SessionId};
+use lock_protocol::{
+    About, Extended, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
+};
 use rsm::Handle;
-use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, answer_calls};
+use rsm_service::{
+    Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, answer_calls_with_shortcut,
+};
 use tarpc::server::Serve;
 use tokio::sync::{Semaphore, watch};
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 use wire::{Connection, Hello, Role};
 
 use crate::core::primary::{RawTime, RetryerEvent, RevokerEvent};
@@ -35,6 +40,7 @@ use crate::shell::edge::limits::seats::{RETURN_TIME, Seat, Seats};
 use crate::shell::edge::limits::shares::ConnectionShare;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::edge::owners::CertificateNames;
+use crate::shell::edge::rounds::{AllRounds, Rounds};
 use crate::shell::edge::service::Service;
 use crate::shell::history::History;
 use crate::shell::mailbox::Mailbox;
@@ -74,10 +80,16 @@ pub(crate) struct Edge {
     pub(crate) resources: Arc<Resources>,
     /// Limits requests to attach sessions to [`ATTACHES_MAX`].
     pub(crate) attaches: Semaphore,
+    pub(crate) rounds: AllRounds,
 }
 
 /// What the calls of one connection share.
 struct Visitor {
+    edge: Arc<Edge>,
+    caller: Caller,
+    /// The names in the client's certificate. `None` without TLS.
+    names: Option<CertificateNames>,
+    rounds: Rounds,
     seat: Seat,
     mailbox: Arc<Mailbox>,
     share: ConnectionShare,
@@ -130,10 +142,21 @@ impl Clients for Edge {
         }
         let (connection, watcher) = (connection.with_read_share(share.reads()), Watcher::new(&self.watches));
         let (present, presence) = watch::channel(());
-        let visitor = Arc::new(Visitor { presence, seat: self.seats.seat(), mailbox: Arc::default(), share, watcher });
+        let (edge, seat, rounds) = (Arc::clone(self), self.seats.seat(), self.rounds.of_this_thread(&self.handle));
+        let mailbox = Arc::default();
+        let visitor = Arc::new(Visitor { edge, caller, names, rounds, presence, seat, mailbox, share, watcher });
+        let shortcut = |request, arrival: Arrival<'_, _>, span: &Span| match request {
+            Extended::Base(LockServiceRequest::Submit { submission }) if visitor.is_ready_for(&submission) => {
+                let (responder, call) = (arrival.responder(), span.clone());
+                Shortcut::Taken(visitor.submit_now(submission, span, |outcomes| {
+                    drop(call);
+                    responder.send(Extended::Base(LockServiceResponse::Submit(outcomes)));
+                }))
+            }
+            request => Shortcut::NotTaken(request),
+        };
         let answer = |context, request, call| {
-            let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
-            let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
+            let service = Service { visitor: Arc::clone(&visitor), call };
             match request {
                 Extended::Base(request) => service.serve().serve(context, request).map_ok(Extended::Base).left_future(),
                 Extended::Added(call) => {
@@ -141,7 +164,7 @@ impl Clients for Edge {
                 }
             }
         };
-        answer_calls(connection, &self.connections, present, answer).await;
+        answer_calls_with_shortcut(connection, &self.connections, present, shortcut, answer).await;
     }
 
     fn refresh(&self, all: bool) {
@@ -229,10 +252,14 @@ impl Edge {
             .map_or(0, |serving| serving.sessions)
     }
 
+    /// Whether a client with these names is known to own the session. Without TLS, each client does.
+    fn is_owner(&self, session: SessionId, names: Option<&CertificateNames>) -> bool {
+        names.is_none() || self.owners.lock().get(&session) == names
+    }
+
     /// Refuses a request for another client's session; see `owners.rs`.
     async fn check_owner(&self, session: SessionId, names: Option<&CertificateNames>) -> Result<(), Refusal> {
-        let Some(names) = names else { return Ok(()) };
-        if self.owners.lock().get(&session) == Some(names) {
+        if self.is_owner(session, names) {
             return Ok(());
         }
         if let Some(refusal) = self.refusal_now() {

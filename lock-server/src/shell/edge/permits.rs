@@ -1,6 +1,6 @@
 //! The handlers for semaphores.
 
-use lock_protocol::{ForceRelease, ForcedGrant, LockName, Outcome, PERMIT_REVISION, Refusal, Request};
+use lock_protocol::{ForceRelease, ForcedGrant, LockName, PERMIT_REVISION, Refusal};
 
 use super::access::Action;
 use super::service::Service;
@@ -10,26 +10,6 @@ use crate::core::primary::answers;
 impl Service {
     pub(super) async fn check_permits(&self) -> Result<(), Refusal> {
         self.check_revision(PERMIT_REVISION, "semaphores and run-once").await
-    }
-
-    /// Denies the requests for permits while a member may not know them. `denied` has an entry for
-    /// each request.
-    pub(super) async fn deny_permits(
-        &self,
-        requests: &[Request],
-        denied: &mut [Option<Outcome>],
-    ) -> Result<(), Refusal> {
-        if !requests.iter().any(|request| request.command.is_for_permit()) {
-            return Ok(());
-        }
-        let reason = match self.check_permits().await {
-            Err(Refusal::Invalid(reason)) => reason,
-            other => return other,
-        };
-        for (_, denied) in requests.iter().zip(denied).filter(|(request, _)| request.command.is_for_permit()) {
-            denied.get_or_insert_with(|| Outcome::Denied { reason: reason.clone() });
-        }
-        Ok(())
     }
 
     pub(super) async fn on_enable_permits(&self, name: &LockName) -> Result<(), Refusal> {

@@ -1,61 +1,119 @@
-//! The handler that turns the requests of a session into ops.
+//! Turns the requests of a session into ops, and adds them to a round.
+//!
+//! A submission joins the next round as soon as it is read. If a check needs an answer of the replica, the call
+//! first waits for that. Then it takes the same path.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use lock_protocol::{
-    Command, Mode, Outcome, Refusal, Request, RequestNumber, Submission, TEAM_REVISION, TRANSFER_REVISION, Ticket,
-    TicketUse,
+    Command, Mode, Outcome, PERMIT_REVISION, Refusal, Request, RequestNumber, Submission, TEAM_REVISION,
+    TRANSFER_REVISION, Ticket, TicketUse,
 };
-use rsm::Handle;
-use tracing::Instrument;
+use tokio::sync::oneshot;
+use tracing::Span;
 
+use super::Visitor;
 use super::limits::shares::Lane;
+use super::rounds::Replies;
 use super::service::Service;
 use crate::core::machine::Op;
 use crate::core::primary::commands::Tickets;
 use crate::core::primary::{answers, commands};
 
-impl Service {
-    pub(super) async fn on_submit(
-        &self,
-        submission: Submission,
-        uses: &[(RequestNumber, TicketUse)],
-    ) -> Result<Vec<Outcome>, Refusal> {
-        let (session, requests) = (submission.session, submission.requests.len());
-        // At debug level, so that it costs one comparison if no collector receives it.
-        let span = tracing::debug_span!("submit", %session, requests, view = self.edge.view());
-        self.edge.counters.answer(self.execute(submission, uses).instrument(span).await)
+/// A wait for room. If it is dropped, its call does not join a round.
+type Wait = BoxFuture<'static, ()>;
+
+/// A submission that has been read.
+struct Arrived {
+    submission: Submission,
+    at: Instant,
+    /// Number of its acquires.
+    acquires: u64,
+    span: Span,
+}
+
+/// What the checks that can wait have found.
+#[derive(Default)]
+struct Checked {
+    tickets: Tickets,
+    /// Why the cluster cannot grant permits yet.
+    permit_denial: Option<String>,
+    /// Why it cannot pass locks yet.
+    ticket_denial: Option<&'static str>,
+}
+
+/// The commands of one call.
+struct Ops {
+    lane: Lane,
+    commands: Vec<Vec<u8>>,
+    /// Whether they free something.
+    frees: bool,
+}
+
+impl Visitor {
+    /// Whether this submission passes [`Service::check`] without a wait or a denial.
+    pub(super) fn is_ready_for(&self, submission: &Submission) -> bool {
+        let (edge, pulse) = (&self.edge, *self.edge.pulse.borrow());
+        pulse.serving.is_some()
+            && commands::bounded(submission).is_ok()
+            && edge.is_owner(submission.session, self.names.as_ref())
+            && (!has_permits(&submission.requests) || edge.uses_revision(PERMIT_REVISION))
+            && (!pulse.is_crowded || edge.uses_revision(TEAM_REVISION))
     }
 
-    async fn execute(
-        &self,
+    /// Submits the requests, for which [`Visitor::is_ready_for`] is true.
+    pub(super) fn submit_now(
+        self: &Arc<Self>,
         submission: Submission,
-        uses: &[(RequestNumber, TicketUse)],
-    ) -> Result<Vec<Outcome>, Refusal> {
-        let (began, edge) = (Instant::now(), &self.edge);
+        call: &Span,
+        respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
+    ) -> Option<Wait> {
+        self.submit_checked(self.on_arrival(submission, call), &Checked::default(), respond)
+    }
+
+    fn on_arrival(&self, submission: Submission, call: &Span) -> Arrived {
+        let (edge, Submission { session, requests, .. }) = (&self.edge, &submission);
         edge.keep_alives.hear();
-        edge.wait_for_primary().await;
-        let acquires = edge.counters.commands(submission.requests.iter().map(|request| &request.command));
-        commands::bounded(&submission)?;
-        let Submission { session, floor, mut requests } = submission;
-        let tickets = Tickets::new(&requests, uses)?;
-        self.check_owner(session).await?;
-        let mut denied = self.caller.restrict(&mut requests);
-        deny_tickets_as_names(&mut requests, &mut denied);
-        self.deny_permits(&requests, &mut denied).await?;
-        if !uses.is_empty() && !edge.uses_revision(TRANSFER_REVISION) {
-            Box::pin(self.deny_tickets(&requests, &tickets, &mut denied)).await?;
-        }
-        if acquires > 0 && edge.pulse.borrow().is_crowded {
-            Box::pin(self.free_entries_of_marks()).await?;
-        }
-        let quota = self.within(self.caller.quota().lock_entries);
+        // At debug level, so that it costs one comparison if no collector receives it.
+        let span =
+            tracing::debug_span!(parent: call, "submit", %session, requests = requests.len(), view = edge.view());
+        let acquires = edge.counters.commands(requests.iter().map(|request| &request.command));
+        Arrived { submission, at: Instant::now(), acquires, span }
+    }
+
+    fn submit_checked(
+        self: &Arc<Self>,
+        Arrived { mut submission, at, acquires, span }: Arrived,
+        checked: &Checked,
+        respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
+    ) -> Option<Wait> {
+        let mut denied = self.caller.restrict(&mut submission.requests);
+        deny_tickets_as_names(&mut submission.requests, &mut denied);
+        checked.deny(&submission.requests, &mut denied);
         // A denied acquire can be the repetition of one that waits since its rule existed.
-        let withdraws = denied.iter().any(Option::is_some) && edge.uses_revision(TEAM_REVISION);
+        let withdraws = denied.iter().any(Option::is_some) && self.edge.uses_revision(TEAM_REVISION);
+        let ops = self.encode(submission, &checked.tickets, &denied, withdraws);
+        let counters = Arc::clone(&self.edge.counters);
+        self.join_round(ops, move |replies| {
+            let merge = if withdraws { after_withdrawals } else { answers::in_place };
+            let outcomes = replies.and_then(answers::outcomes).map(|executed| merge(denied, executed));
+            if let Ok(outcomes) = &outcomes {
+                counters.outcomes(outcomes);
+                counters.acquired(acquires, at.elapsed());
+            }
+            drop(span);
+            respond(counters.answer(outcomes));
+        })
+    }
+
+    fn encode(&self, submission: Submission, tickets: &Tickets, denied: &[Option<Outcome>], withdraws: bool) -> Ops {
+        let Submission { session, floor, requests } = submission;
+        let quota = self.within(self.caller.quota().lock_entries);
         let lane = if requests.iter().all(only_frees) { Lane::Release } else { Lane::Acquire };
-        let has_release = requests.iter().any(releases);
+        let frees = requests.iter().any(releases);
         let command =
             |(request, denied): (Request, &Option<Outcome>)| match (tickets.op(session, floor, &request, quota), quota)
             {
@@ -66,57 +124,90 @@ impl Service {
                 }
                 _ => Some(Op::Request { session, floor, request }.encode()),
             };
-        let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(command).collect();
-        let executed = answers::outcomes(self.with_room(lane, commands, has_release, Handle::submit_all).await?)?;
-        let outcomes =
-            if withdraws { after_withdrawals(denied, executed) } else { answers::in_place(denied, executed) };
-        edge.counters.outcomes(&outcomes);
-        edge.counters.acquired(acquires, began.elapsed());
-        Ok(outcomes)
+        Ops { lane, commands: requests.into_iter().zip(denied).filter_map(command).collect(), frees }
     }
 
-    /// Denies transfers and claims until the operator has given up the way back to an older version (L36).
-    async fn deny_tickets(
+    /// Adds the ops to a round when there is room for them. `then` gets their replies.
+    ///
+    /// A client may exit as soon as its release is written (C2), which can cancel this call. So ops that free
+    /// something wait for room in a task. The backlog of the connection limits these tasks.
+    fn join_round(
+        self: &Arc<Self>,
+        Ops { lane, commands, frees }: Ops,
+        then: impl FnOnce(Result<Replies, Refusal>) + Send + 'static,
+    ) -> Option<Wait> {
+        if let Some(room) = self.share.room_now(lane, &commands) {
+            self.rounds.join(commands, room, |replies| then(Ok(replies)));
+            return None;
+        }
+        let visitor = Arc::clone(self);
+        let wait = async move {
+            match visitor.share.room(lane, &commands).await {
+                Ok(room) => visitor.rounds.join(commands, room, |replies| then(Ok(replies))),
+                Err(refusal) => then(Err(refusal)),
+            }
+        };
+        if frees {
+            drop(tokio::spawn(wait));
+            return None;
+        }
+        Some(wait.boxed())
+    }
+
+    /// The quota, if all members know the ops with quotas.
+    pub(super) fn within(&self, quota: Option<u64>) -> Option<u64> {
+        quota.filter(|_| self.edge.allows_revision(TEAM_REVISION))
+    }
+}
+
+impl Checked {
+    /// `denied` has an entry for each request.
+    fn deny(&self, requests: &[Request], denied: &mut [Option<Outcome>]) {
+        for (request, denied) in requests.iter().zip(denied).filter(|(_, denied)| denied.is_none()) {
+            let of_permit = self.permit_denial.as_deref().filter(|_| request.command.is_for_permit());
+            let reason = of_permit.or(self.ticket_denial.filter(|_| self.tickets.contains(request)));
+            *denied = reason.map(|reason| Outcome::Denied { reason: reason.into() });
+        }
+    }
+}
+
+impl Service {
+    /// Submits the requests after all checks.
+    pub(super) async fn on_submit(
         &self,
-        requests: &[Request],
-        tickets: &Tickets,
-        denied: &mut [Option<Outcome>],
-    ) -> Result<(), Refusal> {
-        // A member that was replaced as primary may not know of the upgrade.
-        self.confirm_primary().await?;
-        if !self.edge.uses_revision(TRANSFER_REVISION) {
-            let reason = "this cluster cannot pass locks yet: install 0.1.4 on all members, and run `lockctl upgrade`";
-            for (_, denied) in requests.iter().zip(denied).filter(|(request, _)| tickets.contains(request)) {
-                denied.get_or_insert_with(|| Outcome::Denied { reason: reason.into() });
+        submission: Submission,
+        uses: &[(RequestNumber, TicketUse)],
+    ) -> Result<Vec<Outcome>, Refusal> {
+        let arrived = self.on_arrival(submission, &Span::current());
+        let checked = self.edge.counters.answer(self.check(&arrived, uses).await)?;
+        let (send, answer) = oneshot::channel();
+        answer_after(self.visitor.submit_checked(arrived, &checked, |outcomes| drop(send.send(outcomes))), answer).await
+    }
+
+    /// The checks that can wait. [`Visitor::is_ready_for`] must know each of them.
+    async fn check(&self, arrived: &Arrived, uses: &[(RequestNumber, TicketUse)]) -> Result<Checked, Refusal> {
+        let (edge, submission) = (&self.edge, &arrived.submission);
+        edge.wait_for_primary().await;
+        commands::bounded(submission)?;
+        let mut checked = Checked { tickets: Tickets::new(&submission.requests, uses)?, ..Checked::default() };
+        self.check_owner(submission.session).await?;
+        if has_permits(&submission.requests) {
+            match self.check_permits().await {
+                Err(Refusal::Invalid(reason)) => checked.permit_denial = Some(reason),
+                other => other?,
             }
         }
-        Ok(())
-    }
-
-    /// Calls `submit` when there is room for the commands, and waits for its reply.
-    ///
-    /// A client may exit as soon as its release is written (C2), which can cancel this call. So a call that
-    /// `frees` something and finds no room waits in a task. The backlog of the connection limits these tasks.
-    async fn with_room<R: Future<Output: Send> + Unpin + Send + 'static>(
-        &self,
-        lane: Lane,
-        commands: Vec<Vec<u8>>,
-        frees: bool,
-        submit: fn(&Handle, Vec<Vec<u8>>) -> R,
-    ) -> Result<R::Output, Refusal> {
-        let room = match frees {
-            true => self.visitor.share.room(lane, &commands).now_or_never(),
-            false => Some(self.visitor.share.room(lane, &commands).await),
-        };
-        if let Some(room) = room {
-            return Ok(room?.until(submit(&self.edge.handle, commands)).await);
+        // Transfers and claims are denied until the operator has given up the way back to an older version (L36).
+        if !uses.is_empty() && !edge.uses_revision(TRANSFER_REVISION) {
+            // A member that was replaced as primary may not know of the upgrade.
+            Box::pin(self.confirm_primary()).await?;
+            let reason = "this cluster cannot pass locks yet: install 0.1.4 on all members, and run `lockctl upgrade`";
+            checked.ticket_denial = (!edge.uses_revision(TRANSFER_REVISION)).then_some(reason);
         }
-        let (visitor, handle) = (Arc::clone(&self.visitor), self.edge.handle.clone());
-        let task = tokio::spawn(async move {
-            let room = visitor.share.room(lane, &commands).await?;
-            Ok(room.until(submit(&handle, commands)).await)
-        });
-        task.await.unwrap_or(Err(Refusal::ViewChanging))
+        if arrived.acquires > 0 && edge.pulse.borrow().is_crowded {
+            Box::pin(self.free_entries_of_marks()).await?;
+        }
+        Ok(checked)
     }
 
     /// In a state of an earlier version, marks take lock entries until they get their own budget.
@@ -127,11 +218,6 @@ impl Service {
         }
     }
 
-    /// The quota, if all members know the ops with quotas.
-    pub(super) fn within(&self, quota: Option<u64>) -> Option<u64> {
-        quota.filter(|_| self.edge.allows_revision(TEAM_REVISION))
-    }
-
     pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
         self.submit_encoded(lane_of(&op), op.encode()).await
     }
@@ -139,10 +225,23 @@ impl Service {
     pub(super) async fn submit_encoded(&self, lane: Lane, command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
-        let commands = vec![commands::within_limit(command)?];
-        let submit = |handle: &Handle, mut commands: Vec<Vec<u8>>| handle.submit(commands.remove(0), false);
-        self.with_room(lane, commands, lane == Lane::Release, submit).await?.map_err(answers::refusal_of)
+        let ops = Ops { lane, commands: vec![commands::within_limit(command)?], frees: lane == Lane::Release };
+        let (send, answer) = oneshot::channel();
+        let mut replies =
+            answer_after(self.visitor.join_round(ops, |replies| drop(send.send(replies))), answer).await?;
+        replies.pop().ok_or(Refusal::Unknown)?.map_err(answers::refusal_of)
     }
+}
+
+async fn answer_after<T>(wait: Option<Wait>, answer: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
+    if let Some(wait) = wait {
+        wait.await;
+    }
+    answer.await.unwrap_or(Err(Refusal::Unknown))
+}
+
+fn has_permits(requests: &[Request]) -> bool {
+    requests.iter().any(|request| request.command.is_for_permit())
 }
 
 /// An acquire of a ticket's text would succeed, but would not get the parked lock.

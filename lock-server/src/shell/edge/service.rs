@@ -5,6 +5,7 @@
 //! are executed anyway. Requests that the access rules or the owner of the session (`owners.rs`)
 //! forbid are refused here, before the log, so all members execute the same ops.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use lock_protocol::history::{HistoryPage, HistoryQuery};
@@ -21,13 +22,12 @@ use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
 use tarpc::context::Context;
 
-use super::owners::CertificateNames;
-use super::{Edge, Visitor};
+use super::Visitor;
 use crate::core::machine::Op;
 use crate::core::primary::answers;
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
-use crate::shell::edge::access::{Action, Caller, check_size};
+use crate::shell::edge::access::{Action, check_size};
 use crate::shell::metrics::Request;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
@@ -38,12 +38,16 @@ const SESSIONS_WITHOUT_RIGHTS: u64 = 16;
 /// The handler of one request.
 #[derive(Clone)]
 pub(super) struct Service {
-    pub(super) edge: Arc<Edge>,
     pub(super) visitor: Arc<Visitor>,
-    pub(super) caller: Caller,
-    /// The names in the client's certificate. `None` without TLS.
-    pub(super) names: Option<CertificateNames>,
     pub(super) call: Call,
+}
+
+impl Deref for Service {
+    type Target = Visitor;
+
+    fn deref(&self) -> &Visitor {
+        &self.visitor
+    }
 }
 
 impl LockService for Service {

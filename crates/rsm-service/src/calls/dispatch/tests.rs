@@ -1,9 +1,8 @@
-use std::sync::Arc;
 use std::time::Duration;
 
 use tarpc::serde_transport::Transport;
 use tokio::io::DuplexStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinHandle, yield_now};
 use wire::Postcard;
 
@@ -12,6 +11,8 @@ use super::*;
 const LONG: Duration = Duration::from_secs(60);
 /// An answer of this size fills the transport and the pipe.
 const LARGE_BYTES: usize = 64 << 10;
+/// A call with this request has no future. The test gets its responder.
+const PASSED_ON: Option<usize> = Some(usize::MAX);
 
 /// A request is the size of its answer. With `None`, the call waits at the gate and has an empty answer.
 type Message = ClientMessage<Option<usize>>;
@@ -21,24 +22,35 @@ struct Client {
     transport: Transport<DuplexStream, Answer, Message, Postcard<Answer, Message>>,
     /// Each call keeps a reference.
     gate: Arc<Semaphore>,
+    responders: mpsc::UnboundedReceiver<Responder<String>>,
     server: JoinHandle<io::Result<()>>,
 }
 
 impl Client {
     fn new() -> Self {
         let ((near, far), gate) = (tokio::io::duplex(32 << 10), Arc::new(Semaphore::new(0)));
-        let weak = Arc::downgrade(&gate);
-        let start = move |request: Request<Option<usize>>| {
+        let (weak, (pass_on, responders)) = (Arc::downgrade(&gate), mpsc::unbounded_channel());
+        let start = move |request: Request<Option<usize>>, arrival: Arrival<'_, String>| {
+            if request.message == PASSED_ON {
+                pass_on.send(arrival.responder()).expect("the client exists");
+                return None;
+            }
             let gate = weak.upgrade().expect("the client exists");
-            async move {
+            Some(async move {
                 if request.message.is_none() {
                     gate.acquire().await.expect("it stays open").forget();
                 }
-                (Response { request_id: request.id, message: Ok("x".repeat(request.message.unwrap_or(0))) }, gate)
-            }
+                let message = Ok("x".repeat(request.message.unwrap_or(0)));
+                Some((Response { request_id: request.id, message }, gate))
+            })
         };
         let server = tokio::spawn(dispatch(Transport::from((far, Postcard::default())), start));
-        Client { transport: Transport::from((near, Postcard::default())), gate, server }
+        Client { transport: Transport::from((near, Postcard::default())), gate, responders, server }
+    }
+
+    async fn call_without_future(&mut self, id: u64, time: Duration) -> Responder<String> {
+        self.call(id, PASSED_ON, time).await;
+        self.responders.recv().await.expect("the call has arrived")
     }
 
     async fn call(&mut self, id: u64, message: Option<usize>, time: Duration) {
@@ -139,5 +151,28 @@ async fn a_client_that_has_closed_its_side_gets_all_answers() {
     assert!(!client.server.is_finished());
     client.gate.add_permits(1);
     assert_eq!(client.answer().await, (1, Some(0)));
+    client.server.await.expect("no panic").expect("a normal end");
+}
+
+#[tokio::test]
+async fn the_late_answer_of_a_cancelled_call_does_not_reach_the_next_call_with_its_id() {
+    let mut client = Client::new();
+    let cancelled = client.call_without_future(1, LONG).await;
+    client.cancel(1).await;
+    let next = client.call_without_future(1, LONG).await;
+    cancelled.send("x".into());
+    next.send("xx".into());
+    client.call(2, Some(3), LONG).await;
+    assert_eq!((client.answer().await, client.answer().await), ((1, Some(2)), (2, Some(3))));
+}
+
+#[tokio::test]
+async fn a_connection_ends_after_the_answers_and_deadlines_of_its_responders() {
+    let mut client = Client::new();
+    let answered = client.call_without_future(1, LONG).await;
+    let _silent = client.call_without_future(2, Duration::from_millis(20)).await;
+    client.transport.close().await.expect("closed");
+    answered.send("x".into());
+    assert_eq!(client.answer().await, (1, Some(1)));
     client.server.await.expect("no panic").expect("a normal end");
 }

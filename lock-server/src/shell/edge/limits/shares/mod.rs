@@ -104,11 +104,14 @@ pub(crate) struct ConnectionShare {
     backlogs: [Semaphore; 3],
 }
 
-/// Room for the ops of one call.
+/// Room for the ops of one call. Keep it until they are answered, even if the call is cancelled.
 #[derive(Debug)]
-pub(crate) struct Room<'a> {
-    all: &'a Shares,
-    permits: [OwnedSemaphorePermit; 3],
+pub(crate) struct Room {
+    all: Arc<Shares>,
+    _permits: [OwnedSemaphorePermit; 3],
+    taken_at: Instant,
+    /// See [`CALM_OPS`].
+    is_calm: bool,
 }
 
 #[derive(Debug)]
@@ -207,21 +210,32 @@ impl ConnectionShare {
         Arc::clone(&self.share.reads)
     }
 
+    /// Takes room for these commands if no window makes them wait.
+    pub(crate) fn room_now(&self, lane: Lane, commands: &[Vec<u8>]) -> Option<Room> {
+        let (ops, lane, now) = (weight(commands), lane as usize, Instant::now());
+        let allowed = self.allowed_ops(now);
+        let permits = [
+            self.windows[lane].take_now(ops, allowed)?,
+            self.share.windows[lane].take_now(ops, allowed)?,
+            self.all.windows[lane].take_now(ops.max(CALL_OPS), u32::MAX)?,
+        ];
+        Some(Room::new(&self.all, permits, now))
+    }
+
     /// Waits for room for these commands.
     ///
     /// # Errors
     /// Too many ops of this connection wait already.
-    pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room<'_>, Refusal> {
-        let ops = commands.iter().map(|command| command.len().div_ceil(OP_BYTES)).sum::<usize>();
-        let (ops, lane) = (ops.min(BACKLOG_OPS as usize) as u32, lane as usize);
+    pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
+        let (ops, lane) = (weight(commands), lane as usize);
         let busy = |_| Refusal::Busy(format!("{BACKLOG_OPS} requests of this connection wait"));
         let _backlog = self.backlogs[lane].try_acquire_many(ops).map_err(busy)?;
         let permits = [
-            self.windows[lane].take(ops, self.allowed_ops()).await,
-            self.share.windows[lane].take(ops, self.allowed_ops()).await,
+            self.windows[lane].take(ops, self.allowed_ops(Instant::now())).await,
+            self.share.windows[lane].take(ops, self.allowed_ops(Instant::now())).await,
             self.all.windows[lane].take(ops.max(CALL_OPS), u32::MAX).await,
         ];
-        Ok(Room { all: &self.all, permits })
+        Ok(Room::new(&self.all, permits, Instant::now()))
     }
 
     /// Whether the identity is near its quota. All its connections together look at most once a second.
@@ -237,13 +251,12 @@ impl ConnectionShare {
 
     /// Waits until the identity may have another query under way.
     pub(crate) async fn query_turn(&self) -> OwnedSemaphorePermit {
-        self.share.queries.take(QUERY_OPS, self.allowed_ops()).await
+        self.share.queries.take(QUERY_OPS, self.allowed_ops(Instant::now())).await
     }
 
     /// Notes that the identity works, and returns the current size of its window.
-    fn allowed_ops(&self) -> u32 {
+    fn allowed_ops(&self, now: Instant) -> u32 {
         let Some(own) = &self.share.identity else { return IDENTITY_OPS };
-        let now = Instant::now();
         let [latest, other] = &mut *self.all.latest.lock();
         match latest {
             Some((identity, time)) if identity == own => *time = now,
@@ -254,6 +267,11 @@ impl ConnectionShare {
             _ => IDENTITY_OPS,
         }
     }
+}
+
+/// The size of these commands in a window, ops.
+fn weight(commands: &[Vec<u8>]) -> u32 {
+    commands.iter().map(|command| command.len().div_ceil(OP_BYTES)).sum::<usize>().min(BACKLOG_OPS as usize) as u32
 }
 
 impl Drop for ConnectionShare {
@@ -278,44 +296,33 @@ impl Window {
         self.size as usize - self.free.available_permits()
     }
 
-    /// Takes room as if the window had at most `allowed` ops. A larger call takes the whole window.
+    /// Counts as if the window had at most `allowed` ops. A larger call takes the whole window.
+    fn permits(&self, ops: u32, allowed: u32) -> u32 {
+        (ops * self.size / allowed.min(self.size)).min(self.size)
+    }
+
+    fn take_now(&self, ops: u32, allowed: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_many_owned(self.permits(ops, allowed)).ok()
+    }
+
     async fn take(&self, ops: u32, allowed: u32) -> OwnedSemaphorePermit {
-        let permits = (ops * self.size / allowed.min(self.size)).min(self.size);
-        // The waiting form may yield although there is room. The last call of a client that has gone
-        // would then not be executed.
-        match Arc::clone(&self.free).try_acquire_many_owned(permits) {
-            Ok(permit) => permit,
-            Err(_) => Arc::clone(&self.free).acquire_many_owned(permits).await.expect("no window is closed"),
+        // The waiting form may yield although there is room.
+        if let Some(permit) = self.take_now(ops, allowed) {
+            return permit;
         }
+        Arc::clone(&self.free).acquire_many_owned(self.permits(ops, allowed)).await.expect("no window is closed")
     }
 }
 
-impl Room<'_> {
-    /// Keeps the room until the reply comes, even if the call is cancelled: its ops stay in the queue.
-    pub(crate) async fn until<R: Future + Unpin + Send + 'static>(self, reply: R) -> R::Output {
-        let is_calm = self.all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
-        let (began, mut submitted) = (Instant::now(), Submitted(None));
-        let (reply, _) = submitted.0.insert((reply, self.permits));
-        let output = reply.await;
-        submitted.0 = None;
-        self.all.note_commit(began.elapsed(), is_calm);
-        output
+impl Room {
+    fn new(all: &Arc<Shares>, permits: [OwnedSemaphorePermit; 3], taken_at: Instant) -> Self {
+        let is_calm = all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
+        Room { all: Arc::clone(all), _permits: permits, taken_at, is_calm }
     }
-}
 
-/// A reply that has not come yet, and its room.
-struct Submitted<R: Future + Send + 'static>(Option<(R, [OwnedSemaphorePermit; 3])>);
-
-impl<R: Future + Send + 'static> Drop for Submitted<R> {
-    fn drop(&mut self) {
-        if let Some((reply, permits)) = self.0.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            drop(runtime.spawn(async move {
-                reply.await;
-                drop(permits);
-            }));
-        }
+    /// Frees the room, because its ops were answered at this time.
+    pub(crate) fn free(self, now: Instant) {
+        self.all.note_commit(now - self.taken_at, self.is_calm);
     }
 }
 

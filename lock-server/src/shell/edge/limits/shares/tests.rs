@@ -1,5 +1,4 @@
 use futures::FutureExt;
-use tokio::sync::oneshot;
 
 use super::*;
 
@@ -12,8 +11,8 @@ fn join(shares: &Arc<Shares>, identity: Option<&str>, connections: usize) -> Vec
 }
 
 /// Takes room for batches until each connection has to wait.
-fn fill(connections: &[ConnectionShare], lane: Lane) -> Vec<Room<'_>> {
-    let rooms = |share| std::iter::from_fn(move || ConnectionShare::room(share, lane, &batch()).now_or_never()?.ok());
+fn fill(connections: &[ConnectionShare], lane: Lane) -> Vec<Room> {
+    let rooms = |share| std::iter::from_fn(move || ConnectionShare::room_now(share, lane, &batch()));
     connections.iter().flat_map(rooms).collect()
 }
 
@@ -60,25 +59,23 @@ fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
     assert!(matches!(call().now_or_never(), Some(Err(Refusal::Busy(_)))));
 }
 
-#[tokio::test]
-async fn a_cancelled_call_keeps_its_room_until_its_ops_are_answered() {
-    let connections = join(&Shares::new(1000), None, 1);
-    let large = vec![vec![0; 64 << 10]; 256];
-    let room = connections[0].room(Lane::Acquire, &large).await.expect("a call of any size gets in");
-    let (answer, reply) = oneshot::channel::<()>();
-    assert!(room.until(reply).now_or_never().is_none());
-    assert!(fill(&connections, Lane::Acquire).is_empty());
-    drop(answer);
-    connections[0].room(Lane::Acquire, &large).await.expect("the room is free");
+#[test]
+fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
+    let (connections, large) = (join(&Shares::new(1000), None, 1), vec![vec![0; 64 << 10]; 256]);
+    let first = connections[0].room_now(Lane::Acquire, &batch());
+    let mut waiting = Box::pin(connections[0].room(Lane::Acquire, &large));
+    assert!(waiting.as_mut().now_or_never().is_none() && fill(&connections, Lane::Acquire).is_empty());
+    drop(first);
+    assert!(matches!(waiting.now_or_never(), Some(Ok(_))));
 }
 
-#[tokio::test]
-async fn the_shared_window_grows_with_the_time_of_a_commit_but_not_with_that_of_a_queue() {
+#[test]
+fn the_shared_window_grows_with_the_time_of_a_commit_but_not_with_that_of_a_queue() {
     let shares = Shares::new(1000);
     let (one, other) = (join(&shares, Some("one"), 1), join(&shares, Some("other"), 1));
     for (ops, grows) in [(256, false), (1, true)] {
-        let room = one[0].room(Lane::Acquire, &batch()[..ops]).await.expect("room");
-        room.until(Box::pin(async { tokio::time::sleep(Duration::from_millis(30)).await })).await;
+        let room = one[0].room_now(Lane::Acquire, &batch()[..ops]).expect("room");
+        room.free(Instant::now() + Duration::from_millis(30));
         assert_eq!(fill(&other, Lane::Acquire).len() >= 4, grows);
     }
 }
