@@ -14,17 +14,18 @@ from pathlib import Path
 from servers import PATIENCE, clean_environment, until
 
 ROOT = Path(__file__).parents[2]
+PAGES = ["guides/fencing.md", "guides/fencing-stores.md", "reference/fences.md"]
 # Lease of a holder that a test pauses until another one has the lock, in seconds.
 SHORT_LEASE = 3
 # Time for which a holder must make no progress to count as blocked, in seconds.
 BLOCKED = 1
 
 
-def block(heading, language="python", number=0):
-    """A block of code below a heading of the guide."""
-    page = (ROOT / "docs/guides/fencing.md").read_text()
+def block(heading, language="python"):
+    """A block of code below a heading of the pages about fencing."""
+    page = "".join((ROOT / "docs" / name).read_text() for name in PAGES)
     section = page[page.index(f"# {heading}\n") :]
-    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)[number]
+    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)[0]
 
 
 @dataclass(frozen=True)

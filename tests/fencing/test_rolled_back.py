@@ -2,13 +2,14 @@
 
 import asyncio
 import re
+from typing import Any
 
 import pytest
 from sqlalchemy import NullPool, orm, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import plumeria
-from holders import ROOT
+from holders import ROOT, block
 from plumeria.sql import TokenRegressed, UnsafeTransaction, create_table, fenced
 from plumeria.testing import FakeAsyncHeld, FakeHeld, rolled_back
 from test_helper import engine, on, url
@@ -79,3 +80,10 @@ def test_the_samples_of_the_guide_pass(store):
         deposit(session, FakeHeld("orders/42"))
         assert session.scalar(BALANCE) == 101
     assert store.balance() == 100
+
+
+@on("sqlite")
+def test_the_unit_test_of_the_guide_on_fencing_passes() -> None:
+    names: dict[str, Any] = {}
+    exec(block("Test your transactions"), names)
+    names["test_a_lost_lock_withdraws_nothing"]()

@@ -135,7 +135,7 @@ def test_a_pruned_table_still_refuses_stale_tokens(store: Sql) -> None:
     assert passes(db, Paused(34, "old"), Paused(50, "held"), Paused(60, "new"))
     # A lower floor in a later run must not undo the first one.
     for floor in ("50", "10"):
-        store.run(block("The table", "sql").replace(":floor", floor))
+        store.run(block("Prune the table", "sql").replace(":floor", floor))
     assert store.run("SELECT seen FROM plumeria_fences ORDER BY seen") == [(50,), (60,)]
     for shared in (False, True):
         with (
@@ -154,7 +154,7 @@ def test_the_query_of_the_guide_ends_only_a_holder_that_pauses_in_copy(
     create_table(store.admin)
     paused, waiting, unrelated = (store.connect() for _ in range(3))
     store.balance(unrelated)
-    query = block("End a paused transaction", "sql", 1)
+    query = block("Paused transactions", "sql")
     with (
         ThreadPoolExecutor() as pool,
         pytest.raises(psycopg.OperationalError),

@@ -29,12 +29,14 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/guides/background-jobs.md", "go", Some(1), "tests/queues/test_guide.py"),
     ("docs/guides/coming-from-redis.md", "python", Some(1), "tests/queues/test_move.py"),
     ("docs/guides/coming-from-redis.md", "js", Some(1), "tests/queues/test_move.py"),
-    ("docs/guides/fencing.md", "python", Some(4), "tests/fencing/recipes.py"),
-    ("docs/guides/fencing.md", "sql", Some(3), "tests/fencing/test_table.py"),
+    ("docs/guides/fencing.md", "python", Some(3), "tests/fencing/recipes.py"),
+    ("docs/guides/fencing.md", "sql", Some(1), "tests/fencing/test_recipes.py"),
+    ("docs/guides/fencing-stores.md", "python", Some(2), "tests/fencing/recipes.py"),
     ("docs/guides/observing.md", "python", Some(1), "clients/python/tests/test_listener.py"),
     ("docs/guides/outages.md", "python", Some(1), "clients/python/tests/test_guide.py"),
     ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),
     ("docs/guides/testing.md", "python", Some(2), "tests/fencing/test_rolled_back.py"),
+    ("docs/reference/fences.md", "sql", Some(2), "tests/fencing/test_table.py"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
 

@@ -11,9 +11,9 @@ CLIENT = "client = plumeria.Client()\n"
 
 
 def test_the_first_samples_take_a_lock_and_try_it(script):
-    text = "ship, order = print, 42\n" + example(GUIDE, "import plumeria")
-    shipped, token = script(text + example(GUIDE, "blocking=False")).finish()
-    assert shipped == "42" and int(token) > 0
+    text = example(GUIDE, "import plumeria") + example(GUIDE, "blocking=False")
+    held, token = script(text).finish()
+    assert held.startswith("I hold orders/42 with") and int(token) > 0
 
 
 def test_the_fenced_write_records_its_token(script):

@@ -69,7 +69,7 @@ impl Api {
         let (head, body) = request.into_parts();
         let route = routes::find(head.method.as_str(), head.uri.path()).map_err(|missing| match missing {
             NoRoute::Path => {
-                Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/clients/http.md lists all")
+                Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/reference/http.md lists all")
             }
             NoRoute::Method(known) => {
                 let known = known.join(", ");
