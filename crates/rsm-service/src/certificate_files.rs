@@ -1,8 +1,9 @@
-//! The command `certs`: creates a CA and certificates for members and clients, to try mutual TLS.
+//! The command `certs`: creates a CA and certificates for members and clients, for mutual TLS.
 //!
 //! The command creates all its files or none. No file is overwritten, and only the owner can read
 //! the keys. If only one of the CA's two files exists, the command fails and creates no new CA.
-//! Members that trust the old CA would refuse certificates from a new one.
+//! Members that trust the old CA would refuse certificates from a new one. Each certificate is verified
+//! against the CA's certificate before a file is written.
 
 use std::fs;
 use std::io;
@@ -52,7 +53,10 @@ impl Program {
 }
 
 /// Checks the name of a client. A client must not be named like a member.
-fn client_name(text: &str) -> Result<String, String> {
+///
+/// # Errors
+/// What to write instead.
+pub fn client_name(text: &str) -> Result<String, String> {
     if let Some((scheme, rest)) = text.split_once(':') {
         let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
             && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
@@ -81,9 +85,58 @@ fn client_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Name of a holder's files, without their extensions. Only that of a URI contains '_'.
-fn file_stem(holder: &Holder) -> String {
-    holder.stem().replace("://", "_").replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_")
+impl Holder {
+    /// Name of its files, without their extensions. Only that of a URI contains '_'.
+    #[doc(hidden)]
+    pub fn file_stem(&self) -> String {
+        self.stem().replace("://", "_").replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_")
+    }
+}
+
+impl Authority {
+    /// Reads the CA in a directory. `None` if it has neither file of a CA.
+    ///
+    /// # Errors
+    /// One line with the cause and the remedy.
+    #[doc(hidden)]
+    pub fn read(dir: &Path) -> Result<Option<Authority>, String> {
+        let (certificate, key) = pair(dir, AUTHORITY_STEM);
+        let (missing, found) = match (certificate.exists(), key.exists()) {
+            (false, false) => return Ok(None),
+            (true, false) => (key.display(), certificate.display()),
+            (false, true) => (certificate.display(), key.display()),
+            (true, true) => {
+                let read = |path| fs::read_to_string(path).map_err(impossible(path));
+                let again = Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? });
+                return again
+                    .map(Some)
+                    .map_err(|error| format!("{}: {error}; choose another directory", key.display()));
+            }
+        };
+        Err(format!("{missing} is missing; put it back beside {found}, or choose another directory for a new CA"))
+    }
+
+    /// Issues a certificate, and checks it as the members will.
+    ///
+    /// # Errors
+    /// One line with the cause and the remedy.
+    #[doc(hidden)]
+    pub fn issue_verified(&self, holder: &Holder, days: u32) -> Result<Issued, String> {
+        let issued = self.issue(holder, SystemTime::now() + days * DAY);
+        let issued = issued.map_err(|error| format!("{}: {error}", holder.stem()))?;
+        wire::check_issued(&issued.certificate, &self.issued().certificate).map_err(|problem| {
+            format!(
+                "the CA in ca.crt and ca.key cannot issue certificates: {problem}; put back the right files, or choose \
+                 another directory for a new CA"
+            )
+        })?;
+        Ok(issued)
+    }
+}
+
+/// The files of a certificate and its key.
+fn pair(dir: &Path, stem: &str) -> (PathBuf, PathBuf) {
+    (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")))
 }
 
 fn write_all(flags: &CertsFlags) -> Result<String, String> {
@@ -91,38 +144,23 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
     let members = members.iter().map(|member| Holder::Member(*member, name.clone()));
     let holders: Vec<_> = members.chain(clients.iter().cloned().map(Holder::Client)).collect();
     daemon::files::create_dir(dir, 0o700).map_err(impossible(dir))?;
-    let files = |stem: &str| (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
     for holder in &holders {
-        let (certificate, key) = files(&file_stem(holder));
+        let (certificate, key) = pair(dir, &holder.file_stem());
         if let Some(found) = [certificate, key].iter().find(|path| path.exists()) {
             return Err(format!("{} exists already and is not overwritten", found.display()));
         }
     }
-    let (certificate, key) = files(AUTHORITY_STEM);
-    let half = match (certificate.exists(), key.exists()) {
-        (true, false) => Some((&key, &certificate)),
-        (false, true) => Some((&certificate, &key)),
-        _ => None,
-    };
-    if let Some((missing, found)) = half {
-        let (missing, found) = (missing.display(), found.display());
-        return Err(format!(
-            "{missing} is missing; put it back beside {found}, or choose another directory for a new CA"
-        ));
-    }
     let (mut made, mut written) = (String::new(), Vec::new());
     let mut write_pair = |stem: &str, issued: &Issued, what: &str| {
-        let (certificate, key) = files(stem);
+        let (certificate, key) = pair(dir, stem);
         made += &format!("{}: {what}\n", certificate.display());
         for (path, text, mode) in [(key, &issued.key, 0o600), (certificate, &issued.certificate, 0o644)] {
             written.push((NewFile::with_content(&path, text.as_bytes(), mode).map_err(impossible(&path))?, path));
         }
         Ok::<_, String>(())
     };
-    let authority = if certificate.exists() {
-        let read = |path| fs::read_to_string(path).map_err(impossible(path));
-        Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? })
-            .map_err(|error| format!("{}: {error}; choose another directory", key.display()))?
+    let authority = if let Some(authority) = Authority::read(dir)? {
+        authority
     } else {
         let authority = Authority::new().map_err(|error| error.to_string())?;
         let what = "the CA, for all members and clients; keep its key to yourself";
@@ -130,13 +168,12 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
         authority
     };
     for holder in &holders {
-        let until = SystemTime::now() + *days * DAY;
-        let issued = authority.issue(holder, until).map_err(|error| format!("{}: {error}", holder.stem()))?;
+        let issued = authority.issue_verified(holder, *days)?;
         let what = match holder {
             Holder::Member(..) => "for a member, together with the .key file",
             Holder::Client(_) => "for a client, together with the .key file",
         };
-        write_pair(&file_stem(holder), &issued, what)?;
+        write_pair(&holder.file_stem(), &issued, what)?;
     }
     create_all(written).map(|()| made)
 }
@@ -225,6 +262,46 @@ mod tests {
             write_all(&flags(dir.path(), &[2], &["nightly"])).expect("made");
             Tls::member(files(dir.path(), "member-2"), 2).expect("of the CA in ca.crt");
         }
+    }
+
+    /// Replaces the CA's certificate by one for the same key that ends in this year.
+    fn end_authority_in(dir: &Path, year: i32) {
+        let key = rcgen::KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key")).expect("read")).expect("a key");
+        let mut params = crate::certificates::authority_params();
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(year, 1, 1));
+        fs::write(dir.join("ca.crt"), params.self_signed(&key).expect("signed").pem()).expect("written");
+    }
+
+    #[test]
+    fn a_ca_that_has_expired_or_has_the_key_of_another_issues_nothing() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        for dir in [&dir, &other] {
+            write_all(&flags(dir.path(), &[], &[])).expect("made");
+        }
+        fs::copy(dir.path().join("ca.key"), other.path().join("ca.key")).expect("copied");
+        end_authority_in(dir.path(), 2001);
+        for (dir, cause) in [(dir, "its certificate has expired"), (other, "its key does not belong")] {
+            let line = write_all(&flags(dir.path(), &[1], &["nightly"])).expect_err("refused");
+            assert!(line.contains(cause), "{line}");
+            assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
+        }
+    }
+
+    #[test]
+    fn a_member_reports_the_end_of_the_ca_that_has_issued_its_certificate_and_of_no_other() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        for dir in [&dir, &other] {
+            write_all(&flags(dir.path(), &[1], &[])).expect("made");
+        }
+        end_authority_in(other.path(), 2001);
+        let both = [&dir, &other].map(|dir| fs::read_to_string(dir.path().join("ca.crt")).expect("read")).concat();
+        let check = |dir: &Path| {
+            fs::write(dir.join("ca.crt"), &both).expect("written");
+            crate::expiry::check(&Tls::member(files(dir, "member-1"), 1).expect("it starts"))
+        };
+        assert_eq!(check(dir.path()), Ok(()));
+        let line = check(other.path()).expect_err("expired");
+        assert!(line.starts_with("the CA of this member expired at 2001-01-01T00:00:00Z"), "{line}");
     }
 
     #[test]

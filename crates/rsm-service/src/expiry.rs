@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One line says that it has expired.
 pub(crate) fn check(tls: &Tls) -> Result<(), String> {
     let end = *tls.validity().end();
-    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end)) }
+    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, tls.ends_with_authority())) }
 }
 
 /// Logs a warning each day while the certificate is near its end or has expired.
@@ -36,7 +36,7 @@ pub(crate) async fn warn_in_advance(tls: Tls) {
     loop {
         let is_new =
             |line: &String| logged.as_ref().is_none_or(|(last, at)| last != line || at.elapsed() >= WARNING_INTERVAL);
-        if let Some(line) = warning(&tls.validity(), SystemTime::now()).filter(is_new) {
+        if let Some(line) = warning(&tls.validity(), tls.ends_with_authority(), SystemTime::now()).filter(is_new) {
             tracing::warn!("{line}");
             logged = Some((line, Instant::now()));
         }
@@ -44,19 +44,25 @@ pub(crate) async fn warn_in_advance(tls: Tls) {
     }
 }
 
-fn warning(validity: &RangeInclusive<SystemTime>, now: SystemTime) -> Option<String> {
+fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: SystemTime) -> Option<String> {
     let end = *validity.end();
-    let Ok(left) = end.duration_since(now) else { return Some(expired(end)) };
+    let Ok(left) = end.duration_since(now) else { return Some(expired(end, is_authority)) };
     let notice = NOTICE_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / NOTICE_PART);
     (left < notice).then(|| {
         let end = humantime::format_rfc3339_seconds(end);
-        format!("the certificate of this member expires at {end}; renew it, and those of the clients")
+        match is_authority {
+            true => format!("the CA of this member expires at {end}; change to a new CA"),
+            false => format!("the certificate of this member expires at {end}; renew it, and those of the clients"),
+        }
     })
 }
 
-fn expired(end: SystemTime) -> String {
+fn expired(end: SystemTime, is_authority: bool) -> String {
     let end = humantime::format_rfc3339_seconds(end);
-    format!("the certificate of this member expired at {end}, so new connections fail; renew it")
+    match is_authority {
+        true => format!("the CA of this member expired at {end}, so some clients cannot connect; change to a new CA"),
+        false => format!("the certificate of this member expired at {end}, so new connections fail; renew it"),
+    }
 }
 
 #[cfg(test)]
@@ -67,7 +73,7 @@ mod tests {
     fn warnings_begin_30_days_before_the_end_or_in_the_last_quarter_of_a_short_validity() {
         let day = |number: u32| SystemTime::UNIX_EPOCH + number * DAY;
         for (days, last_quiet) in [(365, 335), (8, 6)] {
-            let on = |number| warning(&(day(0)..=day(days)), day(number));
+            let on = |number| warning(&(day(0)..=day(days)), false, day(number));
             assert_eq!(on(last_quiet), None);
             assert!(on(last_quiet + 1).expect("a warning").contains("expires at"));
             assert!(on(days + 1).expect("a warning").contains("expired at"));

@@ -70,4 +70,6 @@ pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welco
 pub use listener::Listener;
 pub use read_share::ReadShare;
 pub use standby::STANDBY_REVISION;
+#[doc(hidden)]
+pub use tls::check_issued;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};

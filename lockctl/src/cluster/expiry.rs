@@ -13,7 +13,7 @@ use crate::options::arguments::Common;
 /// life, it is a quarter of that life. Members log their warnings by the same rule.
 const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// A warning for each certificate that expires soon: that of this client, and those of the members
+/// A warning for each certificate that expires soon: that of this client or its CA, and those of the members
 /// that have answered.
 pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> {
     let Some(tls) = &common.tls else { return Vec::new() };
@@ -24,7 +24,8 @@ pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> 
         warning(&format!("member {id}"), &dialled.ok()?.0.validity()?, now)
     };
     let members = join_all(cluster.answered().into_iter().map(of_member)).await;
-    members.into_iter().chain([warning("this client", &tls.validity(), now)]).flatten().collect()
+    let own = if tls.ends_with_authority() { "the CA" } else { "this client" };
+    members.into_iter().chain([warning(own, &tls.validity(), now)]).flatten().collect()
 }
 
 fn warning(owner: &str, validity: &RangeInclusive<SystemTime>, now: SystemTime) -> Option<String> {

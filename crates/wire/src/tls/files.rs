@@ -35,8 +35,9 @@ impl TlsFiles {
         let wrong_authority = |problem: String| content(&self.authority, problem);
         let (chain, key) = read_identity(&self.certificate, &self.key)?;
         let mut roots = RootCertStore::empty();
-        for (line, root) in pem::certificates(bytes(&self.authority)?).map_err(wrong_authority)? {
-            let added = roots.add(root);
+        let authorities = pem::certificates(bytes(&self.authority)?).map_err(wrong_authority)?;
+        for (line, root) in &authorities {
+            let added = roots.add(root.clone());
             added.map_err(|error| wrong_authority(format!("line {line}: {}", words(&error, "this certificate"))))?;
         }
         let authorities_fingerprint = fingerprint(&roots);
@@ -48,7 +49,10 @@ impl TlsFiles {
             self.check_names(&chain[0], member)?;
             self.check_server_use(&chain, &roots)?;
         }
-        let validity = validity(&chain, &*verifier);
+        let own = validity(&chain, &*verifier);
+        let issuers = authorities.iter().filter_map(|(_, root)| end_of_issuer(root, &chain).ok());
+        let authority_end = issuers.max().filter(|end| end < own.end());
+        let validity = *own.start()..=authority_end.unwrap_or(*own.end());
 
         let unfit = |error: Error| content(&self.key, error.to_string());
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
@@ -60,7 +64,14 @@ impl TlsFiles {
         let client = client.map_err(unfit)?.with_root_certificates(roots);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
-        Ok(Sides { server: Arc::new(server), client: Arc::new(client), validity, authorities_fingerprint })
+        let ends_with_authority = authority_end.is_some();
+        Ok(Sides {
+            server: Arc::new(server),
+            client: Arc::new(client),
+            validity,
+            ends_with_authority,
+            authorities_fingerprint,
+        })
     }
 
     fn check_client_use(
@@ -102,6 +113,34 @@ impl TlsFiles {
         }
         Ok(())
     }
+}
+
+/// Checks that a new certificate is valid, and that a valid one of the authorities has issued it. Both texts are
+/// in PEM.
+///
+/// # Errors
+/// What is wrong with the authority, for people.
+#[doc(hidden)]
+pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> {
+    let chain: Vec<_> =
+        pem::certificates(certificate.into())?.into_iter().map(|(_, certificate)| certificate).collect();
+    let authorities = pem::certificates(authorities.into())?;
+    match authorities.iter().filter_map(|(_, root)| end_of_issuer(root, &chain).ok()).max() {
+        None => Err("its key does not belong to its certificate, or another program has created it".into()),
+        Some(end) if end < SystemTime::now() => Err("its certificate has expired".into()),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns the end of a root's validity, if the chain leads to that root. webpki ignores the dates of a root, but
+/// Go's TLS does not.
+fn end_of_issuer(root: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Result<SystemTime, Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add(root.clone())?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
+    let verifier = verifier.build().map_err(|error| Error::General(error.to_string()))?;
+    verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
+    Ok(*validity(std::slice::from_ref(root), &*verifier).end())
 }
 
 /// The first bytes of a SHA-256.

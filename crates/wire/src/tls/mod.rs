@@ -30,7 +30,7 @@ use std::time::SystemTime;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
-pub use self::files::read_identity;
+pub use self::files::{check_issued, read_identity};
 pub(crate) use self::files::{is_valid_for, list, names, uris};
 use crate::per_process::{PerProcess, lock};
 
@@ -104,6 +104,7 @@ pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
+    ends_with_authority: bool,
     authorities_fingerprint: u32,
 }
 
@@ -205,9 +206,15 @@ impl Tls {
     }
 
     /// Returns the period in which others accept the certificate in use, with its intermediate
-    /// certificates.
+    /// certificates. It ends with the certificate of the authority at the latest.
     pub fn validity(&self) -> RangeInclusive<SystemTime> {
         self.last_reading().sides.validity.clone()
+    }
+
+    /// Returns whether the authority's certificate ends first, so that a renewal needs another authority.
+    #[doc(hidden)]
+    pub fn ends_with_authority(&self) -> bool {
+        self.last_reading().sides.ends_with_authority
     }
 
     /// Returns the name that the certificate of this member contains.
