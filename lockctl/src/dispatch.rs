@@ -11,10 +11,11 @@ use tracing_subscriber::EnvFilter;
 
 use crate::acquire::holder;
 use crate::commands::{
-    bench, completions, deadlocks, delete_mark, end_session, force, history, locks, man, marks, members, resources,
-    semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
+    bench, completions, deadlocks, delete_mark, end_session, force, history, in_sync, init, locks, man, marks, members,
+    resources, semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
+use crate::options::deployment::MembersCommand;
 use crate::options::usage;
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
@@ -107,8 +108,12 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Upgrade { yes } => on_main_thread(upgrade::run(yes, &common)),
         Action::Usage => on_main_thread(resources::show(&common)),
         Action::Status(options) => on_main_thread(status::show(&options, &common)),
-        Action::Members { change: None } => on_main_thread(status::members(&common)),
-        Action::Members { change: Some(change) } => on_main_thread(members::change(&change, &common)),
+        Action::Members { command: None } => on_main_thread(status::members(&common)),
+        Action::Members { command: Some(MembersCommand::Change(change)) } => {
+            on_main_thread(members::change(&change, &common))
+        }
+        Action::Members { command: Some(MembersCommand::Wait(wait)) } => on_main_thread(in_sync::wait(&wait, &common)),
+        Action::Init(options) => on_main_thread(init::run(&options, &common)),
         Action::Snapshot(SnapshotAction::Save(save)) => on_main_thread(snapshot::save(&save, &common)),
         Action::Snapshot(SnapshotAction::Show { file }) => snapshot::show(&file, &common),
         Action::Bench(options) => on_main_thread(bench::run(&options, &common)),

@@ -166,6 +166,8 @@ pub mod storage {
     pub use crate::compat::recovered;
 }
 
+#[doc(hidden)]
+pub use crate::core::clock_comparison::ClockComparison;
 pub use crate::core::running_hash::RunningHash;
 pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine, ViewStart};
 pub use crate::core::view::{Kind, MEMBERS_MAX, Slot, SlotState, View};

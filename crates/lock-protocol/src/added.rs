@@ -16,6 +16,8 @@ use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, Submission, Tick
 
 /// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
 pub const CLOCK_REVISION: u32 = 7;
+/// First [`wire::REVISION`] with [`AddedCall::MayBootstrap`] and [`AddedCall::AllowBootstrap`].
+pub const BOOTSTRAP_REVISION: u32 = 8;
 /// Number of the variant [`Extended::Added`] on the wire.
 const ADDED: u32 = 100;
 
@@ -42,6 +44,13 @@ pub enum AddedCall {
     /// Like `History`, and also reads the outages in the span. It needs revision 8.
     #[doc(hidden)]
     HistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
+    /// Asks whether this member would help to create a cluster without an operator. It needs revision 8.
+    #[doc(hidden)]
+    MayBootstrap,
+    /// Lets a member with this bootstrap code help to create a cluster during the next seconds. It needs
+    /// revision 8 and the right `members`.
+    #[doc(hidden)]
+    AllowBootstrap(String),
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -59,6 +68,12 @@ pub enum AddedAnswer {
     /// To `HistoryWithOutages`, with the oldest outage first.
     #[doc(hidden)]
     HistoryWithOutages(HistoryPage, Vec<Outage>),
+    /// To `MayBootstrap`.
+    #[doc(hidden)]
+    MayBootstrap(bool),
+    /// To `AllowBootstrap`.
+    #[doc(hidden)]
+    BootstrapAllowed,
 }
 
 /// The features that a cluster has enabled, and the files that the answering member uses.
@@ -67,7 +82,7 @@ pub enum AddedAnswer {
 pub struct Level {
     /// Oldest version of the server that can run the cluster, as in "0.1.3".
     pub oldest_version: String,
-    /// Whether each view raises the tokens to the time of day.
+    /// Whether the tokens follow the time of day.
     pub has_clock_tokens: bool,
     /// Whether [`AddedCall::Upgrade`] would enable a feature.
     pub can_upgrade: bool,
@@ -105,6 +120,7 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             Extended::Added(AddedCall::History(_) | AddedCall::HistoryWithOutages(_)) => "LockService.history",
             Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
             Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",
+            Extended::Added(AddedCall::MayBootstrap | AddedCall::AllowBootstrap(_)) => "LockService.bootstrap",
         }
     }
 }

@@ -166,6 +166,8 @@ mod value;
 mod waits;
 mod watch;
 
+#[doc(hidden)]
+pub use added::BOOTSTRAP_REVISION;
 pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};

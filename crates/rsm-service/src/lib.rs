@@ -53,10 +53,13 @@ mod service_manager;
 mod signals;
 mod standby;
 mod status;
+mod store_files;
 mod telemetry;
 
 pub use crate::calls::{Call, LargePlace, answer_calls, serve_calls};
 pub use crate::certificate_files::CertsFlags;
+#[doc(hidden)]
+pub use crate::certificate_files::client_name;
 pub use crate::connections::{Clients, connections_max};
 pub use crate::data_dir::DataDir;
 pub use crate::member::{Member, MemberSettings, ServeError};
@@ -67,6 +70,8 @@ pub use crate::options::settings::is_in_memory;
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
+#[doc(hidden)]
+pub use crate::private_files::{create_private_file, create_private_folder};
 pub use crate::processes::{Processes, own_folder, shell};
 pub use crate::program::Program;
 pub use crate::signals::StopSignals;

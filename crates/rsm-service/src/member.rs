@@ -19,6 +19,7 @@ use crate::connections::{Edge, accept_all};
 use crate::credentials::watch_files;
 use crate::expiry::warn_in_advance;
 use crate::status::MemberWatch;
+use crate::store_files::StoreFiles;
 use crate::telemetry::metrics::{Probe, answer_all};
 use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, NetworkThreads, Program};
 
@@ -167,9 +168,14 @@ impl Member {
         // On a thread of its own: opening a large store takes long, and the member answers health
         // checks meanwhile.
         let links = runtime::Handle::current();
-        let opening = tokio::task::spawn_blocking(move || Node::start(node_settings, application, links));
-        let (node, handle) = opening.await.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic()))?;
+        let opening = tokio::task::spawn_blocking(move || {
+            let files = node_settings.store_files();
+            let (node, handle) = Node::start(node_settings, application, links)?;
+            Ok::<_, StartError>((StoreFiles::new(handle.identity(), files), node, handle))
+        });
+        let (files, node, handle) = opening.await.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic()))?;
         probe.handle.get_or_init(|| handle.clone());
+        tasks.spawn(files.follow(handle.clone(), Arc::clone(&watch)));
 
         let network = NetworkThreads::start(0).map_err(ServeError::Thread)?;
         let mut member = Member { handle, node, address, watch, counters, tasks, network };

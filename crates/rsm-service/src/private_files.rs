@@ -1,8 +1,8 @@
 //! Keeps the files of a member private to its user: the store contains what clients sent.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::{fs, io};
 
 use rustix::fs::Mode;
 
@@ -11,6 +11,26 @@ use rustix::fs::Mode;
 #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
 pub fn make_new_files_private() -> u32 {
     rustix::process::umask(Mode::RWXG | Mode::RWXO).as_raw_mode().into()
+}
+
+/// Creates a file. Its missing directories are created, too, and only their owner can use them.
+///
+/// # Errors
+/// The file exists, or cannot be written.
+pub fn create_private_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    daemon::files::create_dir(path.parent().unwrap_or(path), 0o700)?;
+    daemon::files::create(path, text.as_bytes(), mode)
+}
+
+/// Creates a private folder completely or not at all. Each file has its path in the folder, its text and its mode.
+///
+/// # Errors
+/// The folder has files already, or cannot be written.
+pub fn create_private_folder(folder: &Path, files: &[(String, String, u32)]) -> io::Result<()> {
+    let unfinished = folder.with_file_name(format!(".new-{}", std::process::id()));
+    let written =
+        files.iter().try_for_each(|(name, text, mode)| create_private_file(&unfinished.join(name), text, *mode));
+    written.and_then(|()| fs::rename(&unfinished, folder)).inspect_err(|_| drop(fs::remove_dir_all(&unfinished)))
 }
 
 /// Warns about an existing data directory that all users may read. Its permissions stay as they

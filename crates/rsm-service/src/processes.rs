@@ -244,6 +244,12 @@ impl Processes {
 }
 
 impl Program {
+    /// Returns whether [`Processes`] has started this process, as it does for a development cluster.
+    #[doc(hidden)]
+    pub fn has_parent(&self) -> bool {
+        std::env::var_os(self.variable(PARENT)).is_some()
+    }
+
     /// Makes the system end this process when its parent dies, if [`Processes`] started it. Returns
     /// false if the parent is already dead.
     pub fn stay_with_parent(&self) -> bool {

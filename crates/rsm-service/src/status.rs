@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rsm::{Durability, Handle, Incarnation, Kind, MemberId, Slot, SlotState, Status, View};
+use rsm::{ClockComparison, Durability, Handle, Incarnation, Kind, MemberId, Slot, SlotState, Status, View};
 use wire::Hello;
 use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};
 
@@ -21,6 +21,8 @@ pub struct MemberWatch {
     mode: String,
     started: Instant,
     core: Mutex<Reachability>,
+    /// One line for the operator while a file of the store is deleted or replaced.
+    unlinked: Mutex<Option<String>>,
 }
 
 /// A connection from another member. Dropped when it closes.
@@ -38,12 +40,25 @@ impl Drop for MemberConnection {
 
 impl MemberWatch {
     pub(crate) fn start(mode: Durability) -> Arc<Self> {
-        Arc::new(MemberWatch { mode: mode.to_string(), started: Instant::now(), core: Mutex::default() })
+        Arc::new(MemberWatch {
+            mode: mode.to_string(),
+            started: Instant::now(),
+            core: Mutex::default(),
+            unlinked: Mutex::default(),
+        })
     }
 
     /// Returns the name of the durability mode.
     pub(crate) fn mode(&self) -> &str {
         &self.mode
+    }
+
+    pub(crate) fn unlinked(&self) -> Option<String> {
+        self.unlinked.lock().clone()
+    }
+
+    pub(crate) fn set_unlinked(&self, line: Option<String>) {
+        *self.unlinked.lock() = line;
     }
 
     /// The member that sent this hello is connected until the result is dropped.
@@ -89,6 +104,8 @@ impl MemberWatch {
                 .cloned()
                 .chain(outdated)
                 .chain(lost)
+                .chain(self.unlinked())
+                .chain(handle.compare_clocks().iter().flat_map(ClockComparison::problems))
                 .reduce(|all, next| format!("{all}; {next}")),
             view: status.view.as_ref().map(|view| summary(view, &unreachable)),
             applied_op: status.executed_op,

@@ -29,7 +29,7 @@ pub const VERSION: u16 = 1;
 /// - 5: patches in a yfs store
 /// - 6: quotas, outcomes of runs, the history, and renewals that check waits
 /// - 7: tokens from the time of day, the clocks of members, and added calls
-/// - 8: outages in the history
+/// - 8: outages in the history, echoes of the clocks of members, and bootstrap codes
 pub const REVISION: u32 = 8;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a

@@ -6,7 +6,7 @@
 //! which cannot be lost.
 
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_protocol::{CLOCK_REVISION, Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine, ViewStart};
@@ -28,6 +28,10 @@ pub struct LockApplication {
     machine: Machine,
     outlets: Outlets,
     settings: AddedFlags,
+    /// End of an operator's last consent to a new cluster.
+    bootstraps_until: Option<Instant>,
+    /// Whether the log has said that the setting `tokens` has no effect.
+    has_warned_of_tokens: bool,
     /// See [`StateMachine::unknown_op`].
     unknown_op: Option<u64>,
     /// Number of times that this member began to serve.
@@ -92,6 +96,8 @@ impl LockApplication {
             machine,
             outlets,
             settings,
+            bootstraps_until: None,
+            has_warned_of_tokens: false,
             unknown_op: None,
             terms: 0,
             is_replaying: true,
@@ -103,6 +109,15 @@ impl LockApplication {
     /// The lock machine.
     pub(crate) fn machine(&self) -> &Machine {
         &self.machine
+    }
+
+    pub(crate) fn settings(&self) -> &AddedFlags {
+        &self.settings
+    }
+
+    /// Returns whether this is the first consent that this process gets.
+    pub(crate) fn allow_bootstrap_until(&mut self, end: Instant) -> bool {
+        self.bootstraps_until.replace(end).is_none()
     }
 
     /// The features that this member's state has enabled.
@@ -200,7 +215,8 @@ impl StateMachine for LockApplication {
         if reply == *MALFORMED {
             self.unknown_op.get_or_insert(op);
         }
-        if !self.settings.wants_clock_tokens() && matches!(AddedOp::decode(command), Ok(AddedOp::RaiseTokens { .. })) {
+        if !self.settings.wants_clock_tokens() && self.machine.has_clock_tokens() && !self.has_warned_of_tokens {
+            self.has_warned_of_tokens = true;
             tracing::warn!("the setting tokens = counter has no effect, because the cluster has clock tokens");
         }
         reply
@@ -246,6 +262,18 @@ impl Application for LockApplication {
 
     fn revision_of_command(&self, command: &[u8]) -> u32 {
         features::revision_of_command(&self.machine, command)
+    }
+
+    fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        self.machine.lags_behind(majority_time_us).then(|| AddedOp::RaiseTokens { floor: majority_time_us }.encode())
+    }
+
+    fn defers_bootstrap(&self) -> Option<&'static str> {
+        let has_consent = self.bootstraps_until.is_some_and(|end| Instant::now() < end);
+        (self.settings.has_bootstrap_code() && !has_consent).then_some(
+            "the data directories of all members are empty: at the first start, run 'lockctl init'; otherwise check \
+             the volumes, or restore a backup",
+        )
     }
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {

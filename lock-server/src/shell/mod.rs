@@ -22,3 +22,4 @@ pub(crate) mod revoker;
 pub(crate) mod server;
 pub(crate) mod tick;
 pub(crate) mod watches;
+mod wrong_clock;

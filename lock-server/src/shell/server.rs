@@ -22,7 +22,7 @@ use crate::shell::edge::limits::seats::Seats;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::history::History;
-use crate::shell::metrics::{Counters, LockFamilies, count_after_replay};
+use crate::shell::metrics::{BackupFile, Counters, LockFamilies, count_after_replay};
 use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
@@ -30,6 +30,7 @@ use crate::shell::retryer::RetryerDuty;
 use crate::shell::revoker::RevokerDuty;
 use crate::shell::tick::{KeepAlives, TickerTask, sweep};
 use crate::shell::watches::Watches;
+use crate::shell::wrong_clock::hand_over_if_outvoted;
 
 /// A running lock server without access rules. Use it within the runtime in which it was started.
 /// Dropping it ends the server like a crash.
@@ -81,6 +82,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
     let counters = Arc::new(Counters::new(added.metrics_names()));
+    let backup_file = BackupFile::new(added.backup_file.clone());
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
         added,
@@ -95,6 +97,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     );
     let resources = Resources::new(&seats, &watches, &revoker, &retryer, access.clone());
     let families = LockFamilies {
+        backup_file: Arc::clone(&backup_file),
         counters: Arc::clone(&counters),
         history: Arc::clone(&history),
         jobs: Default::default(),
@@ -122,6 +125,8 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
         member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
+        member.spawn(hand_over_if_outvoted(handle.clone()));
+        member.spawn(backup_file.follow());
         member.spawn(count_after_replay(handle.clone()));
         let network = member.start_network_threads(network_threads)?;
         let ticker =

@@ -6,6 +6,7 @@ mod alerts;
 mod blocked_output;
 #[cfg(feature = "break-points")]
 mod break_points;
+mod clocks;
 mod cluster;
 mod command_line;
 mod gone_client;
@@ -19,8 +20,10 @@ mod operations;
 mod probes;
 mod service;
 mod session_owner;
+mod setup;
 mod sharing;
 mod standby;
 mod teams;
 mod transfers;
+mod unlinked;
 mod waits;

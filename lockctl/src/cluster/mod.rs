@@ -1,5 +1,6 @@
 //! Sessions with the cluster, requests for locks, and the state of the members.
 
+pub(crate) mod bootstrap;
 mod differences;
 pub(crate) mod expiry;
 pub(crate) mod held_locks;

@@ -8,6 +8,8 @@ pub(crate) mod delete_mark;
 pub(crate) mod end_session;
 pub(crate) mod force;
 pub(crate) mod history;
+pub(crate) mod in_sync;
+pub(crate) mod init;
 mod lock_json;
 pub(crate) mod locks;
 pub(crate) mod man;

@@ -6,6 +6,7 @@ use lock_client::{Activity, Role};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::cluster::bootstrap;
 use crate::cluster::level::Level;
 use crate::cluster::observer::{Look, Observer, gather, retained_locks, setup_warnings};
 use crate::cluster::status::Cluster;
@@ -28,6 +29,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     cluster.setup_warnings = setup_warnings(&cluster, common).await;
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
     cluster.status.level = Level::of(&cluster, common.tls.as_ref()).await;
+    cluster.status.may_bootstrap = bootstrap::members(&cluster, common.tls.as_ref()).await;
     if common.json {
         cluster.status.kept = dead;
         cluster.status.warnings = cluster.restrictions_and_warnings();
@@ -36,7 +38,8 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         let layout = layout(options.wide);
         let more = if has_more { "and more dead sessions\n" } else { "" };
         let level = cluster.status.level.as_ref().map(|level| layout.wrap(&level.to_string()));
-        let verdict = level.unwrap_or_default() + &cluster.verdict().render(layout);
+        let bootstrap = bootstrap::line(&cluster.status.may_bootstrap).map(|line| layout.wrap(&line));
+        let verdict = level.unwrap_or_default() + &bootstrap.unwrap_or_default() + &cluster.verdict().render(layout);
         print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
         cluster.warnings().iter().for_each(|warning| say(warning));
     }

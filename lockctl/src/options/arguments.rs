@@ -9,6 +9,7 @@ use lock_client::input::Endpoints;
 use lock_client::{Endpoint, LockName, Tls};
 use rustix::process::Pid;
 
+use crate::options::deployment::{self, Init, MembersCommand};
 use crate::options::help;
 use crate::options::locking::{Acquire, CancelTicket, Run};
 use crate::options::operating::{self, DeleteMark, EndSession, Marks};
@@ -184,8 +185,11 @@ pub(crate) enum Action {
     #[command(after_help = help::MEMBERS)]
     Members {
         #[command(subcommand)]
-        change: Option<MembersAction>,
+        command: Option<MembersCommand>,
     },
+    /// Create the cluster of the members from 'lock-server setup'
+    #[command(after_help = deployment::INIT)]
+    Init(Init),
     /// Enable the features of a new version, which rules out a downgrade
     #[command(after_help = operating::UPGRADE)]
     Upgrade {
@@ -319,7 +323,7 @@ pub(crate) struct ForceRelease {
     pub(crate) without_recovery: bool,
 }
 
-/// `lockctl members ...`.
+/// The commands of `lockctl members` that change the cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MembersAction {
     /// Add a member. It counts after it has caught up

@@ -170,8 +170,10 @@ Examples:
 
 pub(crate) const STATUS: &str = "\
 It also says if the cluster serves but opens no sessions, for example after a
-restore or with full logs. It warns of certificates that expire within 30 days.
-With --json, such lines are in 'warnings'.
+restore or with full logs. It warns of certificates that expire within 30 days,
+of clocks that differ, and of deleted data directories. With --json, such lines
+are in 'warnings'. It also names the members that can create an empty cluster
+after a loss of all data. With --json, they are in 'may_bootstrap'.
 
 Exit status:
   0   the cluster serves
@@ -189,6 +191,7 @@ Examples:
                                            directory and this cluster's members
   lockctl members add 5 10.0.0.5:7101 --witness
   lockctl members promote 2                before you stop the primary
+  lockctl members wait                     before you restart the next member
   lockctl members remove 1";
 
 pub(crate) const SNAPSHOT: &str = "\

@@ -1,6 +1,7 @@
 //! The command line with its help, and the other sources of settings.
 
 pub(crate) mod arguments;
+pub(crate) mod deployment;
 mod file;
 mod help;
 pub(crate) mod history;

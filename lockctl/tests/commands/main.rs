@@ -4,6 +4,7 @@ use test_cluster::fake;
 
 mod command_line;
 mod completions;
+mod deployment;
 mod earlier_release;
 mod history;
 mod http;

@@ -11,7 +11,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::core::error::is_full;
 use crate::core::layout::{Geometry, PAGE};
@@ -50,6 +50,12 @@ impl Store<Native> {
     /// There is no store, another process uses it, or it cannot be read.
     pub fn open(dir: &Path, options: &Options) -> Result<(Store, StoreContents), Error> {
         Store::open_on(open(dir, options)?, options)
+    }
+
+    /// The files of the store in a directory.
+    #[doc(hidden)]
+    pub fn files(dir: &Path) -> [PathBuf; 3] {
+        [STORE, AREAS[0], AREAS[1]].map(|name| dir.join(name))
     }
 
     /// Removes the store in a directory, whole or damaged, of any back end. Does nothing if the

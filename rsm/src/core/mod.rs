@@ -2,6 +2,7 @@
 
 pub(crate) mod byte_strings;
 pub(crate) mod change;
+pub(crate) mod clock_comparison;
 pub(crate) mod control;
 pub(crate) mod entry;
 pub(crate) mod ids;

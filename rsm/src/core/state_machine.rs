@@ -115,6 +115,21 @@ pub trait Application: StateMachine + Any + Send {
         None
     }
 
+    /// A command that brings the state up to [`crate::Handle::majority_time_us`]. Before further commands of a
+    /// view, the primary asks if it has not asked for 100 ms. The default is `None`.
+    #[doc(hidden)]
+    fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        let _ = majority_time_us;
+        None
+    }
+
+    /// Why this member does not help to create a cluster at this moment, for the operator. A member without
+    /// a view asks at each tick. The default is `None`.
+    #[doc(hidden)]
+    fn defers_bootstrap(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Whether this member helps to create a cluster if all stores are empty (S10). The default is `true`.
     fn may_bootstrap(&self) -> bool {
         true

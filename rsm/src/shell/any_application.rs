@@ -30,6 +30,14 @@ impl AnyApplication {
         self.0.executed();
     }
 
+    pub(super) fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        self.0.clock_command(majority_time_us)
+    }
+
+    pub(super) fn defers_bootstrap(&self) -> Option<&'static str> {
+        self.0.defers_bootstrap()
+    }
+
     pub(super) fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
         self.0.first_command(start)
     }

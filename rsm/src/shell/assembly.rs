@@ -136,6 +136,7 @@ impl Makes {
         if !replica.machine().may_bootstrap() {
             replica.forbid_bootstrap();
         }
+        replica.defer_bootstrap(replica.machine().defers_bootstrap());
         Ok(replica)
     }
 

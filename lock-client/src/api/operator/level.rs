@@ -40,10 +40,20 @@ async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> R
 
 /// Makes one call on a connection of its own.
 pub(crate) async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<AddedAnswer, Refusal> {
+    ask_since(CLOCK_REVISION, endpoint, tls, call).await
+}
+
+/// Like [`ask`], for a call that members know from this revision on.
+pub(super) async fn ask_since(
+    revision: u32,
+    endpoint: &Endpoint,
+    tls: Option<&Tls>,
+    call: AddedCall,
+) -> Result<AddedAnswer, Refusal> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let dialled = wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, SLOW_DIAL_TIMEOUT).await;
     let (connection, _, member) = dialled.map_err(|_| Refusal::Unknown)?;
-    if connection.revision() < CLOCK_REVISION {
+    if connection.revision() < revision {
         return Err(Refusal::Invalid(format!("member {member} has an older version: install the new one first")));
     }
     let new = tarpc::client::new::<Request, Response, _>(Default::default(), wire::transport(connection));

@@ -1,5 +1,6 @@
 //! The functions for operators, with or without a session.
 
+mod bootstrap;
 pub(super) mod level;
 mod listings;
 mod locks;

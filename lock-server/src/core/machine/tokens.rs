@@ -3,8 +3,8 @@
 //! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
 //! whatever floors the log contains. docs/internals/tokens.md explains where the floors come from.
 //!
-//! *Clock tokens* are raised by each view to the majority's time of day. *Counter tokens* are only
-//! positions in the log.
+//! *Clock tokens* are raised to the majority's time of day by each view, and whenever they lag behind it.
+//! *Counter tokens* are only positions in the log.
 
 use rsm::{Payload, StateMachine, StoredState};
 
@@ -13,6 +13,8 @@ use crate::mutant::{self, Mutant};
 
 /// A raise stays below this number. That leaves 2^52 ops until floating-point numbers round a token.
 pub(super) const FLOOR_END: u64 = 1 << 52;
+/// Time by which clock tokens may lag behind the majority's time, in µs.
+const LAG_MAX_US: u64 = 2_000_000;
 
 impl Machine {
     /// Whether the log has had an [`AddedOp::RaiseTokens`].
@@ -23,6 +25,11 @@ impl Machine {
     /// The difference between an op's number in this machine and its position in the log.
     pub fn token_offset(&self) -> u64 {
         self.token_offset.unwrap_or(0)
+    }
+
+    /// Whether the next op needs a raise to this time of day before it.
+    pub(crate) fn lags_behind(&self, time_us: u64) -> bool {
+        self.has_clock_tokens() && time_us < FLOOR_END && time_us.saturating_sub(self.applied) > LAG_MAX_US
     }
 
     /// Why a raise to this time of day would not be above all present tokens.

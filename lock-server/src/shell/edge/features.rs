@@ -103,6 +103,10 @@ impl Service {
             AddedCall::Parked { prefix, after } => {
                 self.count(Request::Query, self.on_parked(prefix, after)).await.map(AddedAnswer::Parked)
             }
+            AddedCall::MayBootstrap => self.on_may_bootstrap().await.map(AddedAnswer::MayBootstrap),
+            AddedCall::AllowBootstrap(code) => {
+                self.on_allow_bootstrap(code).await.map(|()| AddedAnswer::BootstrapAllowed)
+            }
             _ => Err(Refusal::Invalid("this member does not know the call".into())),
         }
     }

@@ -1,6 +1,6 @@
 //! The handlers for marks and runs.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use lock_protocol::{
     BeginRun, Begun, CLOCK_REVISION, DeletedMarks, EndRun, FencingToken, LockName, Mark, Marked, Nesting,
@@ -72,16 +72,15 @@ impl Service {
     async fn check_mark(&self, mark: &SetMark) -> Result<(), Refusal> {
         self.check_owner(mark.session).await?;
         self.caller.may(Action::Acquire, mark.name.as_str())?;
-        // Only the primary's clock counts.
+        // Only the primary knows the cluster's time.
         self.edge.wait_for_primary().await;
         self.edge.refusal_now().map_or(Ok(()), Err)?;
-        check_lead(mark.period, SystemTime::now())
+        check_lead(mark.period, self.edge.handle.agreed_time())
     }
 
     async fn begin(&self, run: BeginRun) -> Result<Begun, Refusal> {
         let (owner, quota) = (self.caller.identity(), self.caller.quota().marks);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let time_ms = u64::try_from(self.edge.handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         let command = match self.edge.uses_revision(CLOCK_REVISION) {
             true => AddedOp::BeginRunAt { run, owner, quota, time_ms }.encode(),
             false => Op::BeginRun { run, owner, quota }.encode(),
@@ -116,8 +115,7 @@ fn check_schedule(schedule: &Schedule) -> Result<(), Refusal> {
 }
 
 /// Refuses a period that begins too far in the future. Its mark would suppress all runs until then.
-fn check_lead(period: Period, now: SystemTime) -> Result<(), Refusal> {
-    let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
     let lead = Duration::from_millis(period.from_ms()).saturating_sub(now);
     match lead <= PERIOD_LEAD_MAX {
         true => Ok(()),

@@ -1,6 +1,7 @@
 //! The connections of clients: their requests, and the calls of this member to them.
 
 pub(crate) mod access;
+mod bootstrap;
 mod eviction;
 pub(crate) mod features;
 mod history;

@@ -7,7 +7,7 @@ rsm_service::families! {
     OUTAGE_AGE: Gauge "outage_age_seconds" "Time since the end of the latest of these outages, for each impact.";
     SESSIONS: Gauge "sessions" "Sessions, including those that have ended and are not cleaned up yet.";
     SHORTEST_LEASE: Gauge "shortest_lease_seconds" "Shortest lease of all sessions, or 0 without sessions.";
-    CLOCK_TOKENS: Gauge "clock_tokens" "1 if each view raises the fencing tokens to the time of day.";
+    CLOCK_TOKENS: Gauge "clock_tokens" "1 if the fencing tokens follow the time of day.";
     TOKENS_AHEAD: Gauge "tokens_ahead_seconds" "Time by which the newest fencing token is ahead of the majority's clocks, or 0; only from the primary.";
     LOCKS: Gauge "locks" "Locks that are held or waited for.";
     WAITERS: Gauge "waiters" "Acquires that wait, over all locks.";
@@ -54,4 +54,5 @@ rsm_service::families! {
     ACQUIRE: Histogram "acquire_seconds" "Time from reading an acquire to answering it with granted or queued.";
     CALLBACKS: Counter "callbacks_total" "Calls to clients with revokes and grants, by result.";
     HISTORY_RECORDS: Counter "history_records_total" "Records of the history: written, dropped because there were too many, or failed because of the disk.";
+    BACKUP_AGE: Gauge "backup_age_seconds" "Age of the file that the setting backup-file names, or +Inf if it is missing.";
 }

@@ -4,7 +4,7 @@
 //! many jobs, one count takes several scrapes. Each of them reports the last complete count.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use lock_protocol::{Job, LockName};
 use rsm::Handle;
@@ -75,8 +75,7 @@ impl JobCensus {
 impl Progress {
     /// Counts up to the last job. The caller may drop this future.
     async fn go_on(&mut self, handle: &Handle) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let now_ms = u64::try_from(handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         loop {
             let after = self.after.clone();
             let read = move |application: &mut LockApplication| application.machine().jobs("", after.as_ref());

@@ -8,6 +8,7 @@ use rsm_service::{Families, Family, Page};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::backup_file::BackupFile;
 use super::counters::Counters;
 use super::families::*;
 use super::jobs::JobCensus;
@@ -27,6 +28,7 @@ const VISIT_MAX_REVOKES: usize = 1024;
 
 /// The source of the metrics of locks and sessions.
 pub(crate) struct LockFamilies {
+    pub(crate) backup_file: Arc<BackupFile>,
     pub(crate) history: Arc<History>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) jobs: JobCensus,
@@ -124,6 +126,7 @@ impl Families for LockFamilies {
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
         page.labelled(&HISTORY_RECORDS, "result", self.history.counts());
+        self.backup_file.write(page);
     }
 }
 

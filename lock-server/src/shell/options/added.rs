@@ -1,6 +1,8 @@
 //! The settings that came after [`rsm_service::ServeFlags`], which cannot grow without breaking programs.
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
@@ -11,7 +13,7 @@ use wire::input::{self, or_variable};
 const METRICS_NAMES: u16 = 100;
 
 /// These settings from one source.
-#[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
+#[derive(Clone, Debug, Default, Args, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct AddedFlags {
     /// Never create a cluster, but wait if the data directories of all members are empty. Set this
@@ -28,7 +30,21 @@ pub(crate) struct AddedFlags {
     /// reveal no names [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
     #[arg(long, value_name = "COUNT")]
     metrics_names: Option<u16>,
+    /// Create a cluster only when `lockctl init` shows this code. `lock-server setup` chooses one
+    /// [env: LOCK_SERVER_BOOTSTRAP_CODE].
+    #[arg(long, value_name = "CODE")]
+    bootstrap_code: Option<BootstrapCode>,
+    /// File to which a timer saves backups. The metrics report its age [default: none] [env:
+    /// LOCK_SERVER_BACKUP_FILE].
+    #[arg(long, value_name = "FILE", value_parser = rsm_service::path())]
+    #[serde(deserialize_with = "path_from_text")]
+    pub(crate) backup_file: Option<PathBuf>,
 }
+
+/// Ties `lockctl init` to the members of one deployment. It prevents mistakes, and is no secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct BootstrapCode(u64);
 
 /// The source of a cluster's fencing tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -41,7 +57,7 @@ pub(crate) enum Tokens {
 
 impl AddedFlags {
     /// The keys in the configuration file.
-    pub(crate) const KEYS: [&str; 3] = ["no-bootstrap", "tokens", "metrics-names"];
+    pub(crate) const KEYS: [&str; 5] = ["no-bootstrap", "tokens", "metrics-names", "bootstrap-code", "backup-file"];
 
     /// Fills missing fields from variables.
     pub(crate) fn or_environment(self) -> Result<AddedFlags, String> {
@@ -49,6 +65,8 @@ impl AddedFlags {
             no_bootstrap: or_variable(self.no_bootstrap, "LOCK_SERVER_NO_BOOTSTRAP", input::text)?,
             tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
             metrics_names: or_variable(self.metrics_names, "LOCK_SERVER_METRICS_NAMES", input::text)?,
+            bootstrap_code: or_variable(self.bootstrap_code, "LOCK_SERVER_BOOTSTRAP_CODE", input::text)?,
+            backup_file: or_variable(self.backup_file, "LOCK_SERVER_BACKUP_FILE", input::path)?,
         })
     }
 
@@ -58,28 +76,91 @@ impl AddedFlags {
             no_bootstrap: self.no_bootstrap.or(file.no_bootstrap),
             tokens: self.tokens.or(file.tokens),
             metrics_names: self.metrics_names.or(file.metrics_names),
+            bootstrap_code: self.bootstrap_code.or(file.bootstrap_code),
+            backup_file: self.backup_file.or(file.backup_file),
         }
     }
 
-    pub(crate) fn metrics_names(self) -> usize {
+    pub(crate) fn metrics_names(&self) -> usize {
         self.metrics_names.unwrap_or(METRICS_NAMES).into()
     }
 
-    pub(crate) fn may_bootstrap(self) -> bool {
+    pub(crate) fn may_bootstrap(&self) -> bool {
         self.no_bootstrap != Some(true)
     }
 
-    pub(crate) fn wants_clock_tokens(self) -> bool {
+    pub(crate) fn wants_clock_tokens(&self) -> bool {
         self.tokens != Some(Tokens::Counter)
     }
 
     /// Says whether and how this member creates a cluster.
-    pub(crate) fn describe_bootstrap(self) -> String {
+    pub(crate) fn describe_bootstrap(&self) -> String {
         match self.may_bootstrap() {
+            true if self.has_bootstrap_code() => {
+                format!("by lockctl init, with {} tokens", self.tokens.unwrap_or_default())
+            }
             true => format!("allowed, with {} tokens", self.tokens.unwrap_or_default()),
             false => "forbidden".into(),
         }
     }
+}
+
+impl AddedFlags {
+    pub(crate) fn has_bootstrap_code(&self) -> bool {
+        self.bootstrap_code.is_some()
+    }
+
+    /// Whether this member helps to create a cluster without an operator.
+    pub(crate) fn bootstraps_by_itself(&self) -> bool {
+        self.may_bootstrap() && !self.has_bootstrap_code()
+    }
+
+    /// Checks the text of the file that `lockctl init` has read.
+    pub(crate) fn check_bootstrap_code(&self, text: &str) -> Result<(), String> {
+        match self.bootstrap_code {
+            None => {
+                Err("it has no bootstrap-code: 'lockctl init' is only for the first members of 'lock-server setup'"
+                    .into())
+            }
+            Some(code) if text.parse() != Ok(code) => {
+                Err("it has another bootstrap-code: use the file and the folders of one 'lock-server setup'".into())
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+impl BootstrapCode {
+    pub(crate) fn random() -> Self {
+        BootstrapCode(RandomState::new().hash_one(()))
+    }
+}
+
+impl fmt::Display for BootstrapCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for BootstrapCode {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let code = u64::from_str_radix(text.trim(), 16).ok().filter(|_| text.trim().len() == 16);
+        code.map(BootstrapCode).ok_or("a bootstrap code has 16 hexadecimal digits")
+    }
+}
+
+impl TryFrom<String> for BootstrapCode {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+fn path_from_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<PathBuf>, D::Error> {
+    input::path(String::deserialize(deserializer)?.as_ref()).map(Some).map_err(serde::de::Error::custom)
 }
 
 impl fmt::Display for Tokens {

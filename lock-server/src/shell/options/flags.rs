@@ -7,6 +7,7 @@ use rsm_service::{CertsFlags, ServeFlags, path};
 
 use crate::shell::options::added::{AddedFlags, Tokens};
 use crate::shell::program::restore::{RestoreFlags, ShowFlags};
+use crate::shell::program::setup::SetupFlags;
 
 /// Run a member of a Plumeria cluster, a replicated lock service.
 #[derive(Debug, Parser)]
@@ -32,6 +33,9 @@ pub(crate) struct Flags {
 pub(crate) enum Command {
     /// Run a whole cluster on this host for development and tests.
     Dev(DevFlags),
+    /// Write a finished folder for each host and client of a cluster, with certificates and
+    /// configuration.
+    Setup(SetupFlags),
     /// Check a configuration file and print the member that it describes. This starts nothing.
     CheckConfig {
         /// The configuration file.

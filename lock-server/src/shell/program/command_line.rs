@@ -12,7 +12,7 @@ use crate::shell::edge::access::Access;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
-use crate::shell::program::{PROGRAM, dev, help_files, restore};
+use crate::shell::program::{PROGRAM, dev, help_files, restore, setup};
 use crate::shell::server;
 
 /// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
@@ -32,6 +32,7 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
     PROGRAM.run(async {
         match flags.command {
             Some(Command::Dev(dev)) => dev::run(dev).await,
+            Some(Command::Setup(flags)) => setup::setup(&flags),
             Some(Command::Certs(certs)) => PROGRAM.create_certificates(&certs),
             Some(Command::CheckConfig { file }) => check_config(flags.serve, file),
             Some(Command::Restore(flags)) => restore::restore(*flags),

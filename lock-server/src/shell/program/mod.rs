@@ -5,6 +5,7 @@ pub(crate) mod dev;
 pub(crate) mod help_files;
 pub(crate) mod open_port;
 pub(crate) mod restore;
+pub(crate) mod setup;
 pub(crate) mod web_page;
 
 use rsm_service::Program;

@@ -15,13 +15,16 @@ use crate::output::table::{Align, BAD, GOOD, Layout, Table, WARNING};
 use crate::output::text::one_line;
 
 /// What `status --json` prints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ClusterStatus {
     pub(crate) view: Option<View>,
     pub(crate) members: Vec<Member>,
     /// Absent if the primary does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<Level>,
+    /// Members that would help to create a cluster without an operator. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) may_bootstrap: Vec<u64>,
     /// Dead sessions with retained locks. Absent if there are none or the primary does not answer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept: Vec<RetainedLocks>,
@@ -150,6 +153,12 @@ impl Cluster {
             Some((member.id, address.as_str()))
         };
         view.members.iter().filter_map(answer_of).collect()
+    }
+
+    /// The report of a member of the newest view.
+    pub(crate) fn report_of(&self, id: u64) -> Option<&MemberStatus> {
+        let view = newest_view(&self.reports)?;
+        report_of(&self.reports, view, view.members.iter().find(|member| member.id == id)?)
     }
 
     /// Each address without an answer, with the reason.
@@ -360,7 +369,7 @@ fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
 fn merge(reports: &[Report]) -> ClusterStatus {
     let Some(view) = newest_view(reports) else {
         let members = reports.iter().map(member_without_view).collect();
-        return ClusterStatus { view: None, members, level: None, kept: Vec::new(), warnings: Vec::new() };
+        return ClusterStatus { members, ..ClusterStatus::default() };
     };
     let by_id: BTreeMap<u64, &MemberStatus> =
         view.members.iter().filter_map(|listed| Some((listed.id, report_of(reports, view, listed)?))).collect();
@@ -383,9 +392,7 @@ fn merge(reports: &[Report]) -> ClusterStatus {
     ClusterStatus {
         view: Some(View { id: view.id, primary: view.primary, in_sync }),
         members,
-        level: None,
-        kept: Vec::new(),
-        warnings: Vec::new(),
+        ..ClusterStatus::default()
     }
 }
 

@@ -34,6 +34,19 @@ impl<M: StateMachine> Replica<M> {
         self.may_bootstrap = false;
     }
 
+    /// While there is a `reason`, this member neither proposes nor stores a view 1. It gives up its proposal,
+    /// which the other members could otherwise still complete.
+    pub(crate) fn defer_bootstrap(&mut self, reason: Option<&'static str>) {
+        self.bootstrap_deferred = reason;
+        if let (Some(_), Role::Bootstrapping(bootstrap)) = (reason, &mut self.role) {
+            bootstrap.proposal = None;
+        }
+    }
+
+    fn helps_bootstrap(&self) -> bool {
+        self.may_bootstrap && self.bootstrap_deferred.is_none()
+    }
+
     pub(super) fn tick_bootstrap(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
         let own = self.settings.founding.clone();
@@ -92,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
     fn bootstrap_if_all_agree(&mut self, now: Micros, out: &mut Output) {
         let own = &self.settings.founding;
         let me = self.identity;
-        if self.creator() != Some(me.member) || !self.may_bootstrap {
+        if self.creator() != Some(me.member) || !self.helps_bootstrap() {
             return;
         }
         let Role::Bootstrapping(bootstrap) = &self.role else { return };
@@ -156,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
         let is_first = view.number == 1 && self.creator() == Some(from.member);
         if !same_members
             || !is_first
-            || !self.may_bootstrap
+            || !self.helps_bootstrap()
             || !view.is_well_formed()
             || !view.lists(self.identity.member, self.identity.incarnation)
         {
@@ -239,7 +252,7 @@ impl<M: StateMachine> Replica<M> {
              or restore a backup; for a first start, leave out no-bootstrap"
                 .into()
         } else if silent.is_empty() {
-            "all members are new: creating the cluster".into()
+            self.bootstrap_deferred.unwrap_or("all members are new: creating the cluster").into()
         } else {
             format!(
                 "the store is new: waiting for member {}. If the cluster exists already, name one of its present members \

@@ -105,6 +105,8 @@ pub struct Replica<M> {
     bootstrap_view: Option<View>,
     /// Whether this member proposes and stores a view 1.
     may_bootstrap: bool,
+    /// Why it does not do so at this moment.
+    bootstrap_deferred: Option<&'static str>,
     /// Promises, votes and the last decided view. `None` until this member knows a decided view.
     paxos: Option<paxos::Node<View>>,
     /// Last view of this run that listed this store. If a later view replaces the store, the member

@@ -65,6 +65,7 @@ impl<M: StateMachine> Replica<M> {
             role: Role::Outsider { asked_at: None, refused: None },
             bootstrap_view: control.founding,
             may_bootstrap: true,
+            bootstrap_deferred: None,
             paxos: control.config.map(|config| paxos::Node::new(identity.member.0, identity.incarnation.0, config)),
             listed_in: None,
             has_met_fork: false,

@@ -1,44 +1,122 @@
 //! The times of day that the members report with their messages.
 //!
 //! Replication does not use them. An application can put the majority's time into a command.
+//!
+//! A frame ends with the sender's time, and with an *echo*: the last time that the sender has received
+//! from the receiver. The sender has read its clock after the receiver sent the echoed time, and before
+//! the frame arrived. So a pause or a slow link makes a measurement less exact, but never wrong.
 
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer};
 
+use crate::core::clock_comparison::{ClockComparison, Offset};
 use crate::shell::handle::Handle;
 use crate::{MemberId, View};
 
-/// The last reading of each other member's clock, in µs since 1970.
+/// Shortest time between two measurements of one clock, in µs.
+const MEASURE_INTERVAL_US: u64 = 20_000;
+/// Longest round trip of a measurement, in µs. A longer one says too little about the clock.
+const ROUND_TRIP_MAX_US: u64 = 10_000_000;
+/// Age at which a measurement expires. A primary and its backups exchange messages at each heartbeat.
+const MEASUREMENT_MAX_AGE: Duration = Duration::from_secs(2);
+
+/// The clocks of the other members.
 #[derive(Default)]
-pub(crate) struct Clocks(Mutex<BTreeMap<MemberId, u64>>);
+pub(crate) struct Clocks(Mutex<BTreeMap<MemberId, Arc<PeerClock>>>);
 
-/// The sender's time at the end of a message's frame. Members before revision 7 omit and ignore it.
-pub(super) struct Reading(Option<u64>);
+/// What this member knows about the clock of one other member. Times are in µs since 1970.
+#[derive(Default)]
+pub(crate) struct PeerClock {
+    /// Time in its last frame, or 0.
+    last_us: AtomicU64,
+    measurement: Mutex<Option<Measurement>>,
+}
 
-impl<'de> Deserialize<'de> for Reading {
+#[derive(Clone, Copy)]
+struct Measurement {
+    time_us: u64,
+    round_trip_us: u64,
+    arrived: Instant,
+}
+
+/// The end of a message's frame. Members before revision 7 omit and ignore it, and those of revision 7 the echo.
+pub(super) struct Readings {
+    time_us: Option<u64>,
+    echo_us: Option<u64>,
+}
+
+impl<'de> Deserialize<'de> for Readings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Reading(u64::deserialize(deserializer).ok()))
+        let (Optional(time_us), Optional(echo_us)) = Deserialize::deserialize(deserializer)?;
+        Ok(Readings { time_us, echo_us })
+    }
+}
+
+/// A number before which the frame may end.
+struct Optional(Option<u64>);
+
+impl<'de> Deserialize<'de> for Optional {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Optional(u64::deserialize(deserializer).ok()))
     }
 }
 
 /// This host's time in µs since 1970, or 0 before that.
-pub(super) fn time_of_day_us() -> u64 {
+pub(crate) fn time_of_day_us() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
 }
 
+impl PeerClock {
+    /// The end of the next frame to this member.
+    pub(super) fn readings(&self) -> (u64, u64) {
+        // The echo is read first, so that the time is not earlier than its arrival.
+        let echo_us = self.last_us.load(Ordering::Acquire);
+        (time_of_day_us(), echo_us)
+    }
+
+    /// Notes the end of a frame from this member.
+    pub(super) fn note(&self, readings: &Readings) {
+        let Some(time_us) = readings.time_us else { return };
+        let before_us = self.last_us.load(Ordering::Relaxed);
+        self.last_us.store(time_us, Ordering::Release);
+        if before_us / MEASURE_INTERVAL_US != time_us / MEASURE_INTERVAL_US {
+            let arrived = Instant::now();
+            let round_trip_us = readings.echo_us.and_then(|echo_us| time_of_day_us().checked_sub(echo_us));
+            *self.measurement.lock() = round_trip_us
+                .filter(|round_trip_us| *round_trip_us <= ROUND_TRIP_MAX_US)
+                .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived });
+        }
+    }
+
+    /// By how much this clock is ahead of the own one. `None` without a recent measurement.
+    fn offset(&self) -> Option<Offset> {
+        let Measurement { time_us, round_trip_us, arrived } = (*self.measurement.lock())?;
+        // The own clock is read between two looks at the age, so a pause of this thread only widens the bounds.
+        let (age_before, own_us, age_after) = (arrived.elapsed(), time_of_day_us(), arrived.elapsed());
+        let offset_at = |age: Duration| i128::from(time_us) + age.as_micros().cast_signed() - i128::from(own_us);
+        (age_after <= MEASUREMENT_MAX_AGE)
+            .then(|| Offset { min_us: offset_at(age_before), max_us: offset_at(age_after) + i128::from(round_trip_us) })
+    }
+}
+
 impl Clocks {
-    pub(super) fn note(&self, member: MemberId, reading: &Reading) {
-        self.0.lock().extend(reading.0.map(|time_us| (member, time_us)));
+    pub(super) fn of(&self, member: MemberId) -> Arc<PeerClock> {
+        Arc::clone(self.0.lock().entry(member).or_default())
     }
 
     /// See [`Handle::majority_time_us`].
     pub(crate) fn majority_time_us(&self, view: &View, own: MemberId) -> u64 {
-        let mut readings = self.0.lock();
-        readings.insert(own, time_of_day_us());
-        reached_by(view.majority(), view.voters().filter_map(|slot| readings.get(&slot.member).copied()).collect())
+        let clocks = self.0.lock();
+        let reading = |member| match member == own {
+            true => time_of_day_us(),
+            false => clocks.get(&member).map_or(0, |clock| clock.last_us.load(Ordering::Relaxed)),
+        };
+        reached_by(view.majority(), view.voters().map(|slot| reading(slot.member)).collect())
     }
 }
 
@@ -55,11 +133,31 @@ impl Handle {
         let clocks = &self.shared.incoming.context.clocks;
         self.status().view.as_ref().map_or(0, |view| clocks.majority_time_us(view, self.member()))
     }
+
+    /// Compares this member's clock with those of the others. `None` unless it is the primary, because only
+    /// the primary hears from all members.
+    #[doc(hidden)]
+    pub fn compare_clocks(&self) -> Option<ClockComparison> {
+        let (status, clocks) = (self.status(), &self.shared.incoming.context.clocks);
+        let view = status.view.as_ref().filter(|_| status.is_primary)?;
+        Some(ClockComparison::new(view, status.identity.member, |member| clocks.of(member).offset()))
+    }
+
+    /// The time of day for decisions, since 1970. It is this host's time, unless this member is the primary
+    /// and the clocks of a majority agree on another one.
+    #[doc(hidden)]
+    pub fn agreed_time(&self) -> Duration {
+        let correction_us = self.compare_clocks().and_then(|clocks| clocks.correction_us).unwrap_or(0);
+        let time_us = (i128::from(time_of_day_us()) + correction_us).max(0);
+        Duration::from_micros(u64::try_from(time_us).unwrap_or(u64::MAX))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SECOND_US: u64 = 1_000_000;
 
     #[test]
     fn a_minority_of_wrong_clocks_does_not_move_the_time() {
@@ -69,5 +167,34 @@ mod tests {
             assert_eq!(reached_by(2, vec![wrong, 100]), wrong.min(100), "the third member is down");
             assert_eq!(reached_by(2, vec![wrong]), 0);
         }
+    }
+
+    #[test]
+    fn a_delay_in_either_direction_leaves_the_true_offset_within_the_bounds() {
+        for (there_s, back_s) in [(0, 0), (4, 0), (0, 4), (3, 3), (60, 0), (0, 60)] {
+            for ahead_s in [0, 600] {
+                let (clock, read_us) = (PeerClock::default(), time_of_day_us() - back_s * SECOND_US);
+                let (time_us, echo_us) = (read_us + ahead_s * SECOND_US, read_us - there_s * SECOND_US);
+                clock.note(&Readings { time_us: Some(time_us), echo_us: Some(echo_us) });
+                match clock.offset() {
+                    Some(offset) => assert!(
+                        (offset.min_us - 1000..=offset.max_us + 1000).contains(&i128::from(ahead_s * SECOND_US)),
+                        "{offset:?}"
+                    ),
+                    None => assert_eq!(there_s + back_s, 60),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_frame_may_end_before_the_time_or_the_echo() {
+        for (bytes, expected) in [(&[][..], (None, None)), (&[7], (Some(7), None)), (&[7, 8], (Some(7), Some(8)))] {
+            let readings: Readings = postcard::from_bytes(bytes).expect("valid");
+            assert_eq!((readings.time_us, readings.echo_us), expected);
+        }
+        let clock = PeerClock::default();
+        clock.note(&Readings { time_us: Some(time_of_day_us()), echo_us: None });
+        assert_eq!(clock.offset(), None, "without an echo, a delay looks like a clock that is behind");
     }
 }

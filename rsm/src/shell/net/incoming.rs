@@ -147,12 +147,12 @@ impl Incoming {
     }
 
     async fn deliver_messages(&self, connection: Connection, from: Identity) -> Result<(), PeerError> {
-        let mut messages = wire::messages(connection);
+        let (mut messages, clock) = (wire::messages(connection), self.context.clocks.of(from.member));
         while let Some(message) = messages.next().await {
             match message {
                 Ok(_) if self.is_outdated(from) => break,
-                Ok((cluster, message, reading)) => {
-                    self.context.clocks.note(from.member, &reading);
+                Ok((cluster, message, readings)) => {
+                    clock.note(&readings);
                     self.context.deliver(cluster, from, message);
                 }
                 Err(error) if is_gone(&error) => return Ok(()),

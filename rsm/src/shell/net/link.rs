@@ -319,7 +319,7 @@ impl Link {
         if let Err(error) = connection.limit_unacknowledged(self.call_timeout) {
             tracing::warn!(%error, "cannot limit the time for which a connection may be silent");
         }
-        match self.outbox.stream(connection, incarnation).await {
+        match self.outbox.stream(connection, incarnation, self.context.clocks.of(self.to)).await {
             StreamEnd::Broken(error) if error.kind() == ErrorKind::TimedOut => {
                 Broken::ByUs("it did not take messages in time")
             }

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BytesMut};
@@ -19,12 +20,13 @@ use wire::Connection;
 
 use crate::core::limits::MESSAGE_MAX_BYTES;
 use crate::shell::inbox::size_bytes;
-use crate::shell::net::clocks::time_of_day_us;
+use crate::shell::net::clocks::PeerClock;
 use crate::{Envelope, Incarnation};
 
 /// First [`wire::REVISION`] whose members accept [`MESSAGES_FOLLOW`].
 pub(crate) const REVISION_MIN: u32 = 2;
-/// An empty frame. After it, each frame is a cluster's id, a message and the sender's time, and there are no answers.
+/// An empty frame. After it, each frame is a cluster's id, a message and two times (see `clocks.rs`). There
+/// are no answers.
 pub(crate) const MESSAGES_FOLLOW: [u8; 4] = [0; 4];
 /// Maximum number of waiting messages. More are dropped.
 const WAITING_MAX_MESSAGES: usize = 1024;
@@ -51,6 +53,8 @@ struct MessageStream {
     connection: Connection,
     /// This member's incarnation in the hello.
     incarnation: Incarnation,
+    /// The receiver's clock.
+    clock: Arc<PeerClock>,
     /// Frames that are not completely written.
     frames: BytesMut,
     problem: Option<io::Error>,
@@ -125,9 +129,14 @@ impl Outbox {
     }
 
     /// Sends all messages on this connection until it ends.
-    pub(crate) async fn stream(&self, connection: Connection, incarnation: Incarnation) -> StreamEnd {
+    pub(crate) async fn stream(
+        &self,
+        connection: Connection,
+        incarnation: Incarnation,
+        clock: Arc<PeerClock>,
+    ) -> StreamEnd {
         self.0.lock().stream =
-            Some(MessageStream { connection, incarnation, frames: MESSAGES_FOLLOW[..].into(), problem: None });
+            Some(MessageStream { connection, incarnation, clock, frames: MESSAGES_FOLLOW[..].into(), problem: None });
         let end = std::future::poll_fn(|cx| self.0.lock().poll_stream(cx)).await;
         self.disconnect();
         end
@@ -193,7 +202,8 @@ impl MessageStream {
     }
 
     fn add(&mut self, envelope: &Envelope) {
-        if let Err(error) = wire::add_frame(&mut self.frames, &(envelope.cluster, &envelope.message, time_of_day_us()))
+        if let Err(error) =
+            wire::add_frame(&mut self.frames, &(envelope.cluster, &envelope.message, self.clock.readings()))
         {
             tracing::warn!(%error, "dropped a message that does not fit into a frame");
         }

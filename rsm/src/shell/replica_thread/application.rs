@@ -1,13 +1,17 @@
-//! What the replica thread does for the application: its events, its first command, and its revision.
+//! What the replica thread does for the application: its events, its own commands, and its revision.
 
 use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot;
 
 use super::ReplicaThread;
+use crate::shell::net::clocks::time_of_day_us;
 use crate::shell::storage::format::MARKED_REVISION_MIN;
 use crate::shell::storage::store::RecordStore;
 use crate::{Input, Record};
+
+/// Shortest time between two calls of [`crate::Application::clock_command`], in µs.
+const ASK_INTERVAL_US: u64 = 100_000;
 
 impl<S: RecordStore> ReplicaThread<S> {
     pub(super) fn tell_application(&mut self, serving: Option<bool>, executed_ops: u64) {
@@ -27,15 +31,33 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Submits [`crate::Application::first_command`] if this view has had no command yet. A primary that
-    /// serves accepts each urgent command, and logs it before all later commands.
-    pub(super) fn submit_first_command(&mut self) {
-        let Some(number) = self.replica.served_view().filter(|view| *view > self.state.opened_view) else { return };
-        self.state.opened_view = number;
-        let start = self.replica.view().map(|view| self.links.view_start(view));
-        if let Some(command) = start.and_then(|start| self.replica.machine().first_command(&start)) {
+    /// Submits [`crate::Application::first_command`] if this view has had no command yet, and otherwise
+    /// [`crate::Application::clock_command`] if it is due. A primary that serves accepts each urgent command,
+    /// and logs it before all later commands.
+    pub(super) fn submit_own_command(&mut self) {
+        let Some(number) = self.replica.served_view() else { return };
+        // The time of day, because the monotonic clock stands still while a virtual machine is suspended.
+        let (is_first, now_us) = (number > self.state.opened_view, time_of_day_us());
+        if !is_first && now_us.abs_diff(self.state.asked_at_us) < ASK_INTERVAL_US {
+            return;
+        }
+        (self.state.opened_view, self.state.asked_at_us) = (number, now_us);
+        let Some(start) = self.replica.view().map(|view| self.links.view_start(view)) else { return };
+        let application = self.replica.machine();
+        let command = match is_first {
+            true => application.first_command(&start),
+            false => application.clock_command(start.majority_time_us),
+        };
+        if let Some(command) = command {
             let tag = self.state.waiters.one(oneshot::channel().0);
             self.step(Input::Submit { tag, command, urgent: true });
+        }
+    }
+
+    /// Passes [`crate::Application::defers_bootstrap`] to a replica without a view.
+    pub(super) fn follow_bootstrap_consent(&mut self) {
+        if self.state.view == 0 {
+            self.replica.defer_bootstrap(self.replica.machine().defers_bootstrap());
         }
     }
 

@@ -105,6 +105,8 @@ pub(super) struct ThreadState {
     serving: bool,
     /// The last view in which this member has accepted a command.
     opened_view: u64,
+    /// Time of day at which the application was last asked for a command, in µs since 1970.
+    asked_at_us: u64,
     /// The revision of the state when a snapshot was last requested because of it.
     snapshot_revision: u32,
     blocking_flushes: BlockingFlushes,
@@ -167,6 +169,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         if now >= self.state.next_tick {
             self.state.next_tick = now + self.tick;
             self.writer.on_tick(&self.inbox);
+            self.follow_bootstrap_consent();
             self.step(Input::Tick);
             self.tick_ring();
             self.replica.take_failed_attempt().into_iter().for_each(log_failed_attempt);
@@ -213,13 +216,13 @@ impl<S: RecordStore> ReplicaThread<S> {
             }
             Request::Submit { command, urgent, reply } => {
                 self.watch_arming();
-                self.submit_first_command();
+                self.submit_own_command();
                 let tag = self.state.waiters.one(reply);
                 self.step(Input::Submit { tag, command, urgent });
             }
             Request::SubmitAll { commands, reply } => {
                 self.watch_arming();
-                self.submit_first_command();
+                self.submit_own_command();
                 let first = self.state.waiters.all(commands.len(), reply);
                 for (tag, command) in (first..).zip(commands) {
                     self.step(Input::Submit { tag, command, urgent: false });

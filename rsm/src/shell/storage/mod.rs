@@ -2,6 +2,7 @@
 
 pub(crate) mod durability;
 pub(crate) mod epoch_store;
+mod files;
 pub(crate) mod format;
 pub(crate) mod log_writer;
 pub(crate) mod mirror_copy;

@@ -15,7 +15,7 @@ families! {
     START: Gauge "start_time_seconds" "Start of the process, seconds since 1970.";
     MEMORY: Gauge "resident_memory_bytes" "Memory of the process in RAM.";
     LINES_DROPPED: Counter "log_lines_dropped_total" "Lines of output that were dropped because stderr or stdout could not be written.";
-    CERTIFICATE: Gauge "certificate_validity_seconds" "Start and end of the validity of the member's certificate, seconds since 1970; only with TLS.";
+    CERTIFICATE: Gauge "certificate_validity_seconds" "Start and end of the validity of the member's certificate, which ends with its CA at the latest, seconds since 1970; only with TLS.";
     TLS_REJECTED: Gauge "tls_files_rejected" "1 if the file with the certificate, the key or the CAs is wrong, so that the member uses the earlier ones.";
     AUTHORITIES: Gauge "tls_authorities_info" "Always 1. The label has a checksum of the CAs that the member accepts; only with TLS.";
 
@@ -24,6 +24,8 @@ families! {
     ROLE: Gauge "role" "1 for the member's role in its view, 0 for the others.";
     CLUSTER_INFO: Gauge "cluster_info" "Always 1. The label has the cluster's id, which changes when a cluster is created or restored.";
     LOST_COMMITS: Gauge "lost_commits" "1 if the member has found since its start that the cluster has lost committed entries.";
+    STORE_UNLINKED: Gauge "store_unlinked" "1 if a file of the store was deleted or replaced, so that the member loses its data when it stops.";
+    CLOCK_DIFFERENCE: Gauge "clock_difference_seconds" "Time by which a member's clock is at least ahead (negative: behind) of the primary's, or of the majority's if the primary differs from it; only from the primary.";
     VIEW: Gauge "view" "Number of the last view that the member knows; 0 before the cluster is bootstrapped.";
     VIEW_CHANGES: Counter "view_changes_total" "Views that the member has learned of.";
     MEMBERS: Gauge "members" "Members of the view: in sync, syncing, learners, and those that this member has not heard for 10 s.";

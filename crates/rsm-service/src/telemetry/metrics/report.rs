@@ -78,6 +78,7 @@ impl<F: Families> Probe<F> {
     fn ready_status(&self) -> Result<Arc<Status>, String> {
         let handle = self.handle.get().ok_or("opening the store")?;
         self.tls.iter().try_for_each(expiry::check)?;
+        self.watch.unlinked().map_or(Ok(()), Err)?;
         let status = handle.status();
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
@@ -134,6 +135,9 @@ impl<F: Families> Probe<F> {
             status.view.iter().map(|view| (format!("{:032x}", view.cluster.0), 1)),
         );
         page.value(&LOST_COMMITS, u8::from(handle.lost_commit().is_some()));
+        page.value(&STORE_UNLINKED, u8::from(self.watch.unlinked().is_some()));
+        let clocks = handle.compare_clocks().into_iter().flat_map(|clocks| clocks.differences_us);
+        page.labelled(&CLOCK_DIFFERENCE, "member", clocks.map(|(member, us)| (member, us as f64 / 1e6)));
         page.value(&VIEW, view_number(&status));
         page.value(&VIEW_CHANGES, statistics.views);
         page.labelled(&MEMBERS, "standing", members(handle, &status, &self.watch));

@@ -28,6 +28,35 @@ fn s10_no_cluster_is_created_while_one_member_is_silent() {
 }
 
 #[test]
+fn s10_no_cluster_is_created_while_one_member_defers_it() {
+    for deferring in [1, 3] {
+        let mut script = Script::new(3, None);
+        let defer =
+            |script: &mut Script, why| script.members.get_mut(&deferring).expect("it runs").defer_bootstrap(why);
+        (1..=3).for_each(|id| script.start(id));
+        defer(&mut script, Some("waits for the operator"));
+        script.run(5000);
+        assert_eq!(script.primary(), None);
+        assert_eq!(script.members[&deferring].status().waits_for.as_deref(), Some("waits for the operator"));
+        defer(&mut script, None);
+        script.run_until("the cluster serves", |script| script.primary() == Some(1));
+    }
+}
+
+#[test]
+fn s10_a_creator_that_defers_gives_up_its_proposal() {
+    let mut script = Script::new(3, None);
+    (1..=3).for_each(|id| script.start(id));
+    for (deferring, allowed) in [(3, 1), (1, 3)] {
+        for (id, why) in [(deferring, Some("waits for the operator")), (allowed, None)] {
+            script.members.get_mut(&id).expect("it runs").defer_bootstrap(why);
+        }
+        script.run(1000);
+        assert!(script.members.values().all(|member| member.status().view.is_none()));
+    }
+}
+
+#[test]
 fn s10_no_cluster_is_created_if_configurations_differ() {
     let mut script = Script::new(3, None);
     script.start(1);

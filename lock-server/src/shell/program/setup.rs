@@ -1,0 +1,205 @@
+//! The command `setup`: writes a finished folder for each member and client of a cluster.
+//!
+//! It never changes a folder that exists, and each folder appears completely or not at all. So the same
+//! command also adds a member, and writes a deleted folder again with a new certificate.
+//!
+//! **Only the first run creates a bootstrap code.** `lockctl init` deletes its file, and members that are
+//! written after that get `no-bootstrap`.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use rsm::{MemberId, NodeSettings};
+use rsm_service::certificates::{Authority, Holder};
+use rsm_service::{MemberList, client_name, create_private_file, create_private_folder, path};
+use wire::Endpoint;
+
+use crate::shell::options::added::BootstrapCode;
+use crate::shell::program::PROGRAM;
+
+/// Folder of the CA. No client can have this name.
+const AUTHORITY_DIR: &str = "ca";
+const CODE_FILE: &str = "bootstrap-code";
+/// Distance between a member's port and the port of its metrics.
+const METRICS_PORT_OFFSET: u16 = 10;
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupFlags {
+    /// Directory for the folders. It is created if it does not exist. No folder in it is changed.
+    #[arg(value_parser = path())]
+    dir: PathBuf,
+    /// List of all members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Write /witness after the address of
+    /// a witness.
+    #[arg(long, value_name = "LIST")]
+    cluster: MemberList,
+    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client.
+    #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = "operator")]
+    clients: Vec<String>,
+    /// Name of the cluster.
+    #[arg(long, default_value = PROGRAM.cluster)]
+    name: String,
+    /// Days for which the certificates are valid. A new CA is valid for ten years.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+}
+
+/// The path of a file in its folder, its text and its mode.
+type File = (String, String, u32);
+
+pub(crate) fn setup(flags: &SetupFlags) -> ExitCode {
+    match flags.write_all() {
+        Ok(lines) => PROGRAM.print(&lines),
+        Err(line) => PROGRAM.complain(&line),
+    }
+}
+
+impl SetupFlags {
+    fn write_all(&self) -> Result<String, String> {
+        self.check_members()?;
+        let (authority_dir, code_file) = (self.dir.join(AUTHORITY_DIR), self.dir.join(CODE_FILE));
+        let found = Authority::read(&authority_dir)?;
+        let is_new = found.is_none();
+        if is_new && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
+            let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
+            return Err(format!(
+                "{dir} is not empty, but has no CA; put back {authority_dir}, or name a new directory"
+            ));
+        }
+        let authority = found.map_or_else(Authority::new, Ok).map_err(|error| error.to_string())?;
+        let code = if is_new { Some(BootstrapCode::random()) } else { read_code(&code_file)? };
+
+        let mut folders = Vec::new();
+        if is_new {
+            let issued = authority.issued().clone();
+            let content = vec![("ca.crt".into(), issued.certificate, 0o644), ("ca.key".into(), issued.key, 0o600)];
+            folders.push((authority_dir, "the CA; keep it away from all hosts".into(), content));
+        }
+        for (id, endpoint, _) in &self.cluster.0 {
+            let holder = Holder::Member(id.0, self.name.clone());
+            let mut content = self.client_files(&authority, &holder)?;
+            content.push(("plumeria.toml".into(), self.member_config(*id, endpoint, code)?, 0o644));
+            content.push(("install".into(), include_str!("install.sh").into(), 0o755));
+            let what = format!("copy it to {}, and run its script 'install' there as root", split(endpoint)?.0);
+            folders.push((self.dir.join(holder.file_stem()), what, content));
+        }
+        for holder in self.clients.iter().cloned().map(Holder::Client) {
+            let what = "for a client; set LOCK_CONFIG to its lockctl.toml".into();
+            folders.push((self.dir.join(holder.file_stem()), what, self.client_files(&authority, &holder)?));
+        }
+
+        if let Some(code) = code.filter(|_| is_new) {
+            create_private_file(&code_file, &format!("{code}\n"), 0o600).map_err(impossible(&code_file))?;
+        }
+        let mut lines = String::new();
+        for (folder, what, content) in folders {
+            let is_kept = folder.exists();
+            if !is_kept {
+                create_private_folder(&folder, &content).map_err(impossible(&folder))?;
+            }
+            let what = if is_kept { "exists and is kept; delete it to get a new one" } else { &what };
+            lines += &format!("{}: {what}\n", folder.display());
+        }
+        if code.is_some() {
+            lines += &format!("when all members run, create the cluster: lockctl init {}\n", code_file.display());
+        }
+        Ok(lines)
+    }
+
+    /// Refuses what would keep a member from starting.
+    fn check_members(&self) -> Result<(), String> {
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                && label.trim_matches('-') == label
+        };
+        // The last label of a DNS name is no number.
+        if !self.name.split('.').all(is_label) || self.name.rsplit('.').take(1).any(|last| last.parse::<u64>().is_ok())
+        {
+            return Err(wire::TlsError::Cluster(self.name.clone()).to_string());
+        }
+        if self.clients.iter().any(|client| client == CODE_FILE) {
+            return Err(format!("the name '{CODE_FILE}' is reserved; give the client another one"));
+        }
+        self.cluster.0.iter().try_for_each(|(id, ..)| {
+            let settings = NodeSettings::new(*id, &self.name, self.cluster.0.clone(), &self.dir);
+            settings.check().map_err(|error| error.to_string())
+        })
+    }
+
+    /// The files with which `lockctl` reaches the cluster. A member's host uses them for its backups.
+    fn client_files(&self, authority: &Authority, holder: &Holder) -> Result<Vec<File>, String> {
+        let (issued, stem) = (authority.issue_verified(holder, self.days)?, holder.file_stem());
+        let endpoints: Vec<_> = self.cluster.0.iter().map(|(_, endpoint, _)| endpoint.to_string()).collect();
+        let config = format!(
+            r#"# How lockctl reaches the cluster. The paths begin at the folder of this file.
+endpoints = "{}"
+tls-cert = "tls/{stem}.crt"
+tls-key = "tls/{stem}.key"
+tls-ca = "tls/ca.crt"
+tls-cluster = "{}"
+"#,
+            endpoints.join(","),
+            self.name
+        );
+        Ok(vec![
+            (format!("tls/{stem}.crt"), issued.certificate, 0o644),
+            (format!("tls/{stem}.key"), issued.key, 0o600),
+            ("tls/ca.crt".into(), authority.issued().certificate.clone(), 0o644),
+            ("lockctl.toml".into(), config, 0o644),
+        ])
+    }
+
+    fn member_config(&self, id: MemberId, endpoint: &Endpoint, code: Option<BootstrapCode>) -> Result<String, String> {
+        let (SetupFlags { cluster, name, .. }, (host, metrics_port)) = (self, split(endpoint)?);
+        let bootstrap = code.map_or("no-bootstrap = true".into(), |code| format!("bootstrap-code = \"{code}\""));
+        Ok(format!(
+            r#"# Member {id} of a Plumeria cluster. `lock-server --help` explains all settings.
+id = {id}
+name = "{name}"
+cluster = "{cluster}"
+data-dir = "/var/lib/plumeria"
+
+# This member never creates a cluster by itself.
+{bootstrap}
+
+tls-cert = "/etc/plumeria/tls/member-{id}.crt"
+tls-key = "/etc/plumeria/tls/member-{id}.key"
+tls-ca = "/etc/plumeria/tls/ca.crt"
+
+# Metrics and health. This port needs no authentication.
+metrics-listen = "{host}:{metrics_port}"
+
+# plumeria-backup.timer writes this file. The metrics report its age.
+backup-file = "/var/lib/plumeria-backup/plumeria.backup"
+"#
+        ))
+    }
+}
+
+/// The host of a member, and the port of its metrics.
+fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
+    let Endpoint::Tcp(address) = endpoint else { return Err(format!("{endpoint} is a local socket; write HOST:PORT")) };
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    if matches!(host, "0.0.0.0" | "[::]") {
+        return Err(format!("other hosts cannot connect to {address}; write the address of the member's host"));
+    }
+    let metrics_port =
+        port.parse::<u16>().ok().filter(|port| *port > 1023).and_then(|port| port.checked_add(METRICS_PORT_OFFSET));
+    let last = u16::MAX - METRICS_PORT_OFFSET;
+    metrics_port.map(|port| (host, port)).ok_or_else(|| format!("{address}: choose a port from 1024 to {last}"))
+}
+
+/// `None` if `lockctl init` has used the code.
+fn read_code(file: &Path) -> Result<Option<BootstrapCode>, String> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map_err(impossible(file))?.parse().map(Some).map_err(|line| format!("{}: {line}", file.display())),
+    }
+}
+
+fn impossible(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

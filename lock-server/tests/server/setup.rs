@@ -1,0 +1,76 @@
+//! `lock-server setup`. The tests of `lockctl init` start members from its folders.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::cluster::{directory, output};
+
+const THREE: &str = "1=10.0.0.1:7101,2=db2.example:7101,3=[fd00::3]:7101/witness";
+
+/// Returns whether it has succeeded, and all that it has printed.
+fn setup(dir: &Path, flags: &str) -> (bool, String) {
+    let dir = dir.display().to_string();
+    let ended = output(&["setup", &dir].into_iter().chain(flags.split(' ')).collect::<Vec<_>>());
+    (ended.status.success(), String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned())
+}
+
+/// What `check-config` says about a member's folder in the place of /etc/plumeria.
+fn check(folder: &Path) -> String {
+    let text = fs::read_to_string(folder.join("plumeria.toml")).expect("read");
+    let (file, here) = (folder.join("checked.toml"), folder.display().to_string());
+    fs::write(&file, text.replace("/etc/plumeria", &here).replace("/var/lib", &here)).expect("written");
+    let ended = output(&["check-config", &file.display().to_string()]);
+    assert!(ended.status.success(), "{ended:?}");
+    String::from_utf8_lossy(&ended.stdout).into_owned()
+}
+
+#[test]
+fn each_folder_is_valid_and_private_and_a_later_member_never_creates_a_cluster() {
+    let parent = directory();
+    let dir = parent.path().join("locks");
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name orders"));
+    assert!(is_ok && text.contains("lockctl init"), "{text}");
+    for (id, metrics) in [(1, "10.0.0.1:7111"), (2, "db2.example:7111"), (3, "[fd00::3]:7111")] {
+        let text = check(&dir.join(format!("member-{id}")));
+        for expected in [&format!("member {id} of the cluster orders"), THREE, metrics, "with TLS", "by lockctl init"] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+    for secret in ["ca", "ca/ca.key", "member-1", "member-1/tls/member-1.key", "operator/tls/operator.key"] {
+        assert_eq!(fs::metadata(dir.join(secret)).expect(secret).permissions().mode() & 0o077, 0, "{secret}");
+    }
+
+    let kept = ["ca/ca.key", "member-1/plumeria.toml", "member-1/tls/member-1.key"];
+    let read = || kept.map(|file| fs::read(dir.join(file)).expect(file));
+    let before = read();
+    fs::remove_file(dir.join("bootstrap-code")).expect("removed, as lockctl init does");
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE},4=10.0.0.4:7101 --name orders --client shop"));
+    assert!(is_ok && text.contains("member-1: exists and is kept") && !text.contains("lockctl init"), "{text}");
+    assert_eq!(read(), before);
+    assert!(check(&dir.join("member-4")).contains("bootstrap   forbidden"));
+    assert!(dir.join("shop/lockctl.toml").exists() && !dir.join("bootstrap-code").exists());
+
+    fs::rename(dir.join("ca"), parent.path().join("safe")).expect("moved");
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
+    assert!(!is_ok && text.contains("has no CA; put back") && !dir.join("bootstrap-code").exists(), "{text}");
+}
+
+#[test]
+fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
+    let parent = directory();
+    for (flags, expected) in [
+        ("--cluster 1=0.0.0.0:7101", "write the address of the member's host"),
+        ("--cluster 1=unix:/run/a", "write HOST:PORT"),
+        ("--cluster 1=a:65530", "choose a port from 1024"),
+        ("--cluster 1=a:80", "choose a port from 1024"),
+        ("--cluster 1=a:7101/witness", "fewer than half may be"),
+        ("--cluster 1=a:7101 --name a\"b", "not possible in a certificate"),
+        ("--cluster 1=a:7101 --client member-2", "reserved"),
+        ("--cluster 1=a:7101 --client bootstrap-code", "reserved"),
+    ] {
+        let (is_ok, text) = setup(&parent.path().join("locks"), flags);
+        assert!(!is_ok && text.contains(expected), "{flags}: {text}");
+        assert_eq!(fs::read_dir(parent.path()).expect("listed").count(), 0, "{flags}");
+    }
+}

@@ -1,0 +1,35 @@
+//! Data directories that are deleted under running members.
+
+use std::time::Duration;
+
+use crate::cluster::metrics::{get, started, try_get, wait_for};
+use crate::cluster::{Client, run, token};
+
+#[test]
+fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_rolling_restart() {
+    run(async {
+        let (mut cluster, ports) = started(3).await;
+        let mut holder = Client::open(&cluster, Duration::from_secs(600)).await;
+        let held = token(&holder.acquire("a").await);
+        for id in 1..=3 {
+            wait_for(ports[id - 1], "plumeria_ready", |ready| ready == 1.0).await;
+            // The member can add a file meanwhile.
+            while std::fs::remove_dir_all(cluster.data_dir(id)).is_err() {}
+        }
+        for (id, &port) in (1..).zip(&ports) {
+            wait_for(port, "plumeria_store_unlinked", |unlinked| unlinked == 1.0).await;
+            let (code, line) = get(port, "/readyz").await;
+            assert!(code == "503" && line.contains("/store was deleted or replaced"), "{line}");
+            let remarks = cluster.status(id).await.and_then(|status| status.waits_for);
+            assert!(remarks.is_some_and(|line| line.contains("loses its data when it stops")));
+        }
+        for (id, &port) in (1..).zip(&ports) {
+            cluster.terminate(id);
+            cluster.spawn(id);
+            while try_get(port, "/readyz").await.is_none_or(|(code, _)| code != "200") {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        assert_eq!(token(&holder.repeat(crate::cluster::acquire("a")).await), held);
+    });
+}

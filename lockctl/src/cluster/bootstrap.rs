@@ -1,0 +1,26 @@
+//! The members that would help to create an empty cluster after a loss of all data.
+
+use futures::future::join_all;
+use lock_client::{Operator, Tls};
+use tokio::time::timeout;
+
+use crate::cluster::status::Cluster;
+
+/// Their ids. A member that does not answer or has an older version is left out.
+pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
+    let ask = |(id, address): (u64, &str)| {
+        let endpoint = address.parse();
+        async move {
+            timeout(cluster.timeout, Operator::may_bootstrap_at(&endpoint.ok()?, tls)).await.ok()?.ok()?.then_some(id)
+        }
+    };
+    join_all(cluster.answered_in_view().into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// The line of `status` about these members.
+pub(crate) fn line(members: &[u64]) -> Option<String> {
+    let ids: Vec<_> = members.iter().map(u64::to_string).collect();
+    let noun = if ids.len() == 1 { "member" } else { "members" };
+    (!ids.is_empty())
+        .then(|| format!("{noun} {} can create an empty cluster after a loss: set no-bootstrap", ids.join(", ")))
+}

@@ -1,0 +1,117 @@
+//! `lockctl members wait`. It needs only the members' status, which all versions report.
+
+use std::time::{Duration, Instant};
+
+use lock_client::Role;
+
+use crate::cluster::observer::gather;
+use crate::cluster::status::Cluster;
+use crate::cluster::unreachable::{lacks_certificate, no_cluster};
+use crate::options::arguments::Common;
+use crate::options::deployment::Wait;
+use crate::output::failure::{Failure, exit, seconds};
+use crate::output::text::one_line;
+use crate::output::{print, print_json};
+
+/// Pause between two looks at the members.
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Waits until the member, or each member, is in sync. Then prints the cluster's summary.
+pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure> {
+    let (begun, mut needed_op) = (Instant::now(), None);
+    loop {
+        let cluster = gather(common).await;
+        let verdict = cluster.verdict();
+        let mut missing = verdict.lines.clone();
+        if verdict.serves {
+            // A fixed op, because a backup of a busy cluster is always a little behind.
+            let needed_op = *needed_op.get_or_insert(cluster.commit_op());
+            let listed = cluster.status.members.iter().filter_map(|member| member.id);
+            let ids: Vec<u64> = listed.filter(|id| options.id.is_none_or(|wanted| wanted == *id)).collect();
+            if let Some(id) = options.id.filter(|_| ids.is_empty()) {
+                return Err(Failure::usage(format!("the cluster has no member {id}: see 'lockctl members'")));
+            }
+            let line = |id| Some(format!("member {id}: {}", why_not_in_sync(&cluster, id, needed_op)?));
+            missing = ids.into_iter().filter_map(line).collect();
+        }
+        if missing.is_empty() {
+            if common.json { print_json(&cluster.status.view) } else { print(&format!("{}\n", verdict.lines[0])) }?;
+            return Ok(exit::OK);
+        }
+        check_time(&cluster, &missing, begun, options.timeout, common).await?;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Fails with the lines of `missing` if the time is over, and at once if this client needs a certificate.
+pub(super) async fn check_time(
+    cluster: &Cluster,
+    missing: &[String],
+    begun: Instant,
+    timeout: Duration,
+    common: &Common,
+) -> Result<(), Failure> {
+    let is_over = begun.elapsed() >= timeout;
+    if !cluster.is_answered() && (is_over || (common.tls.is_none() && lacks_certificate(common).await)) {
+        return Err(no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await);
+    }
+    match is_over {
+        true => Err(Failure::new(exit::UNAVAILABLE, format!("after {}: {}", seconds(timeout), missing.join("; ")))),
+        false => Ok(()),
+    }
+}
+
+fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String> {
+    let Some(status) = cluster.report_of(id) else { return Some("it does not answer".into()) };
+    let view = cluster.status.view.as_ref()?;
+    // A new store must be in sync by its own view. The primary's view may still list the former one.
+    let counts = view.in_sync.contains(&id)
+        && status.view.as_ref().is_some_and(|own| own.id == view.id && own.in_sync.contains(&id))
+        && matches!(status.role, Role::Primary | Role::Backup | Role::Witness);
+    match status {
+        _ if !status.serving => Some(status.waits_for.as_deref().map_or("it does not serve".into(), one_line)),
+        _ if !counts => Some("it does not count for commits yet".into()),
+        _ if status.commit_op < needed_op => Some(format!("it has op {} of {needed_op}", status.commit_op)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::{MemberStatus, ViewMember, ViewSummary};
+
+    use super::*;
+
+    fn status(id: u64, role: Role) -> MemberStatus {
+        let member = |id| ViewMember { id, address: format!("m{id}:1"), role: Role::Backup };
+        let view = ViewSummary { id: 4, primary: 1, in_sync: vec![1, 2], members: vec![member(1), member(2)] };
+        MemberStatus {
+            id,
+            cluster: 7,
+            role,
+            serving: true,
+            waits_for: None,
+            view: Some(view),
+            applied_op: 9,
+            commit_op: 9,
+            last_op: 9,
+            state_hash: String::new(),
+            durability: String::new(),
+            pid: 1,
+        }
+    }
+
+    #[test]
+    fn a_member_that_the_primary_lists_as_in_sync_must_also_answer_serve_and_have_the_ops() {
+        let why = |second| {
+            let reports = vec![("m1:1".into(), Ok(status(1, Role::Primary))), ("m2:1".into(), second)];
+            why_not_in_sync(&Cluster::new(reports), 2, 9).unwrap_or_default()
+        };
+        let backup = status(2, Role::Backup);
+        assert_eq!(why(Ok(backup.clone())), "");
+        assert_eq!(why(Err("refused".into())), "it does not answer");
+        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it does not serve");
+        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count for commits yet");
+        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it has op 3 of 9");
+    }
+}

@@ -1,0 +1,172 @@
+//! Members from `lock-server setup`: their creation, the wait for them, and the move of a prefix.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use test_cluster::{Launcher, Program};
+
+use crate::http::caller::Process;
+use crate::program::{lockctl, until};
+use crate::server::{Server, ThisProgram};
+
+/// Three members that do not run yet.
+struct Deployment(Launcher<ThisProgram>);
+
+impl Deployment {
+    fn new() -> Deployment {
+        let deployment = Deployment(Launcher::stopped(3));
+        let list: Vec<_> = (1..).zip(&deployment.0.endpoints).map(|(id, at)| format!("{id}={at}")).collect();
+        let arguments = ["setup".into(), deployment.path("").display().to_string(), "--cluster".into(), list.join(",")];
+        assert!(ThisProgram.command(0, &arguments).stdout(Stdio::null()).status().expect("it runs").success());
+        for id in 1..=3 {
+            let (folder, file) = (deployment.path(&format!("member-{id}")), deployment.config(id));
+            let text = fs::read_to_string(&file).expect("read").replace("/etc/plumeria", &folder.display().to_string());
+            fs::write(file, text.replace("metrics-listen", "#")).expect("written");
+        }
+        deployment
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.dir.path().join("locks").join(name)
+    }
+
+    fn config(&self, id: usize) -> PathBuf {
+        self.path(&format!("member-{id}/plumeria.toml"))
+    }
+
+    fn start(&mut self, id: usize) {
+        let (config, data_dir) = (self.config(id), self.0.data_dir(id));
+        let flags = [format!("--config={}", config.display()), format!("--data-dir={}", data_dir.display())];
+        self.0.spawn_with(id, &[&flags[..], &["--log-mib=4".into()]].concat());
+    }
+
+    fn lose(&mut self, id: usize) {
+        self.0.kill(id);
+        fs::remove_dir_all(self.0.data_dir(id)).expect("removed");
+    }
+
+    /// `lockctl` as the operator.
+    fn command(&self, line: &str) -> Command {
+        let mut command = lockctl("", &line.split(' ').collect::<Vec<_>>());
+        command.current_dir(self.path("")).env("LOCK_CONFIG", "operator/lockctl.toml");
+        command
+    }
+
+    /// Returns the exit status and all that it has printed.
+    fn lockctl(&self, line: &str) -> (i32, String) {
+        let ended = self.command(line).output().expect("it runs");
+        let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).replace('\n', " ");
+        (ended.status.code().expect("no signal"), text.split_whitespace().collect::<Vec<_>>().join(" "))
+    }
+
+    fn expect(&self, line: &str, exit: i32, text: &str) {
+        let (found, said) = self.lockctl(line);
+        assert!(found == exit && said.contains(text), "{line}: {found}: {said}");
+    }
+
+    fn wait_until_all_ask_for_init(&self) {
+        until("all members wait", || self.lockctl("status").1.matches("run 'lockctl init'").count() == 3);
+    }
+}
+
+#[test]
+fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
+    let mut deployment = Deployment::new();
+    (1..=3).for_each(|id| deployment.start(id));
+    deployment.wait_until_all_ask_for_init();
+    deployment.expect("members wait --timeout 1s", 69, "the cluster has no view yet");
+    deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
+    assert!(!deployment.path("bootstrap-code").exists());
+    deployment.expect("init bootstrap-code", 0, "the cluster exists already");
+    assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
+    deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
+
+    deployment.lose(2);
+    deployment.expect("members wait 1", 0, "serving");
+    deployment.expect("members wait --timeout 1s", 69, "member 2");
+    deployment.expect("members wait 4", 2, "no member 4");
+    deployment.start(2);
+    deployment.expect("members wait --timeout 1m", 0, "3 of 3 members in sync");
+
+    (1..=3).for_each(|id| deployment.lose(id));
+    (1..=3).for_each(|id| deployment.start(id));
+    deployment.expect("init bootstrap-code", 2, "its data is lost");
+    deployment.wait_until_all_ask_for_init();
+}
+
+#[test]
+fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
+    let mut deployment = Deployment::new();
+    (1..=2).for_each(|id| deployment.start(id));
+    deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
+    deployment.start(3);
+    fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
+    deployment.expect("init other", 2, "another bootstrap-code");
+    deployment.wait_until_all_ask_for_init();
+    deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
+    deployment.expect("init other", 2, "another bootstrap-code");
+    deployment.expect("init ca/ca.key", 2, "another bootstrap-code");
+    assert!(deployment.path("other").exists() && deployment.path("ca/ca.key").exists());
+}
+
+#[test]
+fn the_consent_from_a_failed_init_expires() {
+    let mut deployment = Deployment::new();
+    (1..=3).for_each(|id| deployment.start(id));
+    deployment.wait_until_all_ask_for_init();
+    let endpoints = &deployment.0.endpoints;
+    for some in [format!("{},{}", endpoints[0], endpoints[1]), endpoints[2].to_string()] {
+        deployment.expect(&format!("init bootstrap-code --timeout 2s --endpoints {some}"), 69, "no view yet");
+        deployment.wait_until_all_ask_for_init();
+    }
+    deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
+}
+
+#[test]
+fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
+    let mut old = Deployment::new();
+    let set_rules = |old: &Deployment, id, prefix| {
+        let rule = |rest| format!("[[rule]]\nclient = 'operator'\n{rest}\n");
+        let text = rule("may = ['list', 'members', 'promote']".into())
+            + &rule(format!("may = ['acquire']\nprefix = '{prefix}'"));
+        fs::write(old.path(&format!("rules-{id}")), text).expect("written");
+    };
+    for id in 1..=3 {
+        set_rules(&old, id, "a/");
+        let setting = format!("access-rules = '{}'\n", old.path(&format!("rules-{id}")).display());
+        fs::write(old.config(id), fs::read_to_string(old.config(id)).expect("read") + &setting).expect("written");
+        old.start(id);
+    }
+    old.expect("init bootstrap-code", 0, "in sync");
+    old.expect("run --once-per 365d a/report -- true", 0, "");
+    let mut holder = old.command("run --lease 1m a/held -- cat");
+    let mut holder = Process(holder.stdin(Stdio::piped()).spawn().expect("it starts"));
+    until("it holds the lock", || old.lockctl("locks a/").1.contains("a/held"));
+
+    (1..=2).for_each(|id| set_rules(&old, id, "b/"));
+    until("the status warns", || old.lockctl("status").1.contains("access rules differ"));
+    until("the forgotten member grants the prefix", || {
+        old.lockctl("members promote 3").0 == 0 && old.lockctl("run a/other -- true").0 == 0
+    });
+    set_rules(&old, 3, "b/");
+    until("all members deny it", || !old.lockctl("status").1.contains("access rules"));
+    until("the primary refuses it", || old.lockctl("run a/other -- true").0 == 77);
+
+    old.expect("locks a/", 0, "a/held");
+    drop(holder.0.stdin.take());
+    until("the holder has stopped", || !old.lockctl("locks a/").1.contains("a/held"));
+    old.expect("marks a/", 0, "a/report");
+}
+
+#[test]
+fn the_status_names_the_members_that_can_create_a_cluster_by_themselves() {
+    let mut server = Server::start_members(3);
+    server.text(&["members", "wait"]);
+    server.kill(1);
+    server.cluster.extra[1].push("--no-bootstrap".into());
+    server.restart(1);
+    server.text(&["members", "wait"]);
+    until("all members answer", || server.json(&["status"])["may_bootstrap"] == serde_json::json!([1, 3]));
+    until("the text says it", || server.text(&["status"]).contains("members 1, 3 can create an empty cluster"));
+}

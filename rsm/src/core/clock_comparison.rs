@@ -1,0 +1,158 @@
+//! Which clocks of the members differ. No decision of the protocol depends on it.
+//!
+//! **Two clocks differ only if their measurements prove it.** Otherwise they agree. A member is *outvoted* if
+//! the clocks of a majority of the voters agree with each other, and each of them differs from its own.
+//! Two majorities overlap, so a member of that majority is not outvoted if the measurements are exact.
+
+use crate::{Kind, MemberId, SlotState, View};
+
+/// Greatest difference between two clocks that agree, in µs. `contrib/prometheus/alerts.yaml` has the same limit.
+const TOLERANCE_US: i128 = 2_000_000;
+
+/// Bounds for the time by which a clock is ahead of this member's, in µs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Offset {
+    pub(crate) min_us: i128,
+    pub(crate) max_us: i128,
+}
+
+impl Offset {
+    const OWN: Offset = Offset { min_us: 0, max_us: 0 };
+
+    /// The smallest difference to another offset that the bounds allow. It is negative if this clock is behind.
+    fn ahead_of(self, other_us: i128) -> i128 {
+        other_us.clamp(self.min_us, self.max_us) - other_us
+    }
+}
+
+/// The clocks of a view, as one member sees them.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClockComparison {
+    /// Time by which the majority is ahead of this member, in µs. `None` unless this member is outvoted.
+    pub correction_us: Option<i128>,
+    /// A member of that majority that can be primary.
+    pub successor: Option<MemberId>,
+    /// Proved time by which each measured clock is ahead of this member's corrected clock, in µs.
+    pub differences_us: Vec<(MemberId, i128)>,
+}
+
+impl ClockComparison {
+    pub(crate) fn new(view: &View, own: MemberId, offset_of: impl Fn(MemberId) -> Option<Offset>) -> Self {
+        let measure = |member| Some((member, if member == own { Offset::OWN } else { offset_of(member)? }));
+        let offsets: Vec<_> = view.slots.iter().filter_map(|slot| measure(slot.member)).collect();
+        let differs = |(member, offset): &&(MemberId, Offset)| {
+            offset.ahead_of(0).abs() > TOLERANCE_US && view.voters().any(|slot| slot.member == *member)
+        };
+        let others = || offsets.iter().filter(differs);
+        // In each group, `first` has the lowest upper bound. A clock that agrees with it agrees with the others.
+        let groups = others().map(|(_, first)| {
+            let is_near =
+                |offset: Offset| offset.max_us >= first.max_us && offset.min_us <= first.max_us + TOLERANCE_US;
+            others().filter(|(_, offset)| is_near(*offset)).collect::<Vec<_>>()
+        });
+        let majority = groups.filter(|group| group.len() >= view.majority()).max_by_key(Vec::len).unwrap_or_default();
+        let correction_us = majority.iter().map(|(_, offset)| offset.min_us).max();
+        let can_lead = |member: &MemberId| {
+            view.slot(*member).is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync)
+        };
+        let difference = |(member, offset): &(MemberId, Offset)| (*member, offset.ahead_of(correction_us.unwrap_or(0)));
+        ClockComparison {
+            correction_us,
+            successor: majority.iter().map(|(member, _)| *member).find(can_lead),
+            differences_us: offsets.iter().map(difference).collect(),
+        }
+    }
+
+    /// A line for the operator about each clock that differs.
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        let reference = if self.correction_us.is_some() { "the majority's" } else { "the primary's" };
+        self.differences_us.iter().filter(|(_, us)| us.abs() > TOLERANCE_US).map(move |(member, us)| {
+            let (seconds, side) = ((us.abs() + 500_000) / 1_000_000, if *us > 0 { "ahead of" } else { "behind" });
+            format!("the clock of member {member} is {seconds} s {side} {reference}: synchronize the clocks")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterId, Incarnation, Slot};
+
+    const SECOND_US: i128 = 1_000_000;
+
+    fn view(count: usize) -> View {
+        let slot = |id| Slot {
+            member: MemberId(id),
+            incarnation: Incarnation(1),
+            address: format!("m{id}"),
+            kind: Kind::Replica,
+            standing: SlotState::InSync,
+        };
+        let slots = (0..count as u64).map(slot).collect();
+        View { number: 1, parent: 0, cluster: ClusterId(1), primary: MemberId(0), slots }
+    }
+
+    /// What member `own` finds if the clocks show these seconds, and each message takes `delay_s`.
+    fn compare(view: &View, own: usize, clocks_s: &[i128], delay_s: i128) -> ClockComparison {
+        ClockComparison::new(view, MemberId(own as u64), |member| {
+            let ahead_s = clocks_s.get(member.0 as usize)? - clocks_s[own];
+            Some(Offset { min_us: (ahead_s - delay_s) * SECOND_US, max_us: (ahead_s + delay_s) * SECOND_US })
+        })
+    }
+
+    fn problems(comparison: &ClockComparison) -> Vec<String> {
+        comparison.problems().map(|line| line.replace(": synchronize the clocks", "")).collect()
+    }
+
+    #[test]
+    fn a_primary_that_differs_from_an_agreeing_majority_takes_its_time_and_names_itself() {
+        let found = compare(&view(3), 0, &[-600, 0, 1], 0);
+        assert_eq!((found.correction_us, found.successor), (Some(601 * SECOND_US), Some(MemberId(1))));
+        assert_eq!(problems(&found), ["the clock of member 0 is 601 s behind the majority's"]);
+        let found = compare(&view(3), 1, &[-600, 0, 1], 0);
+        assert_eq!((found.correction_us, found.successor), (None, None));
+        assert_eq!(problems(&found), ["the clock of member 0 is 600 s behind the primary's"]);
+    }
+
+    #[test]
+    fn without_an_agreeing_majority_a_member_keeps_its_clock_and_names_each_difference() {
+        for (clocks_s, count) in [(&[0, 600, 900][..], 2), (&[0, 600, -600], 2), (&[0, 600], 1)] {
+            let found = compare(&view(3), 0, clocks_s, 0);
+            assert_eq!((found.correction_us, found.successor, found.problems().count()), (None, None, count));
+        }
+    }
+
+    #[test]
+    fn slow_links_neither_look_like_a_wrong_clock_nor_hide_one() {
+        let found = compare(&view(3), 0, &[0, 0, 0], 5);
+        assert_eq!((found.correction_us, found.problems().count()), (None, 0));
+        assert_eq!(compare(&view(3), 0, &[600, 0, 0], 5).correction_us, Some(-605 * SECOND_US));
+    }
+
+    #[test]
+    fn a_learner_has_no_vote_and_a_witness_is_no_successor() {
+        let mut view = view(4);
+        view.slots[3].standing = SlotState::Learner;
+        assert_eq!(compare(&view, 0, &[0, 0, 600, 600], 0).correction_us, None);
+        view.slots[1].kind = Kind::Witness;
+        assert_eq!(compare(&view, 0, &[0, 600, 600, 0], 0).successor, Some(MemberId(2)));
+    }
+
+    #[test]
+    fn successors_form_no_cycle_and_with_exact_measurements_the_first_one_stays() {
+        const SECONDS: [i128; 6] = [0, 2, 3, 5, 7, 600];
+        let (view, mut outvoted) = (view(5), 0);
+        for number in 0..SECONDS.len().pow(5) {
+            let clocks_s = [0, 1, 2, 3, 4].map(|digit| SECONDS[number / SECONDS.len().pow(digit) % SECONDS.len()]);
+            for (delay_s, hand_overs_max) in [(0, 1), (1, 2)] {
+                let next = |own: &MemberId| compare(&view, own.0 as usize, &clocks_s, delay_s).successor;
+                let hand_overs = std::iter::successors(Some(MemberId(0)), next).skip(1).take(9).count();
+                assert!(hand_overs <= hand_overs_max, "{clocks_s:?}");
+                outvoted += hand_overs;
+            }
+        }
+        assert!(outvoted > 1000, "{outvoted}");
+    }
+}
