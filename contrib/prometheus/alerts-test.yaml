@@ -468,3 +468,52 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="PlumeriaClockTokensLost", job="a"}', value: 1}
+
+  - name: a clock stays wrong through a hand-over, and those of another cluster differ little or briefly
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_clock_difference_seconds{job="a", instance="a1", member="1"}', values: 0 -600x2 stale}
+      - {series: 'plumeria_clock_difference_seconds{job="a", instance="a2", member="1"}', values: _x4 -600x5}
+      - {series: 'plumeria_clock_difference_seconds{job="b", instance="b1", member="2"}', values: 1.5x9}
+      - {series: 'plumeria_clock_difference_seconds{job="b", instance="b1", member="3"}', values: 0 90 90 0x6}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaClocksDiffer", job="a"}', value: 1}
+
+  - name: a data directory is deleted, and its member is restarted
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_store_unlinked{job="a", instance="a1"}', values: 0 1 1 0x6}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaStoreUnlinked", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+
+  - name: one cluster never gets a backup, one gets its first, and the timer of a third has stopped
+    interval: 5m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_backup_age_seconds{job="a", instance="a1"}', values: Inf Inf Inf Inf Inf Inf Inf Inf Inf}
+      - {series: 'plumeria_backup_age_seconds{job="b", instance="b1"}', values: Inf Inf 0+300x6}
+      - {series: 'plumeria_backup_age_seconds{job="c", instance="c1"}', values: 10000+300x8}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaBackupOld", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 36m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaBackupOld", job="a"}', value: 1}
+          - {labels: '{alertname="PlumeriaBackupOld", job="c"}', value: 1}

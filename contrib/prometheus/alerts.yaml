@@ -78,6 +78,37 @@ groups:
             Tokens would fall if the cluster lost data. Check the clocks of the members. See "Tokens are ahead of the
             clock" in docs/operate/troubleshooting.md.
 
+      # A pause or a slow link does not raise this metric. `lockctl status` has the same limit.
+      - alert: PlumeriaClocksDiffer
+        expr: max by (job, member) (abs(plumeria_clock_difference_seconds)) > 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/monitoring.md#clocks
+          summary: The clock of member {{ $labels.member }} of {{ $labels.job }} differs by {{ $value | humanizeDuration }}.
+          description: Synchronize the members' clocks. If another one goes wrong, the cluster can refuse scheduled jobs.
+
+      - alert: PlumeriaStoreUnlinked
+        expr: plumeria_store_unlinked > 0
+        labels:
+          severity: critical
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/members.md#a-data-directory-was-deleted
+          summary: The data directory of {{ $labels.instance }} was deleted or replaced.
+          description: The member still works, but loses its data when it stops. Restart only one member at a time.
+
+      # plumeria-backup.timer saves one each hour, and the first one within 6 minutes.
+      - alert: PlumeriaBackupOld
+        expr: plumeria_backup_age_seconds > 3 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#backups
+          summary: The backup on {{ $labels.instance }} is missing or older than three hours.
+          description: Check `systemctl status plumeria-backup.timer plumeria-backup.service` on that host.
+
       # Only data from before `lockctl upgrade`, or a new cluster, can turn clock tokens off.
       - alert: PlumeriaClockTokensLost
         expr: >
@@ -175,7 +206,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          description: Renew it, and the certificates of the clients. docs/operate/security.md has the commands.
+          description: Renew it, and the certificates of the clients. If its CA ends first, as the member's log says, change the CA.
 
       - alert: PlumeriaCertificateExpired
         expr: plumeria_certificate_validity_seconds{limit="end"} < time()
@@ -184,7 +215,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} has expired.
-          description: New connections of clients and members fail. Renew it. No restart is needed.
+          description: New connections fail. Renew it, or change the CA if the member's log names that. No restart is needed.
 
       - alert: PlumeriaSessionsRefused
         expr: max by (job, reason) (plumeria_refuses_sessions) > 0

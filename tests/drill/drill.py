@@ -1,10 +1,13 @@
 """Makes the mistakes of a new operator. Each must be refused, be harmless, or fire an alert that names its subject.
 
-Usage: python3 tests/drill/drill.py. It needs `prometheus` on the PATH, and the programs in LOCK_BIN or target/debug.
+Usage: python3 tests/drill/drill.py. It needs `prometheus` and `cc` on the PATH, and the programs in LOCK_BIN or
+target/debug.
 """
 
 import json
 import math
+import os
+import shutil
 import signal
 import tempfile
 import time
@@ -138,6 +141,34 @@ def a_backup_gets_other_files(setting: Setting) -> None:
         file.write_text(text)
 
 
+def the_clock_of_the_primary_is_ten_minutes_behind(setting: Setting) -> None:
+    wrong = setting.primary()
+    setting.set_clock(wrong, -600)
+    setting.lockctl(AS_TEAM, "run --once-per 1s team/on-time -- true")
+    fires(setting, "ClocksDiffer", member=str(wrong))
+    assert f"the clock of member {wrong} is 600 s behind" in setting.lockctl(AS_OPERATOR, "status --json")
+    until("it has handed over", lambda: setting.primary() != wrong)
+    setting.set_clock(wrong, 0)
+
+
+def the_timer_for_backups_has_stopped(setting: Setting) -> None:
+    yesterday = time.time() - 24 * 3600
+    os.utime(setting.folder / "saved.backup", (yesterday, yesterday))
+    fires(setting, "BackupOld", instance=setting.instances[1])
+    setting.save_backup()
+
+
+def a_script_deletes_a_data_directory(setting: Setting) -> None:
+    member = min(set(MEMBERS) - {setting.primary()})
+    shutil.rmtree(setting.folder / f"data-{member}", ignore_errors=True)
+    fires(setting, "StoreUnlinked", instance=setting.instances[member])
+    assert "was deleted or replaced" in setting.lockctl(AS_OPERATOR, "status --json")
+    setting.members[member].terminate()
+    setting.members[member].wait()
+    setting.start_member(member)
+    setting.lockctl(AS_OPERATOR, "members wait")
+
+
 def all_alerts_end_after_their_remedies(setting: Setting) -> None:
     until("no alert is left", lambda: not setting.query(ALERTS % ""))
     assert "warnings" not in json.loads(setting.lockctl(AS_OPERATOR, "status --json"))
@@ -188,6 +219,11 @@ def main() -> None:
                 a_backup_gets_other_files,
                 all_alerts_end_after_their_remedies,
                 a_rolling_restart_and_a_failover_fire_no_alert,
+                # These change the view, so they follow the step that counts views.
+                the_clock_of_the_primary_is_ten_minutes_behind,
+                the_timer_for_backups_has_stopped,
+                a_script_deletes_a_data_directory,
+                all_alerts_end_after_their_remedies,
             ):
                 print(step.__name__.replace("_", " "), flush=True)
                 step(setting)

@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import socket
+import struct
 import subprocess
 import time
 import urllib.parse
@@ -37,7 +38,7 @@ quota = {{ sessions = {sessions} }}
 
 [[rule]]
 client = "operator"
-may = ["list", "force-release", "promote"]
+may = ["list", "force-release", "promote", "backup"]
 """
 
 
@@ -78,9 +79,14 @@ class Setting:
         self.members: dict[int, subprocess.Popen[bytes]] = {}
         self.certs(f"tls --member 1 --member 2 --member 3 --client operator --client {TEAM}")
         self.set_rules(rules())
+        library = ["cc", "-shared", "-fPIC", "-o", "host.so", f"{ROOT}/tests/src/lab/host.c", "-ldl"]
+        assert self.spawn("cc", library).wait() == 0
         for member in MEMBERS:
             (folder / f"ca-{member}.crt").write_text((folder / "tls/ca.crt").read_text())
+            (folder / f"host-{member}").write_bytes(bytes(16))
             self.start_member(member)
+        self.lockctl(AS_OPERATOR, "members wait")
+        self.save_backup()
         self.start_prometheus()
         until("all members are ready", lambda: len(self.query("plumeria_ready == 1")) == len(MEMBERS))
 
@@ -105,8 +111,17 @@ class Setting:
         cluster = ",".join(f"{other}={address}" for other, address in self.endpoints.items())
         flags = f"""--id {member} --cluster {cluster} --data-dir data-{member} --metrics-listen {self.instances[member]}
             --tls-cert tls/member-{member}.crt --tls-key tls/member-{member}.key --tls-ca ca-{member}.crt
-            --access-rules rules-{member}.toml"""
-        self.members[member] = self.spawn(f"member-{member}", [f"{PROGRAMS}/lock-server", *flags.split()])
+            --access-rules rules-{member}.toml --backup-file saved.backup"""
+        host = ["env", f"LD_PRELOAD={self.folder}/host.so", f"PLUMERIA_HOST=host-{member}"]
+        self.members[member] = self.spawn(f"member-{member}", [*host, f"{PROGRAMS}/lock-server", *flags.split()])
+
+    def set_clock(self, member: int, ahead_s: int) -> None:
+        """Steps the time of day of one member. The file has the format of tests/src/lab/host.c."""
+        with (self.folder / f"host-{member}").open("r+b") as faults:
+            faults.write(struct.pack("qq", 0, ahead_s))
+
+    def save_backup(self) -> None:
+        self.lockctl(AS_OPERATOR, "snapshot save --overwrite saved.backup")
 
     def start_prometheus(self) -> None:
         alerts = (ROOT / "contrib/prometheus/alerts.yaml").read_text().split("\n\n")
