@@ -78,7 +78,7 @@ const SCRIPTS: &[Script] = &[
     Script { page: "operate/backup", with: "snapshot", edits: &[("/backup/", "")], prints: &["plumeria.backup"] },
     // Sockets in the script's folder replace the fixed ports.
     Script {
-        page: "operate/security",
+        page: "reference/operation",
         with: "",
         edits: &[("127.0.0.1:710", "unix:/proc/$$/cwd/"), ("lockctl run", "lockctl --connect-timeout 1m run")],
         prints: &["mine\n"],
