@@ -53,12 +53,15 @@ mod service_manager;
 mod signals;
 mod standby;
 mod status;
+mod store_files;
 mod telemetry;
 
 #[doc(hidden)]
 pub use crate::calls::{Arrival, Responder, Shortcut, answer_calls_with_shortcut};
 pub use crate::calls::{Call, LargePlace, answer_calls, serve_calls};
 pub use crate::certificate_files::CertsFlags;
+#[doc(hidden)]
+pub use crate::certificate_files::client_name;
 pub use crate::connections::{Clients, connections_max};
 pub use crate::data_dir::DataDir;
 pub use crate::member::{Member, MemberSettings, ServeError};
@@ -69,6 +72,8 @@ pub use crate::options::settings::is_in_memory;
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
+#[doc(hidden)]
+pub use crate::private_files::{create_private_file, create_private_folder};
 pub use crate::processes::{Processes, own_folder, shell};
 pub use crate::program::Program;
 pub use crate::signals::StopSignals;
