@@ -102,8 +102,8 @@ impl Program {
 
 /// A runtime for one thread of a member.
 pub(crate) fn single_threaded() -> std::io::Result<tokio::runtime::Runtime> {
-    // Tasks that the replica thread wakes have their answers ready. By default, the runtime would
-    // run 30 other tasks for each of them, so answers would wait behind new requests.
+    // Tasks that the replica thread wakes have replies. By default, the runtime would run 30 other
+    // tasks for each of them.
     tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
 }
 

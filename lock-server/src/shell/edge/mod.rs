@@ -148,6 +148,7 @@ impl Clients for Edge {
         let visitor = Arc::new(Visitor { edge, caller, names, rounds, presence, seat, mailbox, share, watcher });
         let shortcut = |request, arrival: Arrival<'_, _>, span: &Span| match request {
             Extended::Base(LockServiceRequest::Submit { submission }) if visitor.is_ready_for(&submission) => {
+                // The span stays open until the answer.
                 let (responder, call) = (arrival.responder(), span.clone());
                 Shortcut::Taken(visitor.submit_now(submission, span, |outcomes| {
                     drop(call);

@@ -176,3 +176,10 @@ async fn a_connection_ends_after_the_answers_and_deadlines_of_its_responders() {
     assert_eq!(client.answer().await, (1, Some(1)));
     client.server.await.expect("no panic").expect("a normal end");
 }
+
+#[tokio::test]
+async fn a_responder_wakes_an_idle_connection() {
+    let mut client = Client::new();
+    client.call_without_future(1, LONG).await.send("x".into());
+    assert_eq!(client.answer().await, (1, Some(1)));
+}

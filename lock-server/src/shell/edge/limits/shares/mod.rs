@@ -57,7 +57,7 @@ const RESERVE_PART: usize = 16;
 /// An identity with this number of connections gets none of the reserve.
 const FEW_CONNECTIONS: usize = 8;
 
-/// Calls wait only for calls of the same lane.
+/// For their room, calls wait only for calls of the same lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Calls that can take something.
@@ -108,6 +108,8 @@ pub(crate) struct ConnectionShare {
 #[derive(Debug)]
 pub(crate) struct Room {
     all: Arc<Shares>,
+    /// The size of the ops in a window.
+    pub(crate) weight: u32,
     _permits: [OwnedSemaphorePermit; 3],
     taken_at: Instant,
     /// See [`CALM_OPS`].
@@ -219,7 +221,7 @@ impl ConnectionShare {
             self.share.windows[lane].take_now(ops, allowed)?,
             self.all.windows[lane].take_now(ops.max(CALL_OPS), u32::MAX)?,
         ];
-        Some(Room::new(&self.all, permits, now))
+        Some(Room::new(&self.all, ops, permits, now))
     }
 
     /// Waits for room for these commands.
@@ -235,7 +237,7 @@ impl ConnectionShare {
             self.share.windows[lane].take(ops, self.allowed_ops(Instant::now())).await,
             self.all.windows[lane].take(ops.max(CALL_OPS), u32::MAX).await,
         ];
-        Ok(Room::new(&self.all, permits, Instant::now()))
+        Ok(Room::new(&self.all, ops, permits, Instant::now()))
     }
 
     /// Whether the identity is near its quota. All its connections together look at most once a second.
@@ -306,7 +308,7 @@ impl Window {
     }
 
     async fn take(&self, ops: u32, allowed: u32) -> OwnedSemaphorePermit {
-        // The waiting form may yield although there is room.
+        // The waiting form may yield although there is room, and a cancel could then drop the call.
         if let Some(permit) = self.take_now(ops, allowed) {
             return permit;
         }
@@ -315,9 +317,9 @@ impl Window {
 }
 
 impl Room {
-    fn new(all: &Arc<Shares>, permits: [OwnedSemaphorePermit; 3], taken_at: Instant) -> Self {
+    fn new(all: &Arc<Shares>, weight: u32, permits: [OwnedSemaphorePermit; 3], taken_at: Instant) -> Self {
         let is_calm = all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
-        Room { all: Arc::clone(all), _permits: permits, taken_at, is_calm }
+        Room { all: Arc::clone(all), weight, _permits: permits, taken_at, is_calm }
     }
 
     /// Frees the room, because its ops were answered at this time.

@@ -1,0 +1,126 @@
+//! Passes the ops of clients to the replica in rounds.
+//!
+//! Each network thread has one task for this. It runs after the connections that had something to read,
+//! and submits the ops of all their calls together. So the replica's queue gets one request, and the thread
+//! is woken once for the answers. The task never waits for further calls, so a lone call is a round of its own.
+//!
+//! # Invariants
+//!
+//! - The calls of one connection reach the replica in the order in which they have joined.
+//! - A call that has joined is submitted, even if it is cancelled or its client has gone (C2).
+//! - A call keeps its [`Room`] until its ops are answered. So the windows of `shares` limit the calls here.
+//! - Each call gets the replies to its own commands, and a round does not wait for the replies of an earlier one.
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::thread::ThreadId;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use rsm::{Handle, Rejection};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::limits::shares::Room;
+
+/// Largest [weight](Room::weight) of a round with several calls, ops. All its calls wait for the last op, which
+/// takes about a millisecond.
+const ROUND_OPS: u32 = 256;
+
+/// The replies to some commands, in their order.
+pub(super) type Replies = Vec<Result<Vec<u8>, Rejection>>;
+
+/// The rounds of all network threads. Their tasks end after this and the last connection are dropped.
+#[derive(Default)]
+pub(crate) struct AllRounds(Mutex<HashMap<ThreadId, Rounds>>);
+
+/// The rounds of one network thread.
+#[derive(Clone)]
+pub(super) struct Rounds(mpsc::UnboundedSender<Call>);
+
+struct Call {
+    commands: Vec<Vec<u8>>,
+    room: Room,
+    then: Box<dyn FnOnce(Replies) + Send>,
+}
+
+/// The calls of a round, each with the number of its commands.
+type Round = Vec<(usize, Call)>;
+
+impl AllRounds {
+    pub(super) fn of_this_thread(&self, handle: &Handle) -> Rounds {
+        let (handle, member) = (handle.clone(), handle.clone());
+        let start = || Rounds::start(move |commands| handle.submit_all(commands), async move { member.ended().await });
+        self.0.lock().entry(std::thread::current().id()).or_insert_with(start).clone()
+    }
+}
+
+impl Rounds {
+    fn start<R: Future<Output = Replies> + Send>(
+        submit: impl Fn(Vec<Vec<u8>>) -> R + Send + 'static,
+        replica_ended: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        let (sender, mut calls) = mpsc::unbounded_channel();
+        drop(tokio::spawn(async move {
+            let (mut submitted, mut ended) = (FuturesUnordered::new(), pin!(replica_ended.fuse()));
+            loop {
+                let mut next = tokio::select! {
+                    biased;
+                    Some(()) = submitted.next() => continue,
+                    call = calls.recv() => match call {
+                        None => return,
+                        call => call,
+                    },
+                    // A request that has reached the replica's queue at its end gets no reply.
+                    () = &mut ended => {
+                        submitted.clear();
+                        continue;
+                    }
+                };
+                while next.is_some() {
+                    let (commands, round) = collect(&mut next, &mut calls);
+                    submitted.push(submit(commands).map(|replies| answer(round, replies)));
+                }
+            }
+        }));
+        Rounds(sender)
+    }
+
+    /// Adds a call to the next round. `then` gets its replies, and must not block.
+    pub(super) fn join(&self, commands: Vec<Vec<u8>>, room: Room, then: impl FnOnce(Replies) + Send + 'static) {
+        // Such a call takes no room of its client, so it must not keep the member's room during a commit.
+        if commands.is_empty() {
+            return then(Vec::new());
+        }
+        // An error means that the runtime ends.
+        drop(self.0.send(Call { commands, room, then: Box::new(then) }));
+    }
+}
+
+/// Takes the calls of a round, starting with `next`, and leaves the first call that does not fit there.
+fn collect(next: &mut Option<Call>, calls: &mut mpsc::UnboundedReceiver<Call>) -> (Vec<Vec<u8>>, Round) {
+    let (mut commands, mut round, mut weight) = (Vec::new(), Round::new(), 0);
+    while let Some(mut call) = next.take_if(|call| round.is_empty() || weight + call.room.weight <= ROUND_OPS) {
+        let count = call.commands.len();
+        weight += call.room.weight;
+        commands.append(&mut call.commands);
+        round.push((count, call));
+        *next = calls.try_recv().ok();
+    }
+    (commands, round)
+}
+
+fn answer(round: Round, replies: Replies) {
+    let (mut replies, now) = (replies.into_iter(), Instant::now());
+    for (count, Call { room, then, .. }) in round {
+        room.free(now);
+        let own = replies.by_ref().take(count).collect();
+        // A panic is logged. Without this task, no call of the thread would get an answer again.
+        drop(catch_unwind(AssertUnwindSafe(|| then(own))));
+    }
+}
+
+#[cfg(test)]
+mod tests;
