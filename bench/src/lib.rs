@@ -1,4 +1,3 @@
-//! The larger benchmarks. `bench/run` builds and starts them.
+//! The benchmark with many clients. `bench/run scale` builds and starts it.
 
-pub mod restart_bench;
 pub mod scale_bench;

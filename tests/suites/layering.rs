@@ -15,7 +15,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "lock-client",
             "lock-protocol",
             "lock-server",
-            "nvm-log",
             "plumeria-tests",
             "rsm",
             "test-bucket",

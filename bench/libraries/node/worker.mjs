@@ -1,16 +1,33 @@
-// The worker program in Node for bench/run worker. It has one connection, and runs only on Plumeria.
-// bench/comparison/src/workers/mod.rs describes its arguments and its output.
+// The worker in Node. It has one task. bench/compare/workers.py describes its arguments and its output.
+import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
-import { connect } from 'plumeria';
 
-const NAMES = 2000;
-const [endpoints, , work] = process.argv.slice(3);
-const client = await connect({ endpoints });
-let uses = 0;
-createInterface({ input: process.stdin })
-  .on('line', () => console.log(String(uses)))
-  .on('close', () => process.exit());
-for (;; uses++) {
-  const name = `workers/${work === 'names' ? Math.floor(Math.random() * NAMES) : 0}`;
-  await client.request(name, (lock) => work === 'token' && lock.token);
+const require = createRequire(import.meta.url);
+const [system, endpoints, , work] = process.argv.slice(2);
+
+/** @returns {Promise<(name: string) => Promise<unknown>>} A function that acquires and releases a lock. */
+async function connect() {
+  if (system === 'plumeria') {
+    const client = await (await import('plumeria')).connect({ endpoints });
+    return (name) => client.request(name, () => {});
+  }
+  // The linter does not install these packages.
+  const [Redis, Redlock] = ['ioredis', 'redlock'].map((name) => require(name));
+  const redlock = new Redlock(endpoints.split(',').map((endpoint) => new Redis(`redis://${endpoint}`)));
+  return async (name) => (await redlock.lock(name, 15_000)).unlock();
 }
+
+const use = await connect();
+let names = 0;
+const step =
+  work === 'new'
+    ? () => use(`bench/${process.pid}-${names++}`)
+    : async () => {
+        for (let uses = 0; uses < 1000; uses++) await use('bench/same');
+      };
+for await (const line of createInterface({ input: process.stdin })) {
+  let steps = 0;
+  for (await step(); Date.now() < Number(line); await step()) steps++;
+  console.log(String(steps));
+}
+process.exit();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_bench::scale_bench::{
     CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_cold, run_crowd_process,
-    run_many_clients, run_one_client, run_rush, run_scale, run_teams, run_tls, table,
+    run_many_clients, run_rush, run_scale, run_tls, table,
 };
 use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
@@ -27,20 +27,17 @@ struct Arguments {
     /// Cases to run. By default, all. The cases `tls` and `locks` take up to 15 minutes, and each other one up to four.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
-    /// Another number of clients or sessions for all cases but `one`, `locks` and `teams`.
+    /// Another number of clients or sessions for all cases but `locks`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
-    /// Implementation of the clients. Go and Java do not run the cases `shared`, `one`, `locks` and `teams`,
-    /// and do not change the page.
+    /// Implementation of the clients. Go and Java do not run the cases `shared` and `locks`, and do not
+    /// change the page.
     #[arg(long, value_enum, default_value = "rust")]
     library: Library,
     /// The many clients acquire nothing while the primary fails, and each failure lasts a lease. Their table in the
     /// page does not change.
     #[arg(long)]
     idle: bool,
-    /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
-    #[arg(long)]
-    former: Option<PathBuf>,
     /// Number of sessions in the case `locks`.
     #[arg(long, default_value_t = 1000)]
     sessions: u64,
@@ -69,10 +66,11 @@ struct Arguments {
     /// Pause before each change of the primary, in seconds.
     #[arg(long, default_value_t = 3)]
     pause_seconds: u64,
-    /// Page whose tables are replaced: one each by the cases `one` and `locks`, and one if all other cases run.
+    /// Page whose tables are replaced: one by the case `locks`, and one if `clients`, `shared`, `limit` and
+    /// `thousand` all run.
     #[arg(long)]
     page: Option<PathBuf>,
-    /// Lock server to test. By default, lock-server beside this program. The case `one` uses lockctl beside it.
+    /// Lock server to test. By default, lock-server beside this program.
     #[arg(long)]
     server: Option<PathBuf>,
 }
@@ -93,12 +91,8 @@ enum Case {
     Limit,
     /// 1,000 clients. The primary is killed.
     Thousand,
-    /// One client, compared with the release in --former.
-    One,
     /// 1,000 sessions with a million locks.
     Locks,
-    /// A quiet client beside a greedy one, with TLS and quotas. It takes three times --watch-seconds.
-    Teams,
 }
 
 #[derive(Debug, Subcommand)]
@@ -159,18 +153,6 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         let rows: Vec<Row> = outcomes.into_iter().map(|Outcome { what, figure, .. }| Row { what, figure }).collect();
         publish(&table(&machine, &load, &rows), page, "clients")?;
     }
-    match (&arguments.former, scale.server.parent()) {
-        _ if !arguments.includes(Case::One) => {}
-        (Some(former), Some(new)) => {
-            let outcomes = runtime.block_on(run_one_client(&scale, former, new)).map_err(explained)?;
-            println!("{}", goal_table(&machine, &load, &outcomes));
-        }
-        _ => println!("SKIPPED: the case `one` (it needs --former)"),
-    }
-    if arguments.includes(Case::Teams) {
-        let outcomes = runtime.block_on(run_teams(&scale)).map_err(explained)?;
-        println!("{}", goal_table(&machine, &load, &outcomes));
-    }
     if arguments.includes(Case::Locks) {
         let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
         let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
@@ -183,7 +165,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
 
 impl Arguments {
     fn includes(&self, case: Case) -> bool {
-        let suits_all = !matches!(case, Case::Shared | Case::One | Case::Locks | Case::Teams);
+        let suits_all = !matches!(case, Case::Shared | Case::Locks);
         (suits_all || self.library == Library::Rust) && (self.cases.is_empty() || self.cases.contains(&case))
     }
 

@@ -1,8 +1,7 @@
 //! Measures a cluster of three with many clients, and with many locks.
 //!
 //! **Many clients.** Each case of `many_clients.rs` and `tls_crowds.rs` has goals. Its load is the
-//! client that ships, in several processes (`crowd.rs`, `crowd_process.rs`). `one_client.rs` checks
-//! that a single client is as fast as in an earlier version.
+//! client that ships, in several processes (`crowd.rs`, `crowd_process.rs`).
 //!
 //! **Many locks.** The cluster is filled by many sessions (`sessions.rs`). The benchmark reads the memory of
 //! the members and the CPU time of idle sessions from the system (`usage.rs`). Then one client
@@ -10,8 +9,6 @@
 //! very many locks expires (`expiry.rs`), and while the primary changes (`outage.rs`). `run.rs`
 //! contains the order of the steps. Each figure is a [`Row`], and `table.rs` writes them into a
 //! page.
-//!
-//! **Teams.** `teams.rs` measures a quiet client beside a greedy one (`greedy.rs`).
 //!
 //! # Limits of this implementation
 //!
@@ -23,23 +20,18 @@
 mod crowd;
 mod crowd_process;
 mod expiry;
-mod greedy;
 mod many_clients;
-mod one_client;
 mod outage;
 mod probe;
 mod run;
 mod sessions;
 mod table;
-mod teams;
 mod tls_crowds;
 mod usage;
 
 pub use crowd::Library;
 pub use crowd_process::{CrowdFlags, run_crowd_process};
 pub use many_clients::{ManyClients, run_many_clients};
-pub use one_client::run_one_client;
 pub use run::{Scale, run_scale};
 pub use table::{Outcome, Row, goal_table, page_with, table};
-pub use teams::run_teams;
 pub use tls_crowds::{run_cold, run_rush, run_tls};

@@ -59,7 +59,8 @@ pub fn goal_table(machine: &Machine, load: &str, outcomes: &[Outcome]) -> String
 fn heading(machine: &Machine, load: &str) -> String {
     let build = if machine.optimised { "an optimised build" } else { "a debug build" };
     format!(
-        "Taken on {}, {} cores (load before the run {:.1}), Linux {}, {build}; {load}.",
+        "Version {}, {}, {} cores (load before the run {:.1}), Linux {}, {build}; {load}.",
+        env!("CARGO_PKG_VERSION"),
         day(machine.unix_time_s),
         machine.cores,
         machine.load,

@@ -1,4 +1,4 @@
-//! Watches of real clusters. `bench/run watch` measures more of the same.
+//! Watches of real clusters.
 
 use std::path::Path;
 

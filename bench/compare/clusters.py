@@ -1,0 +1,259 @@
+"""Starts the lock services on loopback."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+MEMBERS = 3
+START_TIMEOUT_S = 60
+# Variables such as LOCK_ENDPOINTS would lead the programs to another cluster.
+VARIABLES = {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
+RULES = """[[rule]]
+client = "*"
+prefix = "bench/"
+may = ["acquire", "list"]
+quota = { sessions = 1000, lock-entries = 100_000, watches = 100, marks = 1000 }
+"""
+
+Command = Sequence[str | Path]
+
+
+def guarded(command: Command) -> Command:
+    """Makes the kernel kill the process when this program ends."""
+    return ["setpriv", "--pdeathsig", "KILL", *command]
+
+
+def free_ports() -> Iterator[int]:
+    """Ports below the range for outgoing connections."""
+    while True:
+        for port in range(20_000 + os.getpid() % 100 * 100, 32_000):
+            with socket.socket() as probe:
+                try:
+                    probe.bind(("127.0.0.1", port))
+                except OSError:
+                    continue
+            yield port
+
+
+PORTS = free_ports()
+
+
+def addresses(count: int) -> list[str]:
+    return [f"127.0.0.1:{next(PORTS)}" for _ in range(count)]
+
+
+def ask(endpoint: str, question: bytes) -> str:
+    """Returns all that a server sends before it closes the connection."""
+    host, port = endpoint.split(":")
+    with socket.create_connection((host, int(port)), timeout=2) as connection:
+        connection.sendall(question)
+        return connection.makefile().read()
+
+
+class Cluster:
+    """Members with new data. The context ends them and removes their data."""
+
+    # Name of the system for the workers.
+    system: str
+
+    def __init__(self, data: Path, size: int = MEMBERS) -> None:
+        self.folder = tempfile.TemporaryDirectory(prefix="cluster-", dir=data)
+        self.dir = Path(self.folder.name)
+        self.endpoints = addresses(size)
+        self.members: list[subprocess.Popen[bytes]] = []
+        self.primary = 0
+
+    def command(self, member: int) -> Command:
+        raise NotImplementedError
+
+    def find_primary(self) -> int | None:
+        """Returns the primary's index if all members serve."""
+        raise NotImplementedError
+
+    def variables(self, identity: str) -> dict[str, str]:
+        """Environment of a client."""
+        return VARIABLES
+
+    def for_clients(self, fails: bool) -> list[str]:
+        """Addresses for a client. `fails` says that the primary will fail."""
+        primary = self.endpoints[self.primary]
+        return [e for e in self.endpoints if e != primary] if fails else [primary]
+
+    def __enter__(self) -> "Cluster":
+        with contextlib.ExitStack() as stack:
+            stack.push(self)
+            for member in range(len(self.endpoints)):
+                (self.dir / str(member)).mkdir()
+                with (self.dir / f"{member}.log").open("w") as log:
+                    command = guarded(self.command(member))
+                    self.members.append(
+                        subprocess.Popen(command, env=VARIABLES, stdout=log, stderr=log)
+                    )
+            self.wait()
+            stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for member in self.members:
+            member.kill()
+            member.wait()
+        self.folder.cleanup()
+
+    def wait(self) -> None:
+        """Waits until all members serve, and notes the primary."""
+        end = time.monotonic() + START_TIMEOUT_S
+        while time.monotonic() < end and all(m.poll() is None for m in self.members):
+            with contextlib.suppress(OSError):
+                if (primary := self.find_primary()) is not None:
+                    self.primary = primary
+                    return
+            time.sleep(0.05)
+        logs = "\n".join(log.read_text()[-1000:] for log in self.dir.glob("*.log"))
+        raise RuntimeError(f"{self.system} does not serve. Its logs end with:\n{logs}")
+
+    def cpu_us(self) -> list[float]:
+        """CPU time that each member has used."""
+        # The number of a process's CPU clock, as in clock_getcpuclockid(3).
+        return [time.clock_gettime(~m.pid << 3 | 2) * 1e6 for m in self.members]
+
+
+class Plumeria(Cluster):
+    """Default settings. A secure cluster has TLS, access rules and quotas."""
+
+    system = "plumeria"
+
+    def __init__(self, data: Path, programs: Path, secure: bool = False) -> None:
+        super().__init__(data)
+        self.programs, self.secure = programs, secure
+        if secure:
+            (self.dir / "rules.toml").write_text(RULES)
+            names = [f"--member={member + 1}" for member in range(MEMBERS)]
+            names += ["--client=worker", "--client=greedy"]
+            command: Command = [programs / "lock-server", "certs", self.dir, *names]
+            subprocess.run(command, check=True, capture_output=True)
+
+    def command(self, member: int) -> Command:
+        members = ",".join(f"{i + 1}={e}" for i, e in enumerate(self.endpoints))
+        flags = [f"--id={member + 1}", f"--cluster={members}"]
+        flags += [f"--data-dir={self.dir}/{member}"]
+        if self.secure:
+            own = self.dir / f"member-{member + 1}"
+            flags += [f"--tls-cert={own}.crt", f"--tls-key={own}.key"]
+            flags += [f"--tls-ca={self.dir}/ca.crt"]
+            flags += [f"--access-rules={self.dir}/rules.toml"]
+        return [self.programs / "lock-server", *flags]
+
+    def variables(self, identity: str) -> dict[str, str]:
+        files = {"CERT": f"{identity}.crt", "KEY": f"{identity}.key", "CA": "ca.crt"}
+        tls = {f"LOCK_TLS_{key}": str(self.dir / file) for key, file in files.items()}
+        return VARIABLES | tls if self.secure else VARIABLES
+
+    def for_clients(self, fails: bool) -> list[str]:
+        return self.endpoints[self.primary :] + self.endpoints[: self.primary]
+
+    def lockctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command: Command = [self.programs / "lockctl", "--json", "--config=/dev/null"]
+        command = [*command, f"--endpoints={','.join(self.endpoints)}", *arguments]
+        variables = self.variables("worker")
+        return subprocess.run(command, env=variables, capture_output=True, text=True)
+
+    def find_primary(self) -> int | None:
+        status = self.lockctl("status")
+        view = None if status.returncode else json.loads(status.stdout)["view"]
+        return view["primary"] - 1 if view and len(view["in_sync"]) == MEMBERS else None
+
+
+class Valkey(Cluster):
+    """The setups:
+
+    - `alone`: one server, which writes nothing.
+    - `replicas`: the same with two replicas.
+    - `waits`: two replicas. All flush each write, and clients wait for a replica.
+    - `redlock`: three independent servers, which flush each write.
+    """
+
+    def __init__(self, data: Path, peers: Path, setup: str) -> None:
+        super().__init__(data, 1 if setup == "alone" else MEMBERS)
+        self.server, self.setup = peers / "valkey/bin/valkey-server", setup
+        self.system = "valkey-waits" if setup == "waits" else "valkey"
+        self.replicas = MEMBERS - 1 if setup in ("replicas", "waits") else 0
+
+    def command(self, member: int) -> Command:
+        host, port = self.endpoints[member].split(":")
+        flags = ["--bind", host, "--port", port, "--dir", f"{self.dir}/{member}"]
+        flags += ["--save", "", "--repl-diskless-sync-delay", "0"]
+        if self.setup in ("waits", "redlock"):
+            # `hz` lets the timeout of WAITAOF end in time.
+            flags += ["--appendonly", "yes", "--appendfsync", "always", "--hz", "100"]
+        if member and self.replicas:
+            flags += ["--replicaof", *self.endpoints[0].split(":")]
+        return [self.server, *flags]
+
+    def for_clients(self, fails: bool) -> list[str]:
+        return self.endpoints[:1] if self.setup == "replicas" else self.endpoints
+
+    def find_primary(self) -> int | None:
+        infos = "".join(ask(e, b"INFO\r\nQUIT\r\n") for e in self.endpoints)
+        is_ready = infos.count("state=online") == self.replicas
+        is_ready &= infos.count("master_link_status:up") == self.replicas
+        return 0 if is_ready and "aof_rewrite_in_progress:1" not in infos else None
+
+
+class Etcd(Cluster):
+    system = "etcd"
+
+    def __init__(self, data: Path, peers: Path) -> None:
+        super().__init__(data)
+        self.server, self.peers = peers / "etcd/etcd", addresses(MEMBERS)
+
+    def command(self, member: int) -> Command:
+        client, peer = (f"http://{a[member]}" for a in (self.endpoints, self.peers))
+        members = ",".join(f"{i}=http://{a}" for i, a in enumerate(self.peers))
+        flags = [f"--name={member}", f"--data-dir={self.dir}/{member}"]
+        flags += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
+        flags += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+        return [self.server, *flags, f"--initial-cluster={members}"]
+
+    def find_primary(self) -> int | None:
+        direct, leads = urllib.request.build_opener(urllib.request.ProxyHandler({})), []
+        for endpoint in self.endpoints:
+            with direct.open(f"http://{endpoint}/metrics", timeout=2) as answer:
+                metrics = answer.read()
+            if b"\netcd_server_has_leader 1" not in metrics:
+                return None
+            leads.append(b"\netcd_server_is_leader 1" in metrics)
+        return leads.index(True) if any(leads) else None
+
+
+class ZooKeeper(Cluster):
+    """The values of its sample configuration and of its start script."""
+
+    system = "zookeeper"
+
+    def __init__(self, data: Path, peers: Path) -> None:
+        super().__init__(data)
+        self.jars = peers / "zookeeper/*"
+        self.peers = [f"{address}:{next(PORTS)}" for address in addresses(MEMBERS)]
+
+    def command(self, member: int) -> Command:
+        data, (host, port) = self.dir / str(member), self.endpoints[member].split(":")
+        lines = ["tickTime=2000", "initLimit=10", "syncLimit=5", f"dataDir={data}"]
+        lines += [f"clientPortAddress={host}", f"clientPort={port}"]
+        lines += [f"server.{i + 1}={address}" for i, address in enumerate(self.peers)]
+        (data / "zoo.cfg").write_text("\n".join([*lines, "admin.enableServer=false"]))
+        (data / "myid").write_text(str(member + 1))
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        return ["java", "-Xmx1000m", "-cp", self.jars, main, data / "zoo.cfg"]
+
+    def find_primary(self) -> int | None:
+        answers = [ask(endpoint, b"srvr") for endpoint in self.endpoints]
+        leads = ["Mode: leader" in answer for answer in answers]
+        serves = any(leads) and all("Mode: " in answer for answer in answers)
+        return leads.index(True) if serves else None

@@ -1,0 +1,120 @@
+"""Turns the results into the tables of the pages, and into verdicts on the goals."""
+
+import math
+import re
+import statistics
+from collections.abc import Iterator
+from pathlib import Path
+
+import cases
+from cases import ALONE, ETCD, FORMER, OURS, REPLICAS, SAFE, SECURE
+from workers import Values
+
+# The rounds of each column.
+Columns = dict[str, list[Values]]
+# The rows of each part.
+Parts = dict[str, dict[str, Columns]]
+
+# Part, row, figure, our column, the other column, and the limit of their ratio. A rate
+# must reach its limit, and a time must not exceed it.
+GOALS = [
+    ("server", cases.MINIMAL, "rate", OURS, SAFE, 1.45),
+    ("server", cases.MINIMAL, "primary_us", OURS, ALONE, 1.75),
+    ("server", cases.MINIMAL, "primary_us", SECURE, cases.FORMER_SECURE, 0.8),
+    *(
+        ("libraries", row, "rate", OURS, other, 1.5)
+        for other in (SAFE, REPLICAS)
+        for row in cases.LIBRARIES.values()
+    ),
+    ("former", cases.LOCKCTL, "acquire_us", OURS, FORMER, 1.1),
+    ("former", cases.LOCKCTL, "rate", OURS, FORMER, 0.9),
+    ("former", cases.TEAMS, "rate", OURS, FORMER, 0.9),
+]
+
+
+def median(rounds: list[Values], figure: str) -> float:
+    return statistics.median(values[figure] for values in rounds)
+
+
+def ratios(ours: list[Values], other: list[Values], figure: str) -> list[float]:
+    return [a[figure] / b[figure] for a, b in zip(ours, other, strict=True)]
+
+
+def short(value: float) -> str:
+    """The number with three significant digits."""
+    digits = 2 - math.floor(math.log10(value)) if value else 0
+    return f"{round(value, digits):,.{max(0, digits)}f}"
+
+
+def verdicts(parts: Parts) -> Iterator[str]:
+    for part, row, figure, ours, other, limit in GOALS:
+        what = f"{row}: {figure} of {ours} / {other}"
+        columns = parts.get(part, {}).get(row, {})
+        if other not in columns:
+            yield f"not measured  {what}"
+            continue
+        each = ratios(columns[ours], columns[other], figure)
+        ratio = statistics.median(each)
+        is_met = ratio >= limit if figure == "rate" else ratio <= limit
+        spread = f"{min(each):.2f} to {max(each):.2f} in {len(each)} rounds"
+        verdict = "met" if is_met else "MISSED"
+        yield f"{verdict:12}  {what} = {ratio:.2f} ({spread}), goal {limit:.2f}"
+
+
+def markdown(head: list[str], rows: list[list[str]]) -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in (head, *rows)]
+    return "\n".join([lines[0], "|---|" + "---:|" * (len(head) - 1), *lines[1:]])
+
+
+def table(title: str, rows: dict[str, Columns], figure: str) -> str:
+    head = list(next(iter(rows.values())))
+    cells = [[n, *(short(median(r[c], figure)) for c in head)] for n, r in rows.items()]
+    return markdown([title, *head], cells)
+
+
+def sections(about: str, parts: Parts) -> dict[str, str]:
+    """The text for each marker of the pages."""
+    figures = ("rate", "primary_us", "servers_us")
+    server = [
+        [name, *(short(median(rounds, figure)) for figure in figures)]
+        for name, rounds in parts["server"][cases.MINIMAL].items()
+        if not name.startswith(FORMER)
+    ]
+    cached = {n: 1e6 / median(r[OURS], "rate") for n, r in parts["cached"].items()}
+    libraries = table("uses per second", parts["libraries"], "rate")
+    single, killed = parts["services"][cases.SINGLE], parts["failover"][cases.KILLED]
+    use_ms = {c: short(1000 / median(rounds, "rate")) for c, rounds in single.items()}
+    gap_ms = {c: short(median(rounds, "gap_ms")) for c, rounds in killed.items()}
+    fastest, slowest = min(cached, key=cached.__getitem__), max(cached.values())
+    summary = [
+        f"{about.partition(' Peers:')[0]}\n",
+        f"- Acquiring and releasing a lock takes {use_ms[OURS]} ms, against "
+        f"{use_ms[ETCD]} ms with etcd. A single Valkey takes {use_ms[ALONE]} ms, but "
+        "loses its locks in a crash.",
+        f"- With a cached lock, that takes {short(cached[fastest])} µs in {fastest}, "
+        f"and at most {short(slowest)} µs in the other languages.",
+        f"- After a crash of the primary, a client waits {gap_ms[OURS]} ms, against "
+        f"{gap_ms[ETCD]} ms with etcd.\n",
+        libraries,
+    ]
+    server_head = ["system", "uses per second", "primary, µs", "all servers, µs"]
+    return {
+        "figures": "\n".join(summary),
+        "run": about,
+        "libraries": libraries,
+        "cached": markdown(["", *cached], [["µs", *map(short, cached.values())]]),
+        "services": table("uses per second", parts["services"], "rate"),
+        "failover": table("ms without a grant", parts["failover"], "gap_ms"),
+        "server": markdown(server_head, server),
+    }
+
+
+def filled(page: Path, texts: dict[str, str]) -> str:
+    """The page with each text between the markers of its name."""
+    content = page.read_text()
+    for name, text in texts.items():
+        begin, end = f"<!-- {name} -->", f"<!-- end of {name} -->"
+        if not (old := re.search(f"{begin}.*?{end}", content, re.DOTALL)):
+            raise SystemExit(f"{page} lacks the markers {begin} and {end}")
+        content = content.replace(old[0], f"{begin}\n{text}\n{end}")
+    return content

@@ -1,0 +1,104 @@
+"""Runs the worker programs in bench/libraries.
+
+    PROGRAM SYSTEM ENDPOINTS TASKS WORK
+
+SYSTEM is `plumeria`, `valkey`, `valkey-waits`, `etcd` or `zookeeper`. With several
+addresses, `valkey` uses Redlock. The TASKS share one client, and repeat a step:
+
+- `new` acquires and releases a name that was never used.
+- `same` does that with one name, and `fenced` also reads the token (Go).
+- `cached` does `same` 1,000 times.
+- `minimal` and `greedy` use the protocol without a library (Rust).
+- `failover` is `new`, but begins another attempt after 100 ms (Go).
+
+Each line of the input is a deadline in ms since 1970. The worker works until then, and
+prints the number of steps that ended before it. For `failover`, it prints the longest
+step in µs. It is idle between lines, so systems can take turns and stay warm.
+"""
+
+import select
+import signal
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from clusters import Cluster, guarded
+
+Values = dict[str, float]
+# Longest wait for a worker's answer.
+TIMEOUT_S = 120
+
+
+@dataclass(frozen=True)
+class Load:
+    program: Path
+    work: str
+    tasks: int = 1
+    processes: int = 1
+    identity: str = "worker"
+
+
+class Workers:
+    """Connected workers. They end with the stack."""
+
+    def __init__(self, stack: ExitStack, cluster: Cluster, load: Load) -> None:
+        self.cluster, self.load = cluster, load
+        endpoints = ",".join(cluster.for_clients(load.work == "failover"))
+        arguments = [cluster.system, endpoints, str(load.tasks), load.work]
+        self.processes: list[subprocess.Popen[bytes]] = []
+        for started in range(1, load.processes + 1):
+            process = subprocess.Popen(
+                guarded([load.program, *arguments]),
+                env=cluster.variables(load.identity),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                bufsize=0,
+            )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            self.processes.append(process)
+            # Many processes that start at once would starve the members.
+            if started % 4 == 0 or started == load.processes:
+                self.begin(0)
+                self.end()
+
+    def begin(self, seconds: float) -> None:
+        deadline = b"%d\n" % ((time.time() + seconds) * 1000)
+        for process in self.processes:
+            assert process.stdin
+            with suppress(BrokenPipeError):
+                process.stdin.write(deadline)
+
+    def end(self) -> int:
+        total = 0
+        for output in (p.stdout for p in self.processes if p.stdout):
+            answers = select.select([output], [], [], TIMEOUT_S)[0]
+            if not answers or not (line := output.readline()):
+                raise RuntimeError(f"{self.load} has failed on {self.cluster.system}")
+            total += int(line)
+        return total
+
+    def measure(self, seconds: float) -> Values:
+        """Uses per second, and times for one use."""
+        before = self.cluster.cpu_us()
+        self.begin(seconds)
+        # On average, each task has done half of its last step at the deadline.
+        steps = self.end() + self.load.tasks * self.load.processes / 2
+        uses = steps * (1000 if self.load.work == "cached" else 1)
+        used = [b - a for a, b in zip(before, self.cluster.cpu_us(), strict=True)]
+        return {
+            "rate": uses / seconds,
+            "primary_us": used[self.cluster.primary] / uses,
+            "servers_us": sum(used) / uses,
+        }
+
+    def fail_primary(self, how: signal.Signals) -> Values:
+        """Longest time without a grant."""
+        self.begin(0.5)
+        self.end()
+        self.begin(1)
+        time.sleep(0.2)
+        self.cluster.members[self.cluster.primary].send_signal(how)
+        return {"gap_ms": self.end() / 1000}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"math"
+	"time"
+
+	plumeria "example.org/plumeria/clients/go"
+	"github.com/go-redsync/redsync/v4"
+	pools "github.com/go-redsync/redsync/v4/redis"
+	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
+	"github.com/go-zookeeper/zk"
+	"github.com/redis/go-redis/v9"
+	etcd "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.uber.org/zap"
+)
+
+var ctx = context.Background()
+
+func connect(system string, endpoints []string, readsToken bool) use {
+	switch system {
+	case "plumeria":
+		return onPlumeria(endpoints, readsToken)
+	case "valkey":
+		return onValkey(endpoints)
+	case "etcd":
+		return onEtcd(endpoints)
+	case "zookeeper":
+		return onZooKeeper(endpoints)
+	}
+	panic("there is no system " + system)
+}
+
+func onPlumeria(endpoints []string, readsToken bool) use {
+	client := must(plumeria.Connect(ctx, plumeria.Config{Endpoints: endpoints}))
+	block := func(_ context.Context, guard *plumeria.Guard) error {
+		if readsToken {
+			guard.Token()
+		}
+		return nil
+	}
+	return func(name string) error { return client.Do(ctx, name, block) }
+}
+
+func onValkey(endpoints []string) use {
+	var servers []pools.Pool
+	for _, endpoint := range endpoints {
+		// With the default size, ten for each core, most tasks would wait for a connection.
+		servers = append(servers, goredis.NewPool(redis.NewClient(&redis.Options{Addr: endpoint, PoolSize: 128})))
+	}
+	locks := redsync.New(servers...)
+	return func(name string) error {
+		mutex := locks.NewMutex(name, redsync.WithTries(math.MaxInt))
+		if err := mutex.Lock(); err != nil {
+			return err
+		}
+		_, err := mutex.Unlock()
+		return err
+	}
+}
+
+func onEtcd(endpoints []string) use {
+	client := must(etcd.New(etcd.Config{Endpoints: endpoints, Logger: zap.NewNop()}))
+	session := must(concurrency.NewSession(client))
+	return func(name string) error {
+		mutex := concurrency.NewMutex(session, name)
+		if err := mutex.Lock(ctx); err != nil {
+			return err
+		}
+		return mutex.Unlock(ctx)
+	}
+}
+
+type silent struct{}
+
+func (silent) Printf(string, ...any) {}
+
+func onZooKeeper(endpoints []string) use {
+	connection, _, err := zk.Connect(endpoints, 40*time.Second, zk.WithLogger(silent{}))
+	check(err)
+	return func(name string) error {
+		// A name in a folder would cost further requests.
+		mutex := zk.NewLock(connection, name[len("bench"):], zk.WorldACL(zk.PermAll))
+		if err := mutex.Lock(); err != nil {
+			return err
+		}
+		return mutex.Unlock()
+	}
+}
