@@ -92,8 +92,7 @@ class Cases:
         }
         loads = {
             SINGLE: Load(go, "new"),
-            "one process repeats a name": Load(go, "same"),
-            "the same, reading the token": Load(go, "fenced"),
+            "one process repeats a name, with a token": Load(go, "fenced"),
             "8 processes want one name": Load(go, "fenced", processes=8),
             "32 processes with new names": Load(go, "new", processes=32),
         }

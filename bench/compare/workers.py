@@ -6,8 +6,8 @@ SYSTEM is `plumeria`, `valkey`, `valkey-waits`, `etcd` or `zookeeper`. With seve
 addresses, `valkey` uses Redlock. The TASKS share one client, and repeat a step:
 
 - `new` acquires and releases a name that was never used.
-- `same` does that with one name, and `fenced` also reads the token (Go).
-- `cached` does `same` 1,000 times.
+- `cached` does that 1,000 times with one name.
+- `fenced` does it once with that name, and reads the token (Go).
 - `minimal` and `greedy` use the protocol without a library (Rust).
 - `failover` is `new`, but begins another attempt after 100 ms (Go).
 

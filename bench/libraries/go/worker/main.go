@@ -43,7 +43,7 @@ func stepOf(use use, work string) func() {
 	switch work {
 	case "new":
 		return func() { check(useNew()) }
-	case "same", "fenced":
+	case "fenced":
 		return func() { check(use("bench/same")) }
 	case "cached":
 		return func() {

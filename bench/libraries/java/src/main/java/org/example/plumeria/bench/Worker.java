@@ -78,6 +78,7 @@ public final class Worker {
     }
 
     /** If Redisson knows replicas, it waits for them itself. */
+    @SuppressWarnings("LockNotBeforeTry") // Nothing runs under the lock.
     private static Use onValkey(String[] endpoints) {
         Config config = new Config();
         if (endpoints.length == 1) {
