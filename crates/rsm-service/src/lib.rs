@@ -63,6 +63,8 @@ pub use crate::member::{Member, MemberSettings, ServeError};
 pub use crate::network_threads::NetworkThreads;
 pub use crate::options::flags::{ServeFlags, path};
 pub use crate::options::member_list::MemberList;
+#[doc(hidden)]
+pub use crate::options::no_bootstrap::NoBootstrap;
 pub use crate::options::settings::is_in_memory;
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use rsm_service::{ServeFlags, path};
+use rsm_service::{NoBootstrap, ServeFlags, path};
 use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
@@ -204,6 +204,8 @@ pub(super) struct DevFlags {
 pub(super) struct StoreFlags {
     #[command(flatten)]
     pub(super) serve: ServeFlags,
+    #[command(flatten)]
+    pub(super) no_bootstrap: NoBootstrap,
     /// Configuration file in TOML with the names of these flags as keys [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,

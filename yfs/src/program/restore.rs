@@ -15,8 +15,9 @@ use rsm::NodeSettings;
 use super::PROGRAM;
 use super::backup::{self, Outcome};
 use super::contents::Contents;
-use super::flags::RestoreFlags;
+use super::flags::{RestoreFlags, StoreFlags};
 use super::progress::Progress;
+use super::store::AddedKeys;
 use crate::model::limits::BLOCK_BYTES;
 use crate::store::database::{self, Database, FILE};
 use crate::store::extents::{self, ExtentDir};
@@ -31,7 +32,8 @@ use crate::store::state::salvage::Salvage;
 const TRANSACTION_BYTES: usize = 32 << 20;
 
 pub(super) fn run(flags: RestoreFlags) -> ExitCode {
-    let settings = match PROGRAM.resolve(flags.store.serve, flags.store.config, |_| Ok(())) {
+    let StoreFlags { serve, config, .. } = flags.store;
+    let settings = match PROGRAM.resolve_with_keys(serve, config, &AddedKeys::NAMES, |_, _: AddedKeys| Ok(())) {
         Ok((settings, ())) => settings.node,
         Err(line) => return PROGRAM.complain(&line),
     };

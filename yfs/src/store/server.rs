@@ -47,7 +47,11 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Starts a member of the store.
-pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credentials>) -> Result<Member, ServeError> {
+pub(crate) async fn start(
+    settings: MemberSettings,
+    credentials: Option<Credentials>,
+    may_bootstrap: bool,
+) -> Result<Member, ServeError> {
     let NodeSettings { members, data_dir, tls, .. } = settings.node.clone();
     let files = Files::new(&data_dir);
     let disk = MemberDisk::start(Arc::clone(&files), members.len() > 1).map_err(ServeError::Thread)?;
@@ -75,7 +79,9 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
         let service = Service { handle, extents, copier, files, catch_up, readers, older, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
-    Member::start(&PROGRAM, settings, Store::new(Box::new(disk)), StoreFamilies, mounts).await
+    let mut store = Store::new(Box::new(disk));
+    store.may_bootstrap = may_bootstrap;
+    Member::start(&PROGRAM, settings, store, StoreFamilies, mounts).await
 }
 
 rsm_service::families! {

@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{Cluster, can_mount, wait_until, yfs_command};
+use crate::cluster::{Cluster, Process, can_mount, wait_until, yfs_command};
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
@@ -34,6 +34,20 @@ fn variables_are_read_as_env_files_leave_them() {
     assert!(line.contains("the variable YFS_STORE: ") && line.contains("';'"), "{line}");
     let line = status(&first, "/x.key");
     assert!(line.contains("TLS needs --tls-cert"), "{line}");
+}
+
+#[test]
+fn a_member_with_no_bootstrap_creates_no_store() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (config, socket) = (dir.path().join("store.toml"), format!("unix:{}/socket", dir.path().display()));
+    let keys = format!("id = 1\ncluster = '1={socket}'\nallow-volatile = true\nlog-mib = 4\nno-bootstrap = true\n");
+    std::fs::write(&config, keys).expect("written");
+    let mut store = yfs_command();
+    store.args(["store", "--config"]).arg(&config).arg("--data-dir").arg(dir.path().join("data"));
+    let _member = Process(store.spawn().expect("yfs runs"));
+    wait_until("the member names the setting", || {
+        text(&yfs_command().args(["status", "--store", &socket]).output().expect("yfs runs")).contains("no-bootstrap")
+    });
 }
 
 /// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.

@@ -3,4 +3,5 @@
 pub(crate) mod config;
 pub(crate) mod flags;
 pub(crate) mod member_list;
+pub(crate) mod no_bootstrap;
 pub(crate) mod settings;

@@ -4,8 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::Args;
+use rsm_service::NoBootstrap;
 use serde::Deserialize;
 use wire::input::{self, or_variable};
+
+use crate::shell::program::PROGRAM;
 
 /// Default of `metrics-names`. An operator cannot act on more alerts of one kind.
 const METRICS_NAMES: u16 = 100;
@@ -14,10 +17,8 @@ const METRICS_NAMES: u16 = 100;
 #[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct AddedFlags {
-    /// Never create a cluster, but wait if the data directories of all members are empty. Set this
-    /// after the first start [env: LOCK_SERVER_NO_BOOTSTRAP].
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
-    no_bootstrap: Option<bool>,
+    #[command(flatten)]
+    no_bootstrap: NoBootstrap,
     /// Fencing tokens of a new cluster, the same for all members. With clock, they have 16 digits and
     /// keep rising after a loss of data. With counter, they begin at 1 unless the cluster is restored
     /// [default: clock] [env:
@@ -41,12 +42,12 @@ pub(crate) enum Tokens {
 
 impl AddedFlags {
     /// The keys in the configuration file.
-    pub(crate) const KEYS: [&str; 3] = ["no-bootstrap", "tokens", "metrics-names"];
+    pub(crate) const KEYS: [&str; 3] = [NoBootstrap::KEY, "tokens", "metrics-names"];
 
     /// Fills missing fields from variables.
     pub(crate) fn or_environment(self) -> Result<AddedFlags, String> {
         Ok(AddedFlags {
-            no_bootstrap: or_variable(self.no_bootstrap, "LOCK_SERVER_NO_BOOTSTRAP", input::text)?,
+            no_bootstrap: self.no_bootstrap.or_environment(&PROGRAM)?,
             tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
             metrics_names: or_variable(self.metrics_names, "LOCK_SERVER_METRICS_NAMES", input::text)?,
         })
@@ -66,7 +67,7 @@ impl AddedFlags {
     }
 
     pub(crate) fn may_bootstrap(self) -> bool {
-        self.no_bootstrap != Some(true)
+        self.no_bootstrap.may_bootstrap()
     }
 
     pub(crate) fn wants_clock_tokens(self) -> bool {

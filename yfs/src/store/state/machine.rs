@@ -61,6 +61,8 @@ pub(crate) struct Store {
     pub(super) progress: Progress,
     /// Last op that the state included when this member last began to serve as the primary.
     inherited_op: u64,
+    /// See [`Application::may_bootstrap`].
+    pub(crate) may_bootstrap: bool,
 }
 
 #[derive(Debug)]
@@ -159,7 +161,7 @@ impl Head {
 impl Store {
     pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
         let (head, image, progress) = Default::default();
-        Store { head, image, snapshot: None, disk, progress, inherited_op: 0 }
+        Store { head, image, snapshot: None, disk, progress, inherited_op: 0, may_bootstrap: true }
     }
 
     /// The last op when this member began to serve as the primary, and the last op now.
@@ -476,6 +478,10 @@ impl Application for Store {
     fn stopped_serving(&mut self) {}
 
     fn executed(&mut self) {}
+
+    fn may_bootstrap(&self) -> bool {
+        self.may_bootstrap
+    }
 
     fn needed_revision(&self) -> u32 {
         match self.head.upgraded {
