@@ -24,6 +24,9 @@ const LINES_MAX: usize = 20;
 struct Report {
     ended: Vec<Ended>,
     not_found: Vec<SessionId>,
+    /// Sessions of parked locks, which were skipped.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    parked: Vec<SessionId>,
 }
 
 #[derive(Serialize)]
@@ -36,7 +39,7 @@ struct Ended {
 /// `lockctl end-session`.
 pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Failure> {
     let client = operator(common).await?;
-    let sessions = match &options.identity {
+    let mut sessions: BTreeSet<SessionId> = match &options.identity {
         Some(identity) => {
             let is_wanted = |it: &OwnedSession| it.identity == *identity && it.entry.lease_left_ms.is_some();
             client.owned_sessions().await?.into_iter().filter(is_wanted).map(|it| it.entry.session).collect()
@@ -44,6 +47,9 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
         None => options.sessions.iter().copied().map(SessionId).collect(),
     };
     let mut report = Report::default();
+    if !options.parked {
+        report.parked = parking_sessions(&client).await?.into_iter().filter(|it| sessions.remove(it)).collect();
+    }
     let done = report.end_all(&client, sessions, options.now).await;
     let printed = match common.json {
         _ if done.is_err() && report.ended.is_empty() => Ok(()),
@@ -61,7 +67,13 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
         ));
     }
     done?;
+    let skipped = format!("skipped {}; --parked frees them", count(report.parked.len() as u64, "parked lock"));
+    let has_only_parked = !report.parked.is_empty() && report.ended.is_empty() && report.not_found.is_empty();
+    if !report.parked.is_empty() && !has_only_parked {
+        say(&skipped);
+    }
     let missing = match (&options.identity, &report.not_found[..]) {
+        _ if has_only_parked => skipped,
         (Some(identity), []) if report.ended.is_empty() => {
             format!("{} has no live session; 'lockctl usage' lists the identities, which need TLS", quoted(identity))
         }
@@ -72,6 +84,19 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
         _ => return printed.map(|()| exit::OK),
     };
     Err(Failure::new(exit::NOT_HELD, missing))
+}
+
+async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, QueryError> {
+    match client.parked_locks("").await {
+        Ok(parked) => Ok(parked.into_iter().map(|lock| lock.session).collect()),
+        Err(error) if error.is_unsupported() => Ok(Vec::new()),
+        // The right to end sessions does not include the right to list them.
+        Err(QueryError::Denied(_)) => {
+            say("the access rules do not allow list for all names, so parked locks are not skipped");
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 impl Report {

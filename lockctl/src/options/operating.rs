@@ -77,6 +77,9 @@ pub(crate) struct EndSession {
     /// Free the locks and permits before the lease has ended
     #[arg(long)]
     pub(crate) now: bool,
+    /// Also end the sessions of parked locks, which frees these locks immediately
+    #[arg(long)]
+    pub(crate) parked: bool,
 }
 
 pub(crate) const END_SESSION: &str = "\
@@ -86,12 +89,15 @@ permits. Other clients can get them when the session's lease has ended. With
 Then only fencing tokens protect your data. A lock delay and a recovery group
 apply in both cases.
 
+A parked lock has a session with its sender's host and identity, but it waits
+for another process. So the command skips that session unless you pass --parked.
+
 A client that still runs opens a new session, and waits again. So first stop its
 process, or set 'quota = { sessions = 0 }' in its access rule on all members.
 
 The access rules must allow force-release for all names.
 
-Exit status: 1 if one of the sessions is not live, or the identity has none.
+Exit status: 1 if one of the sessions is not live, or if no session was ended.
 
 Examples:
   lockctl end-session 4711

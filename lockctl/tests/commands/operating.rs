@@ -84,6 +84,23 @@ fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_sa
 }
 
 #[test]
+fn ending_all_sessions_of_a_host_frees_its_parked_locks_only_with_the_flag() {
+    let (server, client) = Server::serving();
+    let _guard = client.acquire("held", Mode::Exclusive).expect("it is free");
+    let ticket = server.cluster.dir.path().join("ticket");
+    server.text(&words(&format!("run --transfer {} --within 10m parked -- true", ticket.display())));
+    let sessions = server.json(&["sessions"]);
+    let sessions: Vec<_> = sessions.as_array().expect("a list").iter().map(|it| it["session"].to_string()).collect();
+    let (exit, _, stderr) = output(&server.endpoint, &words(&format!("end-session {}", sessions.join(" "))));
+    assert!(exit == 0 && stderr.contains("skipped 1 parked lock"), "{stderr}");
+    assert_eq!(output(&server.endpoint, &words("run --try parked -- true")).0, 75);
+
+    assert_eq!(output(&server.endpoint, &["end-session", &sessions[1]]).0, 1);
+    server.text(&["end-session", "--parked", &sessions[1]]);
+    server.text(&words("run --wait 20s parked -- true"));
+}
+
+#[test]
 fn a_missing_empty_or_double_selection_is_refused_before_the_cluster_is_asked() {
     for (line, expected) in [
         ("delete-mark --prefix ", "would select all marks"),

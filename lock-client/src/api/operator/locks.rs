@@ -5,6 +5,7 @@ use lock_protocol::{
     Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, TRANSFER_REVISION, WatchedLock,
 };
 
+use super::listings::collect;
 use super::{Operator, another_answer};
 use crate::api::client::LOCKS_MAX;
 use crate::error::QueryError;
@@ -102,6 +103,24 @@ impl Operator {
             Err(error) if error.is_unsupported() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the parked locks with this prefix, by name.
+    ///
+    /// # Errors
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    pub async fn parked_locks(&self, prefix: &str) -> Result<Vec<ParkedLock>, QueryError> {
+        collect(|last: Option<&ParkedLock>| {
+            let call = AddedCall::Parked { prefix: prefix.to_owned(), after: last.map(|last| last.name.clone()) };
+            async move {
+                let ask = async |service: Service| service.added(context(), call.clone()).await;
+                match self.call(TRANSFER_REVISION, ask).await? {
+                    AddedAnswer::Parked(page) => Ok(page),
+                    _ => Err(another_answer()),
+                }
+            }
+        })
+        .await
     }
 
     /// Returns the dead sessions after `after` that have retained locks, and whether there are
