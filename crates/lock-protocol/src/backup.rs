@@ -40,7 +40,8 @@ pub struct BackupHeader {
     pub view: u64,
     /// Last op in the state.
     pub op: u64,
-    /// Time of the backup by the member's clock, in µs since 1970.
+    /// Last time at which the state was up to date, by the member's clock, in µs since 1970. 0 if that is
+    /// unknown, because the member has not served since its start.
     pub taken_us: u64,
     /// Length of the state in bytes.
     pub state_bytes: u64,

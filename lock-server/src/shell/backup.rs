@@ -5,6 +5,7 @@
 //! place is free when the last part is fetched, when the connection that began the backup closes,
 //! or when the client is silent for [`IDLE_MAX`].
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,12 +16,16 @@ use tokio::time::Instant;
 
 /// Longest pause between two requests of a client. After it, another client may start a backup.
 const IDLE_MAX: Duration = Duration::from_secs(20);
+/// Pause between two checks of whether the member's state is up to date.
+const AGE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Backups {
     handle: Handle,
     /// Name of the cluster.
     name: String,
     current: Mutex<Backup>,
+    /// Last time at which the state was up to date, in µs since 1970. 0 if it has not been since the start.
+    up_to_date_us: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -52,7 +57,18 @@ impl Drop for Place<'_> {
 
 impl Backups {
     pub(crate) fn new(handle: Handle, name: String) -> Self {
-        Backups { handle, name, current: Mutex::default() }
+        Backups { handle, name, current: Mutex::default(), up_to_date_us: Arc::default() }
+    }
+
+    /// Returns the task that lets a backup state its age after the member has lost its majority.
+    pub(crate) fn follow_age(&self) -> impl Future<Output = ()> + use<> {
+        let (handle, up_to_date_us) = (self.handle.clone(), Arc::clone(&self.up_to_date_us));
+        async move {
+            loop {
+                last_up_to_date_us(&handle, &up_to_date_us);
+                tokio::time::sleep(AGE_INTERVAL).await;
+            }
+        }
     }
 
     /// Answers a request. When the client's connection closes, `connection` loses its last strong
@@ -77,6 +93,7 @@ impl Backups {
             *current = Backup::Starting;
         }
         let place = Place(self);
+        let taken_us = last_up_to_date_us(&self.handle, &self.up_to_date_us);
         let image = self.handle.snapshot().await;
         let image = image
             .ok_or_else(|| Refusal::Invalid("this member has no state to save; ask a replica that serves".into()))?;
@@ -89,7 +106,7 @@ impl Backups {
             member: self.handle.member().0,
             view: image.viewstamp.view,
             op: image.viewstamp.op,
-            taken_us: now_us(),
+            taken_us,
             state_bytes: image.size_bytes(),
             state_crc32c,
         };
@@ -145,6 +162,15 @@ impl Backup {
             Backup::Held { connection, used_at, .. } => connection.strong_count() == 0 || used_at.elapsed() >= IDLE_MAX,
         }
     }
+}
+
+/// Notes the time if the member's state is up to date, and returns the last noted time.
+fn last_up_to_date_us(handle: &Handle, noted_us: &AtomicU64) -> u64 {
+    let status = handle.status();
+    if status.serving && (status.is_primary || handle.has_caught_up()) {
+        noted_us.store(now_us(), Ordering::Relaxed);
+    }
+    noted_us.load(Ordering::Relaxed)
 }
 
 /// Returns the µs since 1970, or 0 if the clock is before that.

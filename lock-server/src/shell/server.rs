@@ -127,13 +127,15 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         let ticker =
             TickerTask { network, handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
         member.spawn(ticker.run());
+        let backups = Arc::new(Backups::new(handle.clone(), cluster.clone()));
+        member.spawn(backups.follow_age());
         member.spawn(sweep(handle.clone(), pulse.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));
         Ok(Edge {
             history,
             callbacks,
-            about: About { cluster_name: cluster.clone(), version: env!("CARGO_PKG_VERSION").to_owned() },
-            backups: Arc::new(Backups::new(handle.clone(), cluster)),
+            about: About { cluster_name: cluster, version: env!("CARGO_PKG_VERSION").to_owned() },
+            backups,
             keep_alives,
             counters,
             connections: Arc::clone(member.counters()),

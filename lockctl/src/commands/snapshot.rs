@@ -2,13 +2,13 @@
 //!
 //! A backup gets its name only after all of it is on the disk and its checksum is right. The
 //! destination is opened before the member is asked, because a member keeps its state for only one
-//! backup at a time.
+//! backup at a time. It never replaces a backup of another cluster or of a later state.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use daemon::files::NewFile;
 use lock_client::{BackupFailure, BackupHeader, Refusal, fetch_backup, input};
@@ -20,10 +20,13 @@ use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::{Common, Save};
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::{json, print};
+use crate::output::text::{age, utc};
+use crate::output::{json, print, say};
 
 /// Pause between two searches for the primary.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Age in ms above which a new backup gets a warning. Good clocks differ by less.
+const AGE_MAX_MS: u64 = 10_000;
 /// Symbolic links that are followed at most, as in the kernel.
 const LINKS_MAX: usize = 40;
 
@@ -53,12 +56,30 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
     // Signals are handled only if there is an incomplete file to remove. Otherwise a signal must
     // end the program even while a slow reader blocks the output.
     let header = if is_file { unless_interrupted(Box::pin(work)).await? } else { work.await? };
+    if let Some(age) = age_if_outdated(&header).filter(|_| save.member.is_some()) {
+        say(&format!(
+            "the saved state is {age}, because member {} does not follow a primary; its data directory may have a \
+             newer one, which 'lock-server restore --old-data-dir' reads",
+            header.member
+        ));
+    }
     let description = describe(&save.file, &header, common)?;
     match is_stdout {
         true => messages::write(description),
         false => print(&description)?,
     }
     Ok(exit::OK)
+}
+
+fn age_if_outdated(header: &BackupHeader) -> Option<String> {
+    let Some(state_ms) = state_ms(header) else { return Some("of unknown age".into()) };
+    let since = SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_sub(Duration::from_millis(state_ms))?;
+    let age_ms = u64::try_from(since.as_millis()).ok()?;
+    (age_ms > AGE_MAX_MS).then(|| format!("{} old", age(age_ms)))
+}
+
+fn state_ms(header: &BackupHeader) -> Option<u64> {
+    (header.taken_us > 0).then_some(header.taken_us / 1000)
 }
 
 /// `lockctl snapshot show`.
@@ -127,6 +148,9 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
         Destination::Stream(stream) => Ok(fetch(from, stream, &save.file, common).await?.0),
         Destination::File { partial, path } => {
             let (header, partial) = fetch(from, partial, &save.file, common).await?;
+            if save.overwrite {
+                keep_if_irreplaceable(&path, &header)?;
+            }
             let renamed = if save.overwrite { partial.replace() } else { partial.create() };
             renamed.map_err(|error| match error.kind() {
                 ErrorKind::AlreadyExists => exists(&save.file),
@@ -135,6 +159,29 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
             Ok(header)
         }
     }
+}
+
+/// Renames the backup at this path if the new one does not include its state.
+fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        read => read,
+    };
+    let (what, suffix) = match bytes.map(|bytes| BackupHeader::read(&bytes).map(|(old, _)| old)) {
+        Ok(Ok(old)) if old.cluster != new.cluster => ("a backup of another cluster", suffix_of(&old)),
+        Ok(Ok(old)) if (old.view, old.op) > (new.view, new.op) => ("a later state", suffix_of(&old)),
+        Ok(_) => return Ok(()),
+        Err(_) => ("unreadable", format!("before-{}", suffix_of(new))),
+    };
+    let aside = path.with_added_extension(suffix);
+    fs::rename(path, &aside).map_err(|error| cannot_write(&aside, &error))?;
+    say(&format!("{} was {what}, and is now {}", path.display(), aside.display()));
+    Ok(())
+}
+
+/// Two backups with the same suffix have the same state.
+fn suffix_of(header: &BackupHeader) -> String {
+    format!("{:032x}-{}-{}", header.cluster, header.view, header.op)
 }
 
 async fn fetch<W: Write>(from: &str, to: W, file: &Path, common: &Common) -> Result<(BackupHeader, W), Failure> {
@@ -199,18 +246,23 @@ struct Description<'a> {
     view: u64,
     op: u64,
     state_bytes: u64,
+    /// Last time at which the state was up to date, in ms since 1970. Null if that is unknown.
+    state_ms: Option<u64>,
 }
 
 fn describe(file: &Path, header: &BackupHeader, common: &Common) -> Result<String, Failure> {
     let BackupHeader { cluster, name, member, view, op, state_bytes, .. } = header;
     let cluster = format!("{cluster:032x}");
+    let state_ms = state_ms(header);
     if common.json {
         let (member, view, op, state_bytes) = (*member, *view, *op, *state_bytes);
-        return Ok(json(&Description { file, cluster, name, member, view, op, state_bytes })? + "\n");
+        return Ok(json(&Description { file, cluster, name, member, view, op, state_bytes, state_ms })? + "\n");
     }
     let file = if is_dash(file) { "backup".into() } else { file.display().to_string() };
+    let time = state_ms.map_or_else(|| "unknown age".to_owned(), utc);
     Ok(format!(
-        "{file}: cluster {name} ({cluster})\nop {op} of view {view}, from member {member}, {state_bytes} bytes\n"
+        "{file}: cluster {name} ({cluster})\nop {op} of view {view}, from member {member}, {state_bytes} bytes\n\
+         state of {time}\n"
     ))
 }
 

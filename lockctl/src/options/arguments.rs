@@ -358,7 +358,7 @@ pub(crate) enum MembersAction {
 pub(crate) enum SnapshotAction {
     /// Save the committed state to a file while the cluster serves
     Save(Save),
-    /// Check a backup, and show its cluster and op
+    /// Check a backup, and show its cluster, op and time
     Show {
         /// The backup, or '-' for standard input
         file: PathBuf,
@@ -373,7 +373,7 @@ pub(crate) struct Save {
     /// Address of the replica whose state is saved [default: the primary]
     #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
     pub(crate) member: Option<Endpoint>,
-    /// Replace an existing file
+    /// Replace an existing file. A backup of another cluster or of a later state is renamed instead
     #[arg(long)]
     pub(crate) overwrite: bool,
 }

@@ -49,6 +49,35 @@ fn a_backup_is_complete_private_and_can_be_described() {
 }
 
 #[test]
+fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
+    let members = member::start(&[1, 2]);
+    for (old, expected) in [
+        (BackupHeader { cluster: 8, op: 1, ..backup_header() }, Some("was a backup of another cluster")),
+        (BackupHeader { view: 5, op: 1, ..backup_header() }, Some("was a later state")),
+        (BackupHeader { op: 8, ..backup_header() }, None),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, bytes) = (dir.path().join("backup"), [&old.encode()[..], STATE].concat());
+        fs::write(&file, &bytes).expect("written");
+        let (exit, text) =
+            lockctl(&members.addresses[0], &["snapshot", "save", "--overwrite", &file.display().to_string()]);
+        assert!(exit == Some(0) && text.contains(expected.unwrap_or("op 9")), "{text}");
+        assert_eq!(BackupHeader::read(&fs::read(&file).expect("it is there")), Ok((backup_header(), STATE)));
+        let others = files(dir.path()).into_iter().filter(|name| name != "backup");
+        let kept: Vec<_> = others.map(|name| fs::read(dir.path().join(name)).expect("it is there")).collect();
+        assert_eq!(kept, Vec::from_iter(expected.map(|_| bytes)));
+    }
+}
+
+#[test]
+fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
+    let members = member::start(&[1, 2]);
+    let (exit, text) =
+        lockctl(&members.addresses[0], &["snapshot", "save", "/dev/null", "--member", &members.addresses[0]]);
+    assert!(exit == Some(0) && text.contains("state of 1970-") && text.contains(" old, because"), "{text}");
+}
+
+#[test]
 fn a_failure_is_one_line_and_leaves_no_file() {
     let members = member::start(&[1, 2]);
     let dir = tempfile::tempdir().expect("a directory");
