@@ -94,8 +94,8 @@
 //!
 //! # Limits
 //!
-//! - If more than a minority of the stores are lost, the cluster waits forever. There is no command
-//!   to accept the loss.
+//! - If more than a minority of the stores are lost, the cluster waits forever. A program can
+//!   create a new one with [`make_restored_store`].
 //! - A member that starts from an older copy of its store has forgotten acknowledgements and votes.
 //!   It catches up with a serving primary. A view change before that can lose committed entries.
 //!   A member that knew of their commit reports that, see [`Handle::lost_commit`].
@@ -148,6 +148,9 @@ pub use shell::{
     Backend, BreakPoint, CopyAnswer, CopyRequest, Durability, FormatError, Handle, MemberService, Node, NodeSettings,
     PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store, read_store,
 };
+
+#[doc(hidden)]
+pub use shell::{OldStore, RestoreOptions, make_restored_store_with, read_old_store};
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
 /// content of an opened store.

@@ -8,8 +8,9 @@ use lock_protocol::FencingToken;
 use lock_server::machine::AddedOp;
 use lock_server::{PROGRAM, Server};
 use rsm_service::ServeFlags;
+use rustix::process::Signal;
 
-use crate::cluster::{Client, Cluster, output, run, token};
+use crate::cluster::{Client, Cluster, output, run, signal, token};
 
 const POLL: Duration = Duration::from_millis(10);
 
@@ -127,6 +128,39 @@ fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entr
 }
 
 #[test]
+fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        grant(&cluster, "first").await;
+        let keeper = cluster.primary().await;
+        let (copied, absent) = (keeper % 3 + 1, (keeper + 1) % 3 + 1);
+        let saved = cluster.data_dir(copied).with_file_name("saved");
+        [copied, absent].into_iter().for_each(|id| cluster.kill(id));
+        copy(&cluster.data_dir(copied), &saved);
+        cluster.spawn(copied);
+        grant(&cluster, "lost-lock").await;
+        signal(cluster.pid(keeper), Signal::STOP);
+        lose(&mut cluster, copied);
+        copy(&saved, &cluster.data_dir(copied));
+        [copied, absent].into_iter().for_each(|id| cluster.spawn(id));
+        let serves = async |id| cluster.status(id).await.is_some_and(|status| status.serving);
+        while !serves(copied).await || !serves(absent).await {
+            tokio::time::sleep(POLL).await;
+        }
+        signal(cluster.pid(keeper), Signal::CONT);
+        while cluster.has_ended(keeper).is_none() {
+            tokio::time::sleep(POLL).await;
+        }
+        let store = || std::fs::read(cluster.data_dir(keeper).join("store")).expect("it is there");
+        let before = store();
+        let ended = output(&cluster.arguments(keeper).iter().map(String::as_str).collect::<Vec<_>>());
+        let line = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.code() == Some(2) && line.contains("keep this directory"), "{ended:?}");
+        assert!(store() == before, "the store has changed");
+    });
+}
+
+#[test]
 fn a_member_stops_at_an_op_of_a_later_version_and_again_after_each_start() {
     run(async {
         for command in [vec![1, 99], vec![2, 99], vec![3, 0]] {
@@ -156,7 +190,8 @@ fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
         let restore = ["restore", "--max-lease=0s", "--no-bootstrap", &old_dir].into_iter();
         let restored = output(&restore.chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>());
         assert!(restored.status.success(), "{restored:?}");
+        assert!(String::from_utf8_lossy(&restored.stderr).contains("ahead of this host's clock"), "{restored:?}");
         spawn_with(&mut new, 1, "--no-bootstrap");
-        assert!(grant(&new, "a").await.0 > YEAR_2100_US);
+        assert!(grant(&new, "a").await.0 > YEAR_2100_US + 1_000_000_000, "room for the grants that it missed");
     });
 }

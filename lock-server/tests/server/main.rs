@@ -17,6 +17,7 @@ mod monitoring;
 mod opentelemetry;
 mod operations;
 mod probes;
+mod restore;
 mod service;
 mod session_owner;
 mod sharing;

@@ -23,6 +23,7 @@ use crate::shell::host;
 use crate::shell::mapping::page_bytes;
 use crate::shell::native::Native;
 use crate::shell::platform::{is_in_memory, lock_holder};
+use crate::shell::read_only::ReadOnly;
 use crate::shell::shm::ShmMedium;
 use crate::{Backend, Error, Identity, Options, Store, StoreContents};
 
@@ -50,6 +51,45 @@ impl Store<Native> {
     /// There is no store, another process uses it, or it cannot be read.
     pub fn open(dir: &Path, options: &Options) -> Result<(Store, StoreContents), Error> {
         Store::open_on(open(dir, options)?, options)
+    }
+
+    /// Reads the contents of a store of any back end. Needs no right to write, and changes no file.
+    ///
+    /// # Errors
+    /// There is no store, another process uses it, or it cannot be read.
+    #[doc(hidden)]
+    pub fn read(dir: &Path) -> Result<StoreContents, Error> {
+        let reading = Error::io("opening the store");
+        let open = |name: &str| match File::open(dir.join(name)) {
+            Err(error) if is_absent(&error) => Ok(None),
+            opened => opened.map(Some).map_err(&reading),
+        };
+        let file = open(STORE)?.ok_or_else(|| Error::NotFound { dir: dir.to_owned() })?;
+        check_lock(dir, &file, file.try_lock_shared())?;
+        let medium = |file| ReadOnly::new(file).map_err(&reading);
+        let media = Media { store: medium(Some(file))?, areas: [medium(open(AREAS[0])?)?, medium(open(AREAS[1])?)?] };
+        Store::open_on(media, &Options::default()).map(|(_, contents)| contents)
+    }
+
+    /// Moves a closed store into the empty directory `to` of the same file system. After a crash, one of the two
+    /// directories has the whole store, and `from` never has a store with missing files.
+    ///
+    /// # Errors
+    /// The store is missing or open, or the file system has no hard links.
+    #[doc(hidden)]
+    pub fn set_aside(from: &Path, to: &Path) -> Result<(), Error> {
+        let moving = Error::io("moving the store");
+        let file = store_file(from)?.ok_or_else(|| Error::NotFound { dir: from.to_owned() })?;
+        lock(from, &file)?;
+        create_directory(to, flush_directory)?;
+        let names: Vec<_> = [STORE, AREAS[0], AREAS[1]].into_iter().filter(|name| from.join(name).exists()).collect();
+        names.iter().try_for_each(|name| fs::hard_link(from.join(name), to.join(name))).map_err(&moving)?;
+        flush_directory(to)?;
+        for name in names {
+            fs::remove_file(from.join(name)).map_err(&moving)?;
+            flush_directory(from)?;
+        }
+        Ok(())
     }
 
     /// Removes the store in a directory, whole or damaged, of any back end. Does nothing if the
@@ -238,7 +278,11 @@ fn media(dir: &Path, file: File, options: &Options) -> Result<Media<Native>, Err
 }
 
 fn lock(dir: &Path, file: &File) -> Result<(), Error> {
-    match file.try_lock() {
+    check_lock(dir, file, file.try_lock())
+}
+
+fn check_lock(dir: &Path, file: &File, attempt: Result<(), TryLockError>) -> Result<(), Error> {
+    match attempt {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => Err(Error::Locked { dir: dir.to_owned(), pid: lock_holder(file) }),
         Err(TryLockError::Error(source)) => Err(Error::Io { doing: "locking the store", source }),

@@ -8,4 +8,5 @@ pub(crate) mod mapped;
 pub(crate) mod mapping;
 pub(crate) mod native;
 pub(crate) mod platform;
+pub(crate) mod read_only;
 pub(crate) mod shm;

@@ -3,6 +3,7 @@
 //! If the log is damaged, the replica thread first repairs it, and only then creates the replica.
 //! When the replica thread ends for any reason, the store is closed before the end is announced.
 
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -22,6 +23,7 @@ use super::replica_thread::{Clock, ReplicaThread, ThreadState};
 use super::shared_replica::SharedReplica;
 use crate::core::repair::{Damaged, Repair};
 use crate::shell::net::link::{LinkContext, Links};
+use crate::shell::storage::evidence;
 use crate::shell::storage::log_writer::{self, Writer};
 use crate::shell::storage::record_writer::RecordWriter;
 use crate::shell::storage::store::{Contents, RecordStore};
@@ -247,11 +249,13 @@ pub(super) fn repaired<S: RecordStore>(
 pub(super) struct Supervisor {
     pub(super) inbox: Arc<Inbox>,
     pub(super) ended: watch::Sender<Ended>,
+    /// The data directory, unless the log ends with the process.
+    pub(super) evidence_dir: Option<PathBuf>,
 }
 
 impl Supervisor {
     pub(super) fn run<S: RecordStore>(self, begin: impl FnOnce() -> Option<Ready<S>>) {
-        let Supervisor { inbox, ended } = self;
+        let Supervisor { inbox, ended, evidence_dir } = self;
         let mut log_writer = None;
         let run = std::panic::AssertUnwindSafe(|| {
             if let Some((thread, writer)) = begin() {
@@ -270,6 +274,9 @@ impl Supervisor {
         let fault = inbox.fault();
         if let Some(line) = &fault {
             tracing::error!("this member stops: {line}");
+            if let Some(dir) = &evidence_dir {
+                evidence::record(dir, line);
+            }
         }
         ended.send_replace(Some(fault.map_or(Ok(()), Err)));
     }

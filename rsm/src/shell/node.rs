@@ -28,6 +28,7 @@ use crate::shell::net::peers::Peers;
 use crate::shell::net::replaced;
 use crate::shell::storage::durability::Durability;
 use crate::shell::storage::epoch_store::EpochStore;
+use crate::shell::storage::evidence;
 use crate::shell::storage::format::FormatError;
 use crate::shell::storage::ring_store::{RingOptions, RingStore};
 use crate::shell::storage::store::{self, RecordStore};
@@ -204,6 +205,7 @@ impl Node {
         runtime: tokio::runtime::Handle,
     ) -> Result<(Node, Handle), StartError> {
         check(&settings)?;
+        evidence::check(&settings.data_dir)?;
         let began = Instant::now();
         let NodeSettings { member, data_dir, memory_dir, backend, ring_bytes, .. } = &settings;
         match settings.durability {
@@ -303,7 +305,8 @@ impl Node {
             began,
             has_caught_up: Arc::clone(&shared.has_caught_up),
         };
-        let supervisor = Supervisor { inbox: Arc::clone(&inbox), ended: ended_sender };
+        let evidence_dir = (settings.durability != Durability::EpochSs).then(|| settings.data_dir.clone());
+        let supervisor = Supervisor { inbox: Arc::clone(&inbox), ended: ended_sender, evidence_dir };
         let thread = match core {
             Core::Member(mut replica) => {
                 let (writer, log_writer) = writer(store, inline, &inbox)?;

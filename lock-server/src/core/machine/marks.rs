@@ -61,7 +61,7 @@ impl Marks {
         self.by_name.entry(stored.mark.name.clone()).or_insert(stored);
     }
 
-    fn remove(&mut self, name: &LockName) -> Option<StoredMark> {
+    pub(super) fn remove(&mut self, name: &LockName) -> Option<StoredMark> {
         let Entry::Occupied(entry) = self.by_name.entry(name.clone()) else { return None };
         let stored = entry.remove();
         self.by_expiry.remove(&(stored.expires_us, name.clone()));

@@ -1,15 +1,15 @@
-//! The first state of a cluster that is restored from a backup.
+//! The first state of a cluster that is restored from a backup or a data directory.
 //!
-//! It contains the limits, the service time, the marks and the running hash of the backup. Its
+//! It contains the limits, the service time, the marks and the running hash of that source. Its
 //! sessions have ended, and all locks and permits are free, because what the clients did after the
-//! backup is unknown. The new cluster has to guarantee:
+//! source is unknown. The new cluster has to guarantee:
 //!
 //! - *Its fencing tokens are above all tokens of the old cluster.* Tokens are op numbers, and the
 //!   caller chooses the op number of this state; see `restore.rs`.
 //! - *No lock is granted while a client of the old cluster can rely on a grant.* Such a client has
 //!   at most the longest lease of the old cluster, and renewed it last before that cluster stopped.
 //!   So the new cluster opens no session until service time has advanced by that lease, and by the
-//!   lock delays in the backup. Service time never runs faster than real time, and starts when the
+//!   lock delays in the source. Service time never runs faster than real time, and starts when the
 //!   new cluster serves. Without a session there is no grant, so no other rule has to consider the
 //!   wait.
 //!
@@ -23,6 +23,7 @@ use rsm::StateMachine;
 
 use super::Machine;
 use super::apply::OP_END;
+use super::marks::StoredMark;
 use super::op::Reply;
 use super::time::ServiceTime;
 
@@ -43,17 +44,19 @@ impl Machine {
     pub fn restored(snapshot: &[u8], op: u64, longest_lease: Duration) -> Result<Machine, String> {
         let mut old = Machine::default();
         old.restore(snapshot)?;
-        if op < old.applied || op >= OP_END {
+        old.into_restored(op, longest_lease)
+    }
+
+    /// Like [`Machine::restored`], from the old cluster's machine.
+    pub(crate) fn into_restored(self, op: u64, longest_lease: Duration) -> Result<Machine, String> {
+        if op < self.applied || op >= OP_END {
             return Err(format!(
                 "it cannot begin after op {op}: the backup is of op {}, and the last is {OP_END}",
-                old.applied
+                self.applied
             ));
         }
-        let clients = old.sessions.iter().filter(|(_, session)| !session.is_parking);
-        let known = clients.map(|(_, session)| session.lease + session.lock_delay()).max();
-        let longest = known.unwrap_or_default().max(longest_lease).min(WAIT_MAX);
-        let opens_from_us = old.time.renewed_until(longest).max(old.opens_from_us);
-        let Machine { limits, hash, time, marks, has_teams_enabled, .. } = old;
+        let opens_from_us = self.time.renewed_until(self.longest_reliance().max(longest_lease).min(WAIT_MAX));
+        let Machine { limits, hash, time, marks, has_teams_enabled, .. } = self;
         let mut new =
             Machine { limits, hash, time, marks, has_teams_enabled, applied: op, opens_from_us, ..Machine::default() };
         new.count_use();
@@ -61,6 +64,29 @@ impl Machine {
             new.enable_permits();
         }
         Ok(new)
+    }
+
+    /// Longest time after the end of this cluster for which a client that it knows can rely on a lock. That includes
+    /// the clients of an earlier cluster for which it still waits.
+    pub(crate) fn longest_reliance(&self) -> Duration {
+        let clients = self.sessions.iter().filter(|(_, session)| !session.is_parking);
+        let times = clients.map(|(_, session)| session.lease + session.lock_delay());
+        times.chain(self.waits_after_restore()).max().unwrap_or_default()
+    }
+
+    /// Takes each mark of another history whose job is done until a later time there. Returns their number. The
+    /// quotas are wrong afterwards, until [`Machine::into_restored`] counts them.
+    pub(crate) fn adopt_marks(&mut self, other: &Machine) -> usize {
+        let done_until_ms = |stored: &StoredMark| stored.done().map(|mark| mark.period.until_ms());
+        let mut count = 0;
+        for (name, stored) in other.marks.by_name.iter() {
+            if done_until_ms(stored) > self.marks.by_name.get(name).and_then(done_until_ms) {
+                self.marks.remove(name);
+                self.marks.insert(stored.clone());
+                count += 1;
+            }
+        }
+        count
     }
 
     /// Service time until sessions can be opened; `None` if the cluster does not wait.

@@ -38,8 +38,8 @@ pub(crate) enum Command {
         #[arg(value_parser = path())]
         file: PathBuf,
     },
-    /// Create the first member of a new cluster from a backup. Use the flags with which you will
-    /// start this member.
+    /// Create the first member of a new cluster from a surviving data directory or a backup. Use the
+    /// flags with which you will start this member.
     Restore(Box<RestoreFlags>),
     /// Print what a backup contains.
     Show(ShowFlags),

@@ -1,20 +1,7 @@
-//! `lock-server restore` and `lock-server show`: creates the first member of a new cluster from a
-//! backup, or prints what a backup contains.
+//! `lock-server restore` and `lock-server show`: creates the first member of a new cluster from
+//! what remains of the old one, or prints what a backup contains.
 //!
-//! # Fencing tokens keep rising
-//!
-//! A fencing token is the number of the op that granted the lock. The first op of the new cluster
-//! is above each of these numbers, so no token is used twice and none is below an older one:
-//!
-//! - the op of the backup, and the highest op in each old store that the operator names. These
-//!   stores know the grants after the backup.
-//! - the time of this host in µs since 1970. A cluster's numbers jump at most to the time of
-//!   day. It executes less than a million ops per second, so its ops stay below
-//!   the time. If the clock is right, no old store is needed.
-//! - `--token-floor`, for an operator who knows that the clock is wrong.
-//!
-//! The number stays below 2^53, because programs that use floating-point numbers round larger ones.
-//! As a time, this limit is reached in the year 2255.
+//! `restore_sources.rs` chooses the state, and `restore_tokens.rs` the first fencing token.
 //!
 //! # No lock has two holders
 //!
@@ -30,21 +17,22 @@
 //!
 //! # Limits
 //!
-//! - A backup is read into memory as a whole.
+//! - All sources are read into memory as a whole.
 //! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore
-//!   needs a token floor again, or an old store.
+//!   needs a token floor again, or a source.
 //! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover
 //!   this data before you use the new cluster.
 
-use std::fs::File;
+use std::fs::{DirEntry, File};
 use std::io::{Read, stdin};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PAGE_MAX_ENTRIES, Query, QueryAnswer};
-use rsm::{Kind, StateMachine};
+use rsm::{Kind, NodeSettings, RestoreOptions, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 
 use crate::core::machine::{AddedOp, Machine};
@@ -52,31 +40,37 @@ use crate::shell::backup::now_us;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
 use crate::shell::program::PROGRAM;
+use crate::shell::program::restore_sources::{Source, inherit};
+use crate::shell::program::restore_tokens::{TokenChoice, last_op_before};
 
-/// Fencing tokens stay below this number. Floating-point numbers are exact up to here.
-const TOKENS_END: u64 = 1 << 53;
-/// Greatest difference between the clocks of two hosts that is not reported, µs.
-const CLOCK_SKEW_MAX_US: u64 = 60_000_000;
 /// End of the year 9999, in ms since 1970. RFC 3339 has no later time.
 const TIME_MAX_MS: u64 = 253_402_300_799_000;
 
 /// `lock-server restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreFlags {
-    /// Backup from 'lockctl snapshot save'; '-' is standard input. Without it, the new cluster is
-    /// empty, and its fencing tokens are greater than those of the old cluster.
+    /// Backup from 'lockctl snapshot save'; '-' is standard input. Without it and without
+    /// --old-data-dir, the new cluster is empty.
     #[arg(value_parser = path())]
     file: Option<PathBuf>,
     /// Configuration file of the new member (TOML) [env: LOCK_SERVER_CONFIG].
     #[arg(long, value_name = "FILE", value_parser = path())]
     config: Option<PathBuf>,
-    /// Remaining data directory of the old cluster. New fencing tokens are greater than all in it.
-    /// Repeat this flag for each directory.
+    /// Surviving data directory of the old cluster. Repeat this flag for each one. The new cluster gets
+    /// the newest state of these and the backup. If it is the member's own data directory, its files
+    /// move into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
+    /// Add the other members of --cluster. They join when they start with empty data directories.
+    #[arg(long)]
+    add_members: bool,
     /// Number that is below all new fencing tokens.
-    #[arg(long, value_name = "TOKEN", default_value_t = 0)]
-    token_floor: u64,
+    #[arg(long, value_name = "TOKEN")]
+    token_floor: Option<u64>,
+    /// Continue at --token-floor instead of the time of day, which has 16 digits. The floor must be above
+    /// every token that the old cluster has granted.
+    #[arg(long, requires = "token_floor")]
+    small_tokens: bool,
     /// Longest lease of a client of the old cluster. The new cluster opens no session before it has
     /// served for this time.
     #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
@@ -124,33 +118,31 @@ pub(crate) fn show(flags: &ShowFlags) -> ExitCode {
 }
 
 fn restored(flags: RestoreFlags) -> Result<String, String> {
-    let RestoreFlags { file, config, old_data_dir, token_floor, max_lease, serve, added } = flags;
+    let RestoreFlags { file, config, old_data_dir, add_members, token_floor, small_tokens, max_lease, serve, added } =
+        flags;
     let (settings, admission) = settings::resolve(serve, added, config)?;
+    let node = &settings.node;
     make_new_files_private();
-    let (bytes, at) = file.as_ref().map_or_else(
-        || Ok((nothing(), "an empty state".to_owned())),
-        |file| read(file).map(|bytes| (bytes, file.display().to_string())),
-    )?;
-    let (header, state) = BackupHeader::read(&bytes).map_err(|error| format!("{at}: {error}"))?;
-    let old_ops = old_data_dir.iter().map(|dir| highest_token(dir));
-    let old_op = old_ops.collect::<Result<Vec<_>, _>>()?.into_iter().max().unwrap_or_default();
-    let mut old = Machine::default();
-    old.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
-    let old_op = old_op.max(old.applied());
-    drop(old);
-    let op = last_op_before(&header, old_op, token_floor, now_us())?;
-    let mut machine = Machine::restored(state, op, max_lease).map_err(|problem| format!("{at}: {problem}"))?;
+    let (mut sources, replaces_store) = read_sources(file.as_deref(), &old_data_dir, node)?;
+    let mut old = inherit(&mut sources)?;
+    let tokens: Vec<_> = sources.iter().map(|source| source.token).collect();
+    let is_counter = small_tokens || !admission.added.wants_clock_tokens();
+    let choice = TokenChoice { floor: token_floor.unwrap_or_default(), is_small: small_tokens, is_counter };
+    let (op, jump) = last_op_before(&tokens, choice, now_us())?;
+    old.warnings.extend(jump);
+    let at = old.newest.map_or("an empty state", |index| &sources[index].name);
+    let longest_lease = max_lease.max(old.longest_lease);
+    let mut machine = old.machine.into_restored(op, longest_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
     let op = op + 1;
-    let has_clock_tokens = admission.added.wants_clock_tokens();
-    machine.apply(
-        op,
-        &if has_clock_tokens { AddedOp::RaiseTokens { floor: 0 }.encode() } else { AddedOp::EnableLevel7.encode() },
-    );
-    let node = &settings.node;
-    let cluster = rsm::make_restored_store(node, op, &machine.snapshot()).map_err(|error| error.to_string())?;
+    machine.apply(op, &if is_counter { AddedOp::EnableLevel7 } else { AddedOp::RaiseTokens { floor: 0 } }.encode());
+    let options = RestoreOptions { replaces_store, adds_members: add_members };
+    let (cluster, aside) =
+        rsm::make_restored_store_with(node, op, &machine.snapshot(), options).map_err(|error| error.to_string())?;
+    old.warnings.iter().for_each(|warning| rsm_service::say(&format!("warning: {warning}")));
+    let aside = aside.map(|dir| format!("the old files are now in {}\n", dir.display())).unwrap_or_default();
     let wait = humantime::format_duration(machine.waits_after_restore().unwrap_or_default());
-    let others = node.members.iter().filter(|(member, ..)| *member != node.member);
+    let others = node.members.iter().filter(|(member, ..)| *member != node.member && !add_members);
     let others = others.map(|(member, at, kind)| {
         let witness = if *kind == Kind::Witness { " --witness" } else { "" };
         format!("then: lockctl members add {member} {at}{witness}\n")
@@ -158,68 +150,51 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let others: String = others.collect();
     Ok(format!(
         "{} is the store of member {}, the only member of the new cluster {} ({cluster}), restored from {at}\n\
+         {}{aside}\
+         marks restored: {}; a job that was marked after this state can run again\n\
          fencing tokens begin above {op}; clients can connect after the member has served for {wait}\n\
          do not restore on other hosts: each restore creates a cluster of its own, which grants the same locks\n\
          next: start member {} with the same --cluster and --name, and the others with empty data directories\n{others}",
         node.data_dir.display(),
         node.member,
         node.cluster,
+        old.report,
+        machine.mark_count(),
         node.member,
     ))
 }
 
-/// Returns the greatest token that this data directory knows.
-fn highest_token(dir: &Path) -> Result<u64, String> {
-    let stored = rsm::read_store(dir).map_err(|error| error.to_string())?;
-    let offset = Machine::token_offset_in(&stored).map_err(|problem| format!("{}: {problem}", dir.display()))?;
-    let last_op = rsm::highest_op(dir).map_err(|error| error.to_string())?;
-    // A witness's snapshot is empty. An op that cannot be read may have raised the tokens.
-    let covered = stored.snapshot.filter(|image| image.size_bytes() > 0).map_or(0, |image| image.viewstamp.op);
-    let follow =
-        |read: u64, entry: &rsm::Entry| if entry.previous.op <= read { read.max(entry.viewstamp.op) } else { read };
-    if stored.entries.iter().fold(covered, follow) < last_op {
-        rsm_service::say(&format!(
-            "warning: {} is damaged or belongs to a witness, so it may not know the greatest token: check this \
-             host's clock, or pass --token-floor",
-            dir.display()
-        ));
+/// Also returns whether the member's own data directory is one of the sources.
+fn read_sources(file: Option<&Path>, dirs: &[PathBuf], node: &NodeSettings) -> Result<(Vec<Source>, bool), String> {
+    let mut sources = Vec::new();
+    if let Some(file) = file {
+        let name = if file.as_os_str() == "-" { "the backup".to_owned() } else { file.display().to_string() };
+        sources.push(Source::backup(name, &read(file)?)?);
     }
-    Ok(last_op.saturating_add(offset))
-}
-
-/// Returns the backup of an empty cluster.
-fn nothing() -> Vec<u8> {
-    let state = Machine::default().snapshot();
-    let (state_bytes, state_crc32c) = (state.len() as u64, crc32c::crc32c(&state));
-    let header = BackupHeader {
-        cluster: 0,
-        name: String::new(),
-        member: 0,
-        view: 0,
-        op: 0,
-        taken_us: 0,
-        state_bytes,
-        state_crc32c,
-    };
-    [header.encode(), state].concat()
-}
-
-/// Returns the op after which the new cluster begins.
-fn last_op_before(header: &BackupHeader, old_op: u64, token_floor: u64, now_us: u64) -> Result<u64, String> {
-    if token_floor == 0 && now_us.saturating_add(CLOCK_SKEW_MAX_US) < header.taken_us {
-        return Err("the backup was taken after this host's time of day, so fencing tokens could fall; correct this \
-            host's clock, or pass the greatest token that your stores have seen as --token-floor"
-            .into());
+    let id_of = |dir: &Path| dir.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let is_lost_and_found = |entry: DirEntry| entry.file_name() == "lost+found";
+    let mut own = None;
+    for dir in dirs {
+        if id_of(dir).is_some_and(|id| Some(id) == id_of(&node.data_dir)) {
+            // On a new disk, the backup is all there is.
+            if file.is_some() && dir.read_dir().is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_lost_and_found))) {
+                continue;
+            }
+            own = Some(sources.len());
+        }
+        sources.push(Source::directory(dir, &node.memory_dir)?);
     }
-    let op = header.op.max(old_op).max(token_floor).max(now_us);
-    // The other half of the range is for the new cluster's ops.
-    match op < TOKENS_END / 2 {
-        true => Ok(op),
-        false => Err(format!(
-            "fencing tokens would begin above {op}, too close to their limit {TOKENS_END}; correct this host's clock (it is \
-             {now_us} us since 1970) or --token-floor"
-        )),
+    match own {
+        Some(index) => sources[index].check_replacement(&sources)?,
+        None if rsm::highest_op(&node.data_dir).is_ok() => {
+            return Err(format!(
+                "{0} is not empty: to use its data, add --old-data-dir {0}; otherwise move its files away",
+                node.data_dir.display()
+            ));
+        }
+        None => {}
     }
+    Ok((sources, own.is_some()))
 }
 
 fn shown(flags: &ShowFlags) -> Result<String, String> {
@@ -227,12 +202,15 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
     let (header, state) = BackupHeader::read(&bytes).map_err(|error| format!("{at}: {error}"))?;
     let mut machine = Machine::default();
     machine.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
-    let taken = std::time::UNIX_EPOCH + Duration::from_micros(header.taken_us);
+    let taken = match header.taken_us {
+        0 => "at an unknown time".to_owned(),
+        taken_us => time_text(taken_us / 1000),
+    };
     let mut text = format!(
         "cluster {} ({})\ntaken   {} by member {}, at op {} of view {}\nstate   {} bytes, service time {}\nholds   {} sessions, {} locks, {} marks\n",
         header.name,
         rsm::ClusterId(header.cluster),
-        humantime::format_rfc3339_seconds(taken),
+        taken,
         header.member,
         header.op,
         header.view,
@@ -257,11 +235,13 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
     Ok(text)
 }
 
+fn time_text(ms: u64) -> String {
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX_MS))).to_string()
+}
+
 fn mark_line(mark: &Mark) -> String {
-    let time =
-        |ms: u64| humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX_MS)));
     let Mark { name, period, client, host, .. } = mark;
-    let (from, until) = (time(period.from_ms()), time(period.until_ms()));
+    let (from, until) = (time_text(period.from_ms()), time_text(period.until_ms()));
     printable(&format!("{name}  mark  from {from} until {until}  {client} (host {host})"))
 }
 
@@ -312,31 +292,6 @@ mod tests {
     use lock_protocol::LEASE_MAX;
 
     use super::*;
-
-    fn header(op: u64) -> BackupHeader {
-        let (name, state_bytes) = (String::new(), 0);
-        BackupHeader { cluster: 1, name, member: 1, view: 1, op, taken_us: 0, state_bytes, state_crc32c: 0 }
-    }
-
-    #[test]
-    fn a_restored_cluster_begins_above_the_backup_the_old_stores_the_clock_and_the_token_floor() {
-        for (op, old, floor, now, expected) in
-            [(9, 3, 4, 5, 9), (1, 9, 4, 5, 9), (1, 2, 9, 5, 9), (1, 2, 3, 1 << 50, 1 << 50), (0, 0, 0, 0, 0)]
-        {
-            assert_eq!(last_op_before(&header(op), old, floor, now), Ok(expected));
-        }
-        for (floor, now) in [(1 << 53, 1), (1, 1 << 52), (u64::MAX, 1)] {
-            let line = last_op_before(&header(1), 1, floor, now).expect_err("no room");
-            assert!(line.contains("correct this host's clock"), "{line}");
-        }
-    }
-
-    #[test]
-    fn a_restore_on_a_host_whose_clock_is_before_the_backup_needs_a_token_floor() {
-        let header = BackupHeader { taken_us: 1 << 50, ..header(1) };
-        assert!(last_op_before(&header, 0, 0, 5).is_err_and(|line| line.contains("--token-floor")));
-        assert_eq!(last_op_before(&header, 0, 9, 5), Ok(9));
-    }
 
     #[test]
     fn a_lease_has_a_unit_that_cannot_be_mistaken() {

@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Connects to the current primary, if there is one.
-    async fn go_on(&mut self) {
+    pub(crate) async fn go_on(&mut self) {
         for endpoint in &self.endpoints {
             if let Ok(service) = dial(endpoint).await
                 && let Ok(status) = call(service.status(context())).await

@@ -35,6 +35,9 @@ pub(super) fn has_room(log_bytes: usize, capacity_bytes: usize) -> bool {
     log_bytes <= capacity_bytes / 4 * 3
 }
 
+/// Part of the fault after which the shell must keep the log as it is.
+pub(crate) const LOST_ENTRIES: &str = "committed entries are lost";
+
 impl<M: StateMachine> Replica<M> {
     pub(super) fn on_submit(&mut self, tag: Tag, command: Vec<u8>, urgent: bool, out: &mut Output) {
         let full = !self.has_room();
@@ -287,7 +290,7 @@ impl<M: StateMachine> Replica<M> {
     fn fail_for_lost_entries(&self, conflicting: Viewstamp, out: &mut Output) {
         let line = format!(
             "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops: \
-             committed entries are lost, probably because another member started from an older copy of its data; \
+             {LOST_ENTRIES}, probably because another member started from an older copy of its data; \
              check the protected data, keep this directory, and start this member with an empty one",
             self.state.executed()
         );

@@ -2,9 +2,11 @@
 
 pub(crate) mod durability;
 pub(crate) mod epoch_store;
+pub(crate) mod evidence;
 pub(crate) mod format;
 pub(crate) mod log_writer;
 pub(crate) mod mirror_copy;
+pub(crate) mod old_store;
 pub(crate) mod record_writer;
 pub(crate) mod restored_store;
 pub(crate) mod ring_store;

@@ -1,11 +1,11 @@
-//! Creates a store from a backup. A new cluster can start with this store.
+//! Creates a store with a given state. A new cluster can start with this store.
 //!
 //! # Why it is right
 //!
 //! The new cluster starts with one member, as if that member had stopped after a snapshot. Its
 //! store holds the state, and view 1, which lists only this member under a new cluster id. When the
 //! member starts, it proposes view 2, like any restarted primary (S8). Other members are added
-//! later and copy everything (S7, S12).
+//! later and copy everything (S7, S12). View 1 can list them as learners, which count for nothing.
 //!
 //! Do not create all members at once. If the member with the state failed before the others have
 //! copied it, the others would be a majority without the state.
@@ -14,20 +14,31 @@
 //! like an empty one. The data directory itself stays, with its owner: it may be a mount point, or the
 //! only place in which the service's user may write.
 
+use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use nvm_log::{Options, Outcome, Store, StoreContents};
+use nvm_log::{Options, Store};
 
 use crate::shell::node::{NodeSettings, StartError};
 use crate::shell::storage::format;
-use crate::shell::storage::store::{decode, identity_of, install_with};
-use crate::{
-    ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, StoredState, View, Viewstamp,
-};
+use crate::shell::storage::store::{identity_of, install_with};
+use crate::{ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, View, Viewstamp};
 
 /// Subdirectory of the data directory in which the store is written.
 const UNFINISHED: &str = "restoring";
+/// Beginning of the name of a subdirectory with the earlier content of the data directory.
+const SET_ASIDE: &str = "before-restore-";
+
+/// Choices for [`make_restored_store_with`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreOptions {
+    /// The data directory has a store, which moves into a subdirectory with all other files.
+    pub replaces_store: bool,
+    /// The other configured members are learners, so they join when they start with empty stores.
+    pub adds_members: bool,
+}
 
 /// Creates the store of the first member of a new cluster. The cluster starts with `state`, and its
 /// ops continue after `op`. Add the other members when it serves. Returns the new cluster's id.
@@ -36,6 +47,20 @@ const UNFINISHED: &str = "restoring";
 /// The settings are invalid, the directory is not empty, or the store cannot be written. Nothing
 /// was overwritten.
 pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Result<ClusterId, StartError> {
+    make_restored_store_with(settings, op, state, RestoreOptions::default()).map(|(cluster, _)| cluster)
+}
+
+/// Like [`make_restored_store`]. Also returns the subdirectory with the replaced store.
+///
+/// # Errors
+/// See [`make_restored_store`].
+#[doc(hidden)]
+pub fn make_restored_store_with(
+    settings: &NodeSettings,
+    op: u64,
+    state: &[u8],
+    choices: RestoreOptions,
+) -> Result<(ClusterId, Option<PathBuf>), StartError> {
     settings.check()?;
     let refuse = |problem: String| Err(StartError::Settings(problem));
     if settings.durability.is_volatile() {
@@ -45,12 +70,11 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
         ));
     }
     let own = settings.members.iter().find(|(member, ..)| *member == settings.member);
-    let Some((_, address, Kind::Replica)) = own else {
+    if !matches!(own, Some((.., Kind::Replica))) {
         return refuse(format!("member {} holds no state: choose a replica", settings.member));
-    };
+    }
     let dir = &settings.data_dir;
-    let is_content = |entry: fs::DirEntry| entry.file_name() != UNFINISHED && entry.file_name() != "lost+found";
-    if fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_content)) {
+    if !choices.replaces_store && !content_of(dir).is_empty() {
         return refuse(format!("{} is not empty: move its files away, or name a new data directory", dir.display()));
     }
     let (made, is_new) = (dir.join(UNFINISHED), !dir.exists());
@@ -59,7 +83,7 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
     Store::remove(&made).map_err(at)?;
     let identity = Identity { member: settings.member, incarnation: Incarnation(rand::random()) };
     let cluster = ClusterId::new(rand::random(), &settings.cluster);
-    let view = only_member(identity, cluster, address.to_string());
+    let view = first_view(settings, identity, cluster, choices.adds_members);
     let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
     let options = Options { backend: settings.backend, ring_bytes: settings.ring_bytes, ..Options::default() };
     let image = SnapshotImage::of(Viewstamp { view: 1, op }, state);
@@ -77,60 +101,44 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
         }
         return Err(at(error));
     }
+    let aside = choices.replaces_store.then(|| dir.join(format!("{SET_ASIDE}{cluster}")));
+    if let Some(aside) = &aside {
+        Store::set_aside(dir, aside).map_err(at)?;
+        let moved = content_of(dir).into_iter().try_for_each(|name| fs::rename(dir.join(&name), aside.join(&name)));
+        moved.map_err(|source| at(nvm_log::Error::Io { doing: "moving the old files", source }))?;
+    }
     Store::relocate(&made, dir).map_err(at)?;
     drop(fs::remove_dir(&made)); // The member ignores it.
-    Ok(cluster)
+    Ok((cluster, aside))
 }
 
-/// The highest op that a store mentions, damaged ones included. 0 if there is none. The store must
-/// not be in use.
-///
-/// # Errors
-/// There is no store, it is in use, or it cannot be read.
-pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
-    let recovery = contents_of(dir)?;
-    let lost = match &recovery.outcome {
-        Outcome::Corrupt { ranges } => ranges.iter().map(|range| *range.end()).max(),
-        _ => None,
-    };
-    let snapshot = recovery.snapshot.as_ref().map(|(meta, _)| meta.op);
-    let logged = recovery.frames.last().map(nvm_log::Frame::last_op);
-    Ok([Some(recovery.last_op), lost, snapshot, logged].into_iter().flatten().max().unwrap_or_default())
+/// The names in a directory, except those that a restore or the file system has created.
+fn content_of(dir: &Path) -> Vec<OsString> {
+    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let is_ignored = |name: &str| name == UNFINISHED || name == "lost+found" || name.starts_with(SET_ASIDE);
+    names.filter(|name| !name.to_str().is_some_and(is_ignored)).collect()
 }
 
-/// The snapshot and the readable entries of a store that is not in use. The control record is left empty.
-///
-/// # Errors
-/// There is no store, it is in use, or it cannot be read.
-pub fn read_store(dir: &Path) -> Result<StoredState, StartError> {
-    let mut contents = contents_of(dir)?;
-    contents.control = None; // Its format depends on the durability mode.
-    decode(contents).map_err(|error| StartError::Format { dir: dir.to_owned(), error })
-}
-
-fn contents_of(dir: &Path) -> Result<StoreContents, StartError> {
-    let at = |error| StartError::Store { dir: dir.to_owned(), error };
-    let opened = match Store::open(dir, &Options::default()) {
-        Err(nvm_log::Error::OtherBackend { stored, .. }) => {
-            Store::open(dir, &Options { backend: stored, ..Options::default() })
-        }
-        opened => opened,
-    };
-    opened.map(|(_, contents)| contents).map_err(at)
-}
-
-fn only_member(identity: Identity, cluster: ClusterId, address: String) -> View {
-    let Identity { member, incarnation } = identity;
-    let slot = Slot { member, incarnation, address, kind: Kind::Replica, standing: SlotState::InSync };
-    View { number: 1, parent: 0, cluster, primary: member, slots: vec![slot] }
+fn first_view(settings: &NodeSettings, own: Identity, cluster: ClusterId, adds_members: bool) -> View {
+    let listed = settings.members.iter().filter(|(member, ..)| adds_members || *member == own.member);
+    let slots = listed.map(|(member, address, kind)| {
+        let (incarnation, standing) = match *member == own.member {
+            true => (own.incarnation, SlotState::InSync),
+            false => (Incarnation::NONE, SlotState::Learner),
+        };
+        Slot { member: *member, incarnation, address: address.to_string(), kind: *kind, standing }
+    });
+    let mut slots: Vec<Slot> = slots.collect();
+    slots.sort_by_key(|slot| slot.member);
+    View { number: 1, parent: 0, cluster, primary: own.member, slots }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::MemberId;
     use crate::shell::storage::store;
     use crate::shell::storage::store::Contents;
+    use crate::{MemberId, highest_op};
 
     fn settings(dir: &Path) -> NodeSettings {
         let list =

@@ -1,0 +1,296 @@
+//! The sources of a restore, and the state that the new cluster takes from them.
+//!
+//! # Why it is right
+//!
+//! - *A log is executed to its end.* It does not say which entries are committed, and a client may have had an
+//!   answer to each. An uncommitted entry is a request whose client had no answer, so it may take effect. Its grants
+//!   end with all sessions, and its mark can only keep a job from running.
+//! - *Any log of the cluster continues a state*, because two logs that share a viewstamp are equal up to it. So the
+//!   entries of a witness count, and so do those behind damage that another source covers.
+//! - *The highest viewstamp wins*, as in a view change (S4). That history has all that an earlier view committed.
+//! - *A history that the winner contradicts keeps its marks.* They were committed if a member returned to an older
+//!   copy of its store. Other sources add no marks, because that would undo an operator's deletions.
+//! - *The first source with a state names the cluster.* Viewstamps of two clusters cannot be compared.
+//! - *Each source counts for the tokens and the wait*, because these can only grow.
+
+use std::path::Path;
+use std::time::Duration;
+
+use lock_protocol::BackupHeader;
+use rsm::{ClusterId, Entry, Kind, Payload, StateMachine, Viewstamp};
+
+use crate::core::machine::{Machine, Reply};
+use crate::shell::program::restore_tokens::KnownToken;
+
+/// A backup or a data directory of the old cluster.
+pub(super) struct Source {
+    /// Its path, for messages.
+    pub(super) name: String,
+    cluster: Option<ClusterId>,
+    state: Option<State>,
+    /// Entries that do not follow from its own state.
+    loose_entries: Vec<Entry>,
+    pub(super) token: KnownToken,
+    /// What it lacks, for a warning.
+    problem: Option<String>,
+}
+
+/// The lock table after an entry.
+#[derive(Default)]
+struct State {
+    machine: Machine,
+    /// Last entry of the snapshot.
+    first: Viewstamp,
+    last: Viewstamp,
+    /// Last entry of each earlier view, from the snapshot's view on.
+    view_ends: Vec<Viewstamp>,
+}
+
+/// What the new cluster takes from all sources.
+pub(super) struct Inheritance {
+    pub(super) machine: Machine,
+    /// Index of the source with the newest state. `None` if no source has a state.
+    pub(super) newest: Option<usize>,
+    /// Longest time for which a client that a source knows can rely on a lock.
+    pub(super) longest_lease: Duration,
+    /// One line for each source that has a state of the cluster.
+    pub(super) report: String,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Source {
+    pub(super) fn backup(name: String, bytes: &[u8]) -> Result<Source, String> {
+        let (header, snapshot) = BackupHeader::read(bytes).map_err(|error| format!("{name}: {error}"))?;
+        let last = Viewstamp { view: header.view, op: header.op };
+        let state = State::of(snapshot, last).map_err(|problem| format!("{name}: {problem}"))?;
+        let at_us = Some(header.taken_us).filter(|taken_us| *taken_us > 0);
+        let token = KnownToken { token: header.op.max(state.machine.applied()), at_us };
+        let cluster = Some(ClusterId(header.cluster));
+        Ok(Source { name, cluster, state: Some(state), loose_entries: Vec::new(), token, problem: None })
+    }
+
+    /// Reads a directory without changing it.
+    pub(super) fn directory(dir: &Path, memory_dir: &Path) -> Result<Source, String> {
+        let name = dir.display().to_string();
+        let named = |problem: String| format!("{name}: {problem}");
+        let old = rsm::read_old_store(dir, memory_dir).map_err(|error| error.to_string())?;
+        // A witness's snapshot is empty.
+        let mut state = match old.stored.snapshot.as_ref().filter(|image| image.size_bytes() > 0) {
+            Some(image) => State::of(&image.joined(), image.viewstamp).map_err(named)?,
+            None => State::default(),
+        };
+        state.follow(&old.stored.entries).map_err(named)?;
+        let is_whole = state.last.op >= old.highest_op;
+        let offset = match is_whole {
+            true => state.machine.token_offset(),
+            false => Machine::token_offset_in(&old.stored).map_err(named)?.max(state.machine.token_offset()),
+        };
+        let slot = old.stored.control.config.as_ref().and_then(|config| config.last.slot(old.stored.identity.member));
+        let unknown = "may not know the greatest token: check this host's clock, or pass --token-floor";
+        let problem = if old.lacks_memory {
+            Some("has no state, because its member kept that in memory; for the mode ring, check --memory-dir".into())
+        } else if old.highest_op == 0 {
+            Some("has no state, because its member has never had one".into())
+        } else if is_whole {
+            None
+        } else if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
+            Some(format!("belongs to a witness, which has only the end of the log and {unknown}"))
+        } else {
+            Some(format!("is damaged after op {} of {}, and {unknown}", state.last.op, old.highest_op))
+        };
+        let mut loose_entries = old.stored.entries;
+        loose_entries.retain(|entry| entry.viewstamp > state.last);
+        let token = KnownToken { token: old.highest_op.saturating_add(offset), at_us: None };
+        let state = (state.last.op > 0).then_some(state);
+        Ok(Source { name, cluster: old.cluster, state, loose_entries, token, problem })
+    }
+
+    /// Refuses to replace this directory by a cluster that does not continue it.
+    pub(super) fn check_replacement(&self, all: &[Source]) -> Result<(), String> {
+        let name = &self.name;
+        match all.iter().find(|source| source.state.is_some()) {
+            None => Err(format!(
+                "{name} {}; restore on a host whose replica has survived, or name a backup; for an empty cluster, \
+                 empty the directory and leave out --old-data-dir",
+                self.problem.as_deref().unwrap_or("has no state")
+            )),
+            Some(first) if self.state.is_some() && first.cluster != self.cluster => Err(format!(
+                "{name} belongs to another cluster than {0}; to continue the directory's cluster, leave out {0}; to \
+                 continue the other one, move the directory away and name its new path",
+                first.name
+            )),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+impl State {
+    fn of(snapshot: &[u8], last: Viewstamp) -> Result<State, String> {
+        let mut machine = Machine::default();
+        machine.restore(snapshot)?;
+        Ok(State { machine, first: last, last, view_ends: Vec::new() })
+    }
+
+    /// Executes the entries that continue this state.
+    fn follow(&mut self, entries: &[Entry]) -> Result<(), String> {
+        let malformed = Reply::Malformed.encode();
+        for entry in entries {
+            if entry.previous != self.last {
+                continue;
+            }
+            if let Payload::Batch(commands) = &entry.payload {
+                for (op, command) in (entry.first_op()..).zip(commands) {
+                    if self.machine.apply(op, command) == malformed {
+                        return Err(format!(
+                            "this version does not know op {op}: restore with the newest version that has run in the cluster"
+                        ));
+                    }
+                }
+            }
+            self.view_ends.extend((entry.viewstamp.view > self.last.view).then_some(self.last));
+            self.last = entry.viewstamp;
+        }
+        Ok(())
+    }
+
+    /// Whether this history certainly lacks an entry. The entries before its snapshot are unknown.
+    fn lacks(&self, entry: Viewstamp) -> bool {
+        let mut ends = self.view_ends.iter().chain([&self.last]);
+        match entry.view < self.first.view {
+            true => entry.op >= self.first.op,
+            false => !ends.any(|end| end.view == entry.view && entry.op <= end.op),
+        }
+    }
+}
+
+/// Chooses the newest state, and takes it out of its source.
+pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
+    let first = sources.iter().find(|source| source.state.is_some());
+    let first = first.map(|first| (first.cluster, first.name.clone()));
+    let is_own = |source: &Source| first.as_ref().is_some_and(|(cluster, _)| *cluster == source.cluster);
+    let own_logs = sources.iter_mut().filter(|source| is_own(source));
+    let mut loose: Vec<Entry> = own_logs.flat_map(|source| std::mem::take(&mut source.loose_entries)).collect();
+    loose.sort_by_key(|entry| entry.viewstamp);
+    let (mut report, mut warnings, mut longest_lease) = (Vec::new(), Vec::new(), Duration::ZERO);
+    let mut states = Vec::new();
+    for (index, source) in sources.iter_mut().enumerate() {
+        let (is_own, name) = (is_own(source), &source.name);
+        warnings.extend(source.problem.iter().map(|problem| format!("{name} {problem}")));
+        if let Some((_, first)) = first.as_ref().filter(|_| !is_own && source.token.token > 0) {
+            warnings.push(format!(
+                "{name} is not of the same cluster as {first}, so its marks are left out; only its tokens and leases count"
+            ));
+        }
+        let Some(mut state) = source.state.take() else { continue };
+        longest_lease = longest_lease.max(state.machine.longest_reliance());
+        if is_own {
+            let own = state.last;
+            state.follow(&loose).map_err(|problem| format!("{name}: {problem}"))?;
+            longest_lease = longest_lease.max(state.machine.longest_reliance());
+            source.token.token = source.token.token.max(state.last.op.saturating_add(state.machine.token_offset()));
+            let continued = if state.last == own { "" } else { ", with entries of another directory" };
+            report
+                .push(format!("{name} has the state at op {} of view {}{continued}\n", state.last.op, state.last.view));
+            states.push((index, state));
+        }
+    }
+    states.sort_by_key(|(_, state)| state.last);
+    let (newest, winner) = states.pop().unzip();
+    let mut winner = winner.unwrap_or_default();
+    for (index, other) in states {
+        let count = if winner.lacks(other.last) { winner.machine.adopt_marks(&other.machine) } else { 0 };
+        if count > 0 {
+            let name = &sources[index].name;
+            warnings.push(format!("{name} has entries that the newest state lacks; marks taken from it: {count}"));
+        }
+    }
+    Ok(Inheritance { machine: winner.machine, newest, longest_lease, report: report.concat(), warnings })
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_protocol::{
+        ClientIdentity, Command, FencingToken, LockName, Mode, Open, Period, Request, RequestNumber, SessionId, SetMark,
+    };
+
+    use super::*;
+    use crate::core::machine::Op;
+
+    fn name(job: &str) -> LockName {
+        LockName::new(job).expect("a name")
+    }
+
+    /// Appends an entry in which a new session with this lease marks a job.
+    fn with_job(log: &[Entry], view: u64, job: &str, lease_ms: u64) -> Vec<Entry> {
+        let op = log.last().map_or(0, |entry| entry.viewstamp.op);
+        let (session, token, number) = (SessionId(op + 1), FencingToken(op + 2), RequestNumber(1));
+        let request = Request { number, command: Command::Acquire { name: name(job), mode: Mode::Exclusive } };
+        let period = Period::new(0, 1000).expect("a period");
+        let mark = SetMark { session, name: name(job), token, number: 1, period, started_ms: 0, only_check: false };
+        let open = Open { nonce: op.into(), lease_ms, identity: ClientIdentity::default() };
+        with_ops(log, view, &[Op::Open(open), Op::Request { session, floor: number, request }, Op::SetMark(mark)])
+    }
+
+    fn with_ops(log: &[Entry], view: u64, ops: &[Op]) -> Vec<Entry> {
+        let previous = log.last().map(|entry| entry.viewstamp).unwrap_or_default();
+        let viewstamp = Viewstamp { view, op: previous.op + ops.len() as u64 };
+        [log, &[Entry { viewstamp, previous, payload: Payload::Batch(ops.iter().map(Op::encode).collect()) }]].concat()
+    }
+
+    fn source(cluster: u128, log: &[Entry]) -> Source {
+        let mut state = State::default();
+        state.follow(log).expect("known ops");
+        let token = KnownToken { token: log.last().map_or(0, |entry| entry.viewstamp.op), at_us: None };
+        let (state, loose_entries) = if state.last.op > 0 { (Some(state), Vec::new()) } else { (None, log.to_vec()) };
+        Source { name: "dir".into(), cluster: Some(ClusterId(cluster)), state, loose_entries, token, problem: None }
+    }
+
+    /// The index of the newest source, the marked jobs, and the longest lease in ms.
+    fn outcome(mut sources: Vec<Source>) -> (Option<usize>, String, u128) {
+        let found = inherit(&mut sources).expect("known ops");
+        let jobs = ["a", "b", "c", "d"].into_iter().filter(|job| found.machine.job(&name(job)).is_some());
+        (found.newest, jobs.collect(), found.longest_lease.as_millis())
+    }
+
+    #[test]
+    fn a_later_view_beats_a_longer_log_whose_marks_and_leases_still_count() {
+        let common = with_job(&[], 1, "a", 1000);
+        let longer = with_job(&with_job(&common, 1, "b", 9000), 1, "c", 1000);
+        let later = with_job(&common, 2, "d", 1000);
+        assert_eq!(outcome(vec![source(7, &longer), source(7, &later)]), (Some(1), "abcd".into(), 9000));
+    }
+
+    #[test]
+    fn an_older_source_does_not_undo_the_deletion_of_a_mark() {
+        let older = with_job(&with_job(&[], 1, "a", 1000), 1, "b", 1000);
+        let newer = with_ops(&older, 2, &[Op::DeleteMark { name: name("a"), token: FencingToken(2) }]);
+        assert_eq!(outcome(vec![source(7, &newer), source(7, &older)]), (Some(0), "b".into(), 1000));
+        let mut snapshot = source(7, &newer);
+        let state = snapshot.state.take().expect("a state");
+        snapshot.state = State::of(&state.machine.snapshot(), state.last).ok();
+        assert_eq!(outcome(vec![source(7, &older), snapshot]), (Some(1), "b".into(), 1000));
+    }
+
+    #[test]
+    fn another_cluster_adds_its_leases_but_neither_its_state_nor_its_entries() {
+        let own = with_job(&[], 1, "a", 1000);
+        let other = with_job(&own, 5, "b", 9000);
+        let sources = vec![source(7, &own), source(8, &other), source(8, &other[1..])];
+        assert_eq!(outcome(sources), (Some(0), "a".into(), 9000));
+    }
+
+    #[test]
+    fn the_log_of_a_witness_continues_a_state_unless_there_is_a_gap() {
+        let log = with_job(&with_job(&with_job(&[], 1, "a", 1000), 1, "b", 1000), 2, "c", 9000);
+        assert_eq!(outcome(vec![source(7, &log[1..]), source(7, &log[..1])]), (Some(1), "abc".into(), 9000));
+        assert_eq!(outcome(vec![source(7, &log[2..]), source(7, &log[..1])]), (Some(1), "a".into(), 1000));
+        assert_eq!(outcome(vec![source(7, &log[1..])]), (None, String::new(), 0));
+    }
+
+    #[test]
+    fn an_op_of_a_later_version_is_refused() {
+        let (viewstamp, previous) = (Viewstamp { view: 1, op: 1 }, Viewstamp::default());
+        let log = [Entry { viewstamp, previous, payload: Payload::Batch(vec![vec![3, 0]]) }];
+        assert!(State::default().follow(&log).is_err_and(|line| line.contains("does not know op 1")));
+    }
+}

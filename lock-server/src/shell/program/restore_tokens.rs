@@ -1,0 +1,145 @@
+//! The number above which the fencing tokens of a restored cluster begin.
+//!
+//! # Why tokens keep rising
+//!
+//! The old cluster may have granted locks that no source knows. The number is above each of these:
+//!
+//! - the tokens of all sources, and `--token-floor`.
+//! - the time of this host in µs since 1970. A cluster's tokens jump at most to the time of day, and it executes
+//!   less than a million ops per second. So its tokens stay below the time.
+//! - for tokens that were ahead of the clock, the ops that can have followed: a million for each second of the
+//!   source's age, which counts as at least [`AGE_MIN_US`].
+//!
+//! With `--small-tokens`, the operator vouches for the floor, and the clock does not count.
+
+/// Fencing tokens stay below this number, up to which floating-point numbers are exact. As a time, it is in 2255.
+const TOKENS_END: u64 = 1 << 53;
+/// Greatest time by which a backup may be in the future, µs.
+const CLOCK_SKEW_MAX_US: u64 = 60_000_000;
+/// Greatest lead of a token over the clock that counts as a difference between two good clocks, µs.
+const LEAD_MAX_US: u64 = 2_000_000;
+/// Least assumed age of a source, µs. A directory does not say when its member fell behind.
+const AGE_MIN_US: u64 = 3_600_000_000;
+
+/// The greatest token of a source.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KnownToken {
+    pub(super) token: u64,
+    /// Time at which it was the cluster's greatest token, in µs since 1970, if that is known.
+    pub(super) at_us: Option<u64>,
+}
+
+/// What the operator asks for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TokenChoice {
+    /// 0 without `--token-floor`.
+    pub(super) floor: u64,
+    pub(super) is_small: bool,
+    /// Whether the member has `tokens = "counter"`.
+    pub(super) is_counter: bool,
+}
+
+/// Returns the op after which the new cluster begins, and perhaps a warning.
+pub(super) fn last_op_before(
+    sources: &[KnownToken],
+    choice: TokenChoice,
+    now_us: u64,
+) -> Result<(u64, Option<String>), String> {
+    let TokenChoice { floor, is_small, is_counter } = choice;
+    let known = sources.iter().map(|source| source.token).max().unwrap_or_default();
+    if is_small && floor < known {
+        return Err(format!(
+            "--small-tokens needs a --token-floor above all tokens of the old cluster, which has reached at least {known}"
+        ));
+    }
+    if floor == 0 && sources.iter().any(|source| source.at_us > Some(now_us.saturating_add(CLOCK_SKEW_MAX_US))) {
+        return Err("the backup was taken after this host's time of day, so fencing tokens could fall; correct this \
+            host's clock, or pass the greatest token that your stores have seen as --token-floor"
+            .into());
+    }
+    let beyond_lost = sources.iter().filter_map(|source| {
+        let at_us = source.at_us.unwrap_or(now_us).min(now_us);
+        let is_ahead = source.token > at_us.saturating_add(LEAD_MAX_US);
+        is_ahead.then(|| source.token.saturating_add((now_us - at_us).max(AGE_MIN_US)))
+    });
+    let op = if is_small { floor } else { beyond_lost.fold(known.max(floor).max(now_us), u64::max) };
+    // The other half of the range is for the new cluster's ops.
+    if op >= TOKENS_END / 2 {
+        return Err(format!(
+            "fencing tokens would begin above {op}, too close to their limit {TOKENS_END}; correct this host's clock (it is \
+             {now_us} us since 1970) or --token-floor"
+        ));
+    }
+    let warning = if op.saturating_sub(now_us) > LEAD_MAX_US {
+        Some(format!(
+            "fencing tokens jump to {op}, which is {} s ahead of this host's clock; if the old cluster's tokens were \
+             even greater, restore again with the greatest token that your stores have seen as --token-floor",
+            (op - now_us) / 1_000_000
+        ))
+    } else if !is_small && (known > 0 || is_counter) && known.max(floor) < op / 10 {
+        Some(format!(
+            "fencing tokens jump from {known} to {op}, because the greatest old token is unknown; if your stores need \
+             small tokens, restore again from the same sources with --small-tokens and --token-floor"
+        ))
+    } else {
+        None
+    };
+    Ok((op, warning))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_US: u64 = 1 << 50;
+    const DAY_US: u64 = 86_400_000_000;
+    const PLAIN: TokenChoice = TokenChoice { floor: 0, is_small: false, is_counter: false };
+
+    fn first(token: u64, at_us: Option<u64>, choice: TokenChoice) -> Result<(u64, String), String> {
+        let (op, warning) = last_op_before(&[KnownToken { token, at_us }], choice, NOW_US)?;
+        Ok((op, warning.unwrap_or_default()))
+    }
+
+    #[test]
+    fn tokens_begin_above_the_sources_the_clock_and_the_floor() {
+        assert_eq!(first(NOW_US - 9, None, PLAIN), Ok((NOW_US, String::new())));
+        assert_eq!(first(NOW_US + 9, Some(NOW_US), PLAIN), Ok((NOW_US + 9, String::new())));
+        assert_eq!(first(NOW_US, None, TokenChoice { floor: NOW_US + 7, ..PLAIN }), Ok((NOW_US + 7, String::new())));
+        assert_eq!(last_op_before(&[], PLAIN, NOW_US), Ok((NOW_US, None)));
+        for (floor, now_us) in [(1 << 53, 1), (1, 1 << 52), (u64::MAX, 1)] {
+            let line = last_op_before(&[], TokenChoice { floor, ..PLAIN }, now_us).expect_err("no room");
+            assert!(line.contains("correct this host's clock"), "{line}");
+        }
+    }
+
+    #[test]
+    fn tokens_that_were_ahead_of_the_clock_leave_room_for_the_lost_grants() {
+        let ahead = NOW_US + DAY_US;
+        for (token, at_us, expected) in [
+            (ahead, None, ahead + AGE_MIN_US),
+            (ahead, Some(NOW_US - DAY_US), ahead + DAY_US),
+            (NOW_US - DAY_US, Some(NOW_US - 2 * DAY_US), ahead),
+        ] {
+            let (op, warning) = first(token, at_us, PLAIN).expect("room");
+            assert!(op == expected && warning.contains("ahead of this host's clock"), "{op} {warning}");
+        }
+    }
+
+    #[test]
+    fn a_host_whose_clock_is_before_the_backup_needs_a_floor() {
+        let later = Some(NOW_US + DAY_US);
+        assert!(first(1, later, PLAIN).is_err_and(|line| line.contains("--token-floor")));
+        assert!(first(1, later, TokenChoice { floor: 9, ..PLAIN }).is_ok());
+    }
+
+    #[test]
+    fn small_tokens_jump_with_a_warning_unless_the_operator_names_a_floor_above_them() {
+        for (token, is_counter) in [(500, false), (0, true)] {
+            let (op, warning) = first(token, None, TokenChoice { is_counter, floor: 900, ..PLAIN }).expect("room");
+            assert!(op == NOW_US && warning.contains("--small-tokens"), "{op} {warning}");
+        }
+        let small = |floor| first(500, None, TokenChoice { floor, is_small: true, is_counter: true });
+        assert_eq!(small(900), Ok((900, String::new())));
+        assert!(small(499).is_err_and(|line| line.contains("at least 500")));
+    }
+}

@@ -1,0 +1,251 @@
+//! `lock-server restore` with the data directories that have survived.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, FencingToken, Marked, Period, SetMark};
+
+use crate::cluster::{Client, Cluster, call, context, damage, dial, name, output, run, token};
+
+const POLL: Duration = Duration::from_millis(10);
+/// Long enough for a busy machine. Tests that start the new cluster close these sessions first.
+const LEASE: Duration = Duration::from_secs(300);
+
+/// Tries to mark a job's period, and leaves its session open.
+async fn try_job(cluster: &Cluster, job: &str) -> (Client, FencingToken, Marked) {
+    let mut client = Client::open(cluster, LEASE).await;
+    let token = token(&client.acquire(job).await);
+    let (session, period) = (client.session, Period::new(0, 1000).expect("a period"));
+    let mark = SetMark { session, name: name(job), token, number: 1, period, started_ms: 0, only_check: false };
+    loop {
+        if let Ok(Ok(marked)) = call(client.service.set_mark(context(), mark.clone())).await {
+            return (client, token, marked);
+        }
+        tokio::time::sleep(POLL).await;
+        client.go_on().await;
+    }
+}
+
+/// Returns the job's token, and whether it may run.
+async fn job(cluster: &Cluster, job: &str) -> (FencingToken, bool) {
+    let (mut client, token, marked) = try_job(cluster, job).await;
+    while !matches!(call(client.service.close(context(), client.session)).await, Ok(Ok(()))) {
+        client.go_on().await;
+    }
+    (token, marked == Marked::Yours)
+}
+
+/// Waits until a member has all entries that the primary has now.
+async fn catch_up(cluster: &Cluster, id: usize) {
+    let last_op = cluster.status(cluster.primary().await).await.expect("it answers").last_op;
+    while cluster.status(id).await.is_none_or(|status| status.commit_op < last_op) {
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn backup(cluster: &Cluster, id: usize) -> (BackupHeader, String) {
+    let (service, header) = loop {
+        if let Ok(service) = dial(&cluster.endpoints[id - 1]).await
+            && let Ok(Ok(BackupAnswer::Begun(header))) = call(service.backup(context(), BackupRequest::Begin)).await
+        {
+            break (service, header);
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    let part = call(service.backup(context(), BackupRequest::Part { op: header.op, offset: 0 })).await;
+    let Ok(Ok(BackupAnswer::Part(state))) = part else { panic!("no state: {part:?}") };
+    let file = cluster.disk(id).join("backup");
+    fs::write(&file, [header.encode(), state].concat()).expect("written");
+    (header, file.display().to_string())
+}
+
+/// Returns all that the command prints, as an error if it fails.
+fn restore(cluster: &Cluster, id: usize, flags: &[&str]) -> Result<String, String> {
+    let member = cluster.arguments(id);
+    let member: Vec<&str> = member.iter().map(String::as_str).collect();
+    let ended = output(&[&["restore", "--max-lease=0s"], flags, &member].concat());
+    let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    if ended.status.success() { Ok(text) } else { Err(text) }
+}
+
+/// Restores into a directory that is removed afterwards.
+fn restore_elsewhere(flags: &[&str]) -> Result<String, String> {
+    restore(&Cluster::stopped(1), 1, flags)
+}
+
+fn old(cluster: &Cluster, id: usize) -> String {
+    format!("--old-data-dir={}", cluster.data_dir(id).display())
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let entries = fs::read_dir(dir).expect("listed").flatten();
+    entries.filter_map(|entry| Some((entry.file_name().into(), fs::read(entry.path()).ok()?))).collect()
+}
+
+#[track_caller]
+fn assert_says(text: &str, expected: &[&str]) {
+    assert!(expected.iter().all(|part| text.contains(part)), "wanted: {expected:?}\n{text}");
+}
+
+#[test]
+fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not_changed() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        job(&cluster, "before").await;
+        let (_, file) = backup(&cluster, cluster.primary().await).await;
+        try_job(&cluster, "monthly").await;
+        catch_up(&cluster, 2).await;
+        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect_err("it runs"), &["is in use by process"]);
+        (1..=3).for_each(|id| cluster.kill(id));
+        let before = files(&cluster.data_dir(2));
+        let from = format!("restored from {}\n", cluster.data_dir(2).display());
+        for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
+            assert_says(&restore_elsewhere(sources).expect("restored"), &[&from, "restored: 2;", "served for 5m"]);
+        }
+        assert!(files(&cluster.data_dir(2)) == before, "the source has changed");
+    });
+}
+
+#[test]
+fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let (before, _) = job(&cluster, "monthly").await;
+        catch_up(&cluster, 2).await;
+        for id in [1, 3] {
+            cluster.kill(id);
+            fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
+        }
+        // A member with a new disk learns the old view, but gets no state.
+        cluster.spawn(1);
+        while cluster.status(1).await.is_none_or(|status| status.view.is_none()) {
+            tokio::time::sleep(POLL).await;
+        }
+        (1..=2).for_each(|id| cluster.kill(id));
+        assert_says(&restore(&cluster, 1, &[&old(&cluster, 1)]).expect_err("the wrong host"), &["has no state"]);
+        assert_says(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
+        fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
+
+        let survived = files(&cluster.data_dir(2));
+        let text = restore(&cluster, 2, &[&old(&cluster, 2), "--add-members"]).expect("restored");
+        let aside = text.lines().find_map(|line| line.strip_prefix("the old files are now in ")).expect("a line");
+        (1..=3).for_each(|id| cluster.spawn(id));
+        let is_whole = |view: lock_protocol::ViewSummary| view.in_sync.len() == 3;
+        while !cluster.status(3).await.and_then(|status| status.view).is_some_and(is_whole) {
+            tokio::time::sleep(POLL).await;
+        }
+        cluster.kill(2);
+        let (after, runs) = job(&cluster, "monthly").await;
+        assert!(after > before && !runs, "{after} after {before}");
+        assert!(files(Path::new(aside)) == survived, "the old files have changed");
+    });
+}
+
+#[test]
+fn a_backup_from_a_member_without_a_majority_has_the_time_of_its_state() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        job(&cluster, "a").await;
+        let survivor = cluster.primary().await;
+        let served_us = backup(&cluster, survivor).await.0.taken_us;
+        (1..=3).filter(|id| *id != survivor).for_each(|id| cluster.kill(id));
+        while cluster.status(survivor).await.is_none_or(|status| status.serving) {
+            tokio::time::sleep(POLL).await;
+        }
+        let times = [backup(&cluster, survivor).await.0.taken_us, backup(&cluster, survivor).await.0.taken_us];
+        assert!(served_us > 0 && times[0] >= served_us && times[0] == times[1], "{served_us} {times:?}");
+        cluster.kill(survivor);
+        cluster.spawn(survivor);
+        let (header, file) = backup(&cluster, survivor).await;
+        assert_eq!(header.taken_us, 0);
+        assert_says(&String::from_utf8_lossy(&output(&["show", &file]).stdout), &["at an unknown time"]);
+    });
+}
+
+#[test]
+fn the_state_of_another_cluster_is_left_out_with_a_warning() {
+    run(async {
+        let (mut first, mut second) = (Cluster::start(1).await, Cluster::start(1).await);
+        job(&first, "a").await;
+        let (_, file) = backup(&first, 1).await;
+        for name in ["b", "c", "d"] {
+            try_job(&second, name).await;
+        }
+        first.kill(1);
+        second.kill(1);
+        for own in [&file, &old(&first, 1)] {
+            let text = restore_elsewhere(&[own, &old(&second, 1)]).expect("restored");
+            assert_says(&text, &["restored: 1;", "not of the same cluster", "served for 5m"]);
+        }
+        let refused = restore(&second, 1, &[&file, &old(&second, 1)]).expect_err("it would be replaced");
+        assert_says(&refused, &["belongs to another cluster"]);
+    });
+}
+
+#[test]
+fn a_damaged_directory_gives_the_state_before_the_damage_and_an_empty_one_is_refused() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        for name in ["first", "damaged-job", "last"] {
+            job(&cluster, name).await;
+        }
+        cluster.terminate(1);
+        assert!(damage(&cluster.data_dir(1), b"damaged-job") > 0);
+        let before = files(&cluster.data_dir(1));
+        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["restored: 1;", "is damaged after"]);
+        assert!(files(&cluster.data_dir(1)) == before, "the source has changed");
+        let empty = format!("--old-data-dir={}", cluster.disk(1).display());
+        assert_says(&restore_elsewhere(&[&empty]).expect_err("no store"), &[&cluster.disk(1).display().to_string()]);
+    });
+}
+
+#[test]
+fn each_durability_mode_gives_what_it_has_kept() {
+    run(async {
+        for (mode, expected) in [("full-ss", "restored: 1;"), ("ring", "restored: 1;"), ("epoch-ss", "in memory")] {
+            let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+            let memory_dir = |id: usize| format!("--memory-dir={}/{id}", memory.path().display());
+            let mut cluster = Cluster::stopped(3);
+            for id in 1..=3 {
+                cluster.extra[id - 1].extend([format!("--durability={mode}"), memory_dir(id)]);
+                cluster.spawn(id);
+            }
+            job(&cluster, "a").await;
+            let survivor = cluster.primary().await;
+            (1..=3).for_each(|id| cluster.kill(id));
+            let text = restore_elsewhere(&[&old(&cluster, survivor), &memory_dir(survivor)]).expect("restored");
+            assert_says(&text, &[expected]);
+        }
+    });
+}
+
+#[test]
+fn counter_tokens_jump_with_a_warning_or_stay_small_above_a_floor() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        cluster.extra[0].push("--tokens=counter".into());
+        cluster.spawn(1);
+        job(&cluster, "a").await;
+        cluster.kill(1);
+        let source = old(&cluster, 1);
+        assert_says(&restore_elsewhere(&[&source, "--tokens=counter"]).expect("restored"), &["tokens jump from"]);
+        assert_says(&restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"), &["--token-floor"]);
+        restore(&cluster, 1, &[&source, "--small-tokens", "--token-floor=5000"]).expect("restored");
+        cluster.spawn(1);
+        let (token, runs) = job(&cluster, "a").await;
+        assert!((5001..1_000_000).contains(&token.0) && !runs, "{token}");
+    });
+}
+
+#[test]
+fn a_directory_of_the_first_version_is_a_source() {
+    let dir = crate::cluster::directory();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../contrib/package-tests/data-7230c01.tar.xz");
+    assert!(Command::new("tar").args(["xf", archive, "-C"]).arg(dir.path()).status().expect("tar runs").success());
+    let text = restore_elsewhere(&[&format!("--old-data-dir={}/plumeria", dir.path().display())]).expect("restored");
+    assert_says(&text, &["plumeria has the state at op"]);
+    assert!(!text.contains("damaged"), "{text}");
+}

@@ -1,0 +1,39 @@
+//! Keeps a member stopped whose log has committed entries that the cluster has lost.
+//!
+//! The log does not say which entries were executed. So a restarted member would replace them by those of the
+//! primary, and their only copy would be gone. The file `diverged` has the reason for the stop.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use crate::core::replica::LOST_ENTRIES;
+use crate::shell::node::StartError;
+
+const FILE: &str = "diverged";
+
+/// Records the fault that stops the member, if a restart would destroy entries.
+pub(crate) fn record(dir: &Path, fault: &str) {
+    let write = || -> io::Result<()> {
+        let mut file = File::create(dir.join(FILE))?;
+        File::open(dir)?.sync_all()?;
+        writeln!(file, "{fault}")?;
+        file.sync_all()
+    };
+    if fault.contains(LOST_ENTRIES)
+        && let Err(error) = write()
+    {
+        tracing::error!(%error, "the stop cannot be recorded: copy the data directory before the member restarts");
+    }
+}
+
+/// Refuses a directory with a recorded fault.
+pub(crate) fn check(dir: &Path) -> Result<(), StartError> {
+    let Ok(fault) = fs::read(dir.join(FILE)) else { return Ok(()) };
+    let fault = String::from_utf8_lossy(&fault);
+    let problem = format!(
+        "the member has diverged and stays stopped; the file '{FILE}' says: {}",
+        fault.trim().replace('\n', " ")
+    );
+    Err(StartError::Content { dir: dir.to_owned(), problem })
+}

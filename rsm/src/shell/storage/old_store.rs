@@ -1,0 +1,92 @@
+//! Reads the store of a stopped member, in any durability mode, without writing to it.
+
+use std::path::Path;
+
+use nvm_log::{Outcome, Store, StoreContents};
+
+use crate::shell::node::StartError;
+use crate::shell::storage::format::{self, FormatError};
+use crate::shell::storage::store::{decode, identity_of};
+use crate::{ClusterId, Control, Identity, MemberId, StoredState};
+
+/// What remains of a member.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct OldStore {
+    /// The control record, the snapshot and the readable entries. The last entries may be uncommitted.
+    pub stored: StoredState,
+    /// The cluster, unless the store names none.
+    pub cluster: Option<ClusterId>,
+    /// See [`highest_op`].
+    pub highest_op: u64,
+    /// Whether log and snapshot were in memory that is not available.
+    pub lacks_memory: bool,
+}
+
+/// Reads a member's data directory. In the mode `ring`, the log comes from `memory_dir`.
+///
+/// # Errors
+/// There is no store, it is in use, or it cannot be read.
+#[doc(hidden)]
+pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
+    let in_format = |error| StartError::Format { dir: dir.to_owned(), error };
+    let mut contents = contents_of(dir)?;
+    let blob = contents.control.take();
+    let mut lacks_memory = false;
+    let control = match blob.as_deref().map(|blob| (blob, format::control_of(blob))) {
+        None => Control::default(),
+        Some((blob, Err(FormatError::Mode))) => {
+            if let Ok((incarnation, _, control)) = format::mirrored_life_of(blob) {
+                let own = identity_of(Identity { member: MemberId(contents.identity.member), incarnation });
+                match Store::read(memory_dir) {
+                    Ok(memory) if memory.identity == own => contents = StoreContents { control: None, ..memory },
+                    _ => lacks_memory = true,
+                }
+                control
+            } else if format::memory_of(blob).is_ok() {
+                Control::default()
+            } else {
+                lacks_memory = true;
+                format::life_of(blob).map_err(in_format)?.1
+            }
+        }
+        Some((_, control)) => control.map_err(in_format)?,
+    };
+    let (cluster, highest_op) = (control.config.as_ref().map(|config| config.last.cluster), highest_op_in(&contents));
+    let stored = StoredState { control, ..decode(contents).map_err(in_format)? };
+    Ok(OldStore { stored, cluster, highest_op, lacks_memory })
+}
+
+/// The highest op that a store mentions, damaged ones included. 0 if there is none. The store must
+/// not be in use.
+///
+/// # Errors
+/// There is no store, it is in use, or it cannot be read.
+pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
+    contents_of(dir).map(|contents| highest_op_in(&contents))
+}
+
+/// The snapshot and the readable entries of a store that is not in use. The control record is left empty.
+///
+/// # Errors
+/// There is no store, it is in use, or it cannot be read.
+pub fn read_store(dir: &Path) -> Result<StoredState, StartError> {
+    let mut contents = contents_of(dir)?;
+    contents.control = None; // Its format depends on the durability mode.
+    decode(contents).map_err(|error| StartError::Format { dir: dir.to_owned(), error })
+}
+
+fn contents_of(dir: &Path) -> Result<StoreContents, StartError> {
+    Store::read(dir).map_err(|error| StartError::Store { dir: dir.to_owned(), error })
+}
+
+fn highest_op_in(contents: &StoreContents) -> u64 {
+    let lost = match &contents.outcome {
+        Outcome::Corrupt { ranges } => ranges.iter().map(|range| *range.end()).max(),
+        _ => None,
+    };
+    let snapshot = contents.snapshot.as_ref().map(|(meta, _)| meta.op);
+    let logged = contents.frames.last().map(nvm_log::Frame::last_op);
+    [Some(contents.last_op), lost, snapshot, logged].into_iter().flatten().max().unwrap_or_default()
+}
