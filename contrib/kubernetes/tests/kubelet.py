@@ -56,6 +56,7 @@ class Pod:
         self.hook: Process | None = None
         self.volumes: dict[str, Path] = {}
         self.phase, self.reported, self.has_sigterm = "Pending", ("", False), False
+        self.deadline: float | None = None
         self.start_at = self.mount_at = self.ready_until = 0.0
 
     def sync(self, pod: Object) -> None:
@@ -67,7 +68,9 @@ class Pod:
             self.kill()
         self.reap()
         if deadline := pod["metadata"].get("deletionTimestamp"):
-            self.stop(datetime.datetime.fromisoformat(deadline).timestamp())
+            # Like a real kubelet, it ignores a shorter grace period once the stop has begun (Kubernetes issue 127339).
+            self.deadline = self.deadline or datetime.datetime.fromisoformat(deadline).timestamp()
+            self.stop(self.deadline)
         elif self.phase in ("Pending", "Running") and not is_down:
             if time.monotonic() >= self.mount_at:
                 self.volumes = {it["name"]: self.volume(it) for it in self.spec.get("volumes", [])}
@@ -146,7 +149,8 @@ class Pod:
             env[it["name"]] = fields[source["fieldRef"]["fieldPath"]] if source else expand(it.get("value", ""))
         mounts = [(Path(it), it, True) for it in ("/usr", "/bin", "/lib", "/lib64", "/etc/hosts") if Path(it).exists()]
         mounts += [(Path(it), it, False) for it in ("/dev/null", "/dev/urandom", "/proc")]
-        mounts += [(Path(os.environ["PROGRAMS"]), "/programs", True)]
+        (memory := self.folder / f"shm-{self.meta['uid']}").mkdir(exist_ok=True)
+        mounts += [(Path(os.environ["PROGRAMS"]), "/programs", True), (memory, "/dev/shm", False)]
         mounts += [
             (self.volumes[it["name"]], it["mountPath"], "readOnly" in it) for it in container.get("volumeMounts", [])
         ]

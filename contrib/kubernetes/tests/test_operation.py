@@ -101,6 +101,14 @@ class Operation(Case):
         self.wait_until("the update reaches pod 2", lambda: "deletionTimestamp" in self.pods()[2]["metadata"])
         self.assert_waits(2)
         self.assert_was_held(holder)
+        self.sh("kubectl delete pod plumeria-2 --grace-period=1 --wait=false")
+        self.assert_waits(2)
+        waiting = self.pods()[2]["metadata"]["uid"]
+        self.sh(samples("Updates")[0])
+        self.wait_until(
+            "the member stops", lambda: all(it["metadata"]["uid"] != waiting for it in self.pods().values())
+        )
+        self.wait_until("the member returns", lambda: self.ready() == {2, 3})
         self.sh("kubectl scale statefulset/plumeria --replicas 0")
         self.wait_until("a stop of all members is not delayed", lambda: not self.pods())
 
@@ -137,6 +145,25 @@ class Operation(Case):
             self.assertIn(f"{count} of {count} members in sync", self.sh(f"{LOCKCTL} status"))
         self.assert_was_held(holder)
 
+    def test_the_surviving_volume_becomes_the_new_cluster(self) -> None:
+        job = f"{LOCKCTL} run --once-per 365d report -- echo ran"
+        self.install(samples("Install")[0])
+        self.assertEqual(self.sh(job), "ran\n")
+        before, downs = self.token(), [self.crash(1), self.crash(3)]
+        save, uninstall, delete_claims, install, report = samples("Restore")[0].splitlines()
+        install = install.replace("maxLease=30s", "maxLease=1s")
+        self.sh(f"{save}\n{uninstall}")
+        for down in downs:
+            down.unlink()
+        self.assertIn("data-plumeria-1 exists", self.sh(install, succeeds=False))
+        self.sh(f"{delete_claims}\n{install}")
+        self.assertIn("marks restored: 1;", self.sh(report))
+        self.settle()
+        self.assertIn("3 of 3 members in sync", self.sh(f"{LOCKCTL} status"))
+        self.assertEqual(self.sh(job), "")
+        self.assertGreater(self.token(), before)
+        self.assertNotIn("was restored", self.sh(UPGRADE))
+
     def test_a_scheduled_backup_restores_one_cluster_after_the_loss_of_all_volumes(self) -> None:
         def backups() -> list[str]:
             return sorted(it.name for it in self.folder.glob("volumes/plumeria-backups-*/plumeria/*"))
@@ -153,7 +180,7 @@ class Operation(Case):
         self.wait_until("a scheduled backup replaces the first", lambda: first not in backups())
         before = self.token()
 
-        remove, restore, finish = samples("Restore")
+        remove, restore, finish = samples("Restore without a survivor")
         again = f"{UPGRADE} --set noBootstrap=true,restore.enabled=true,restore.file=a"
         self.assertIn("would replace the installed cluster", self.sh(again, succeeds=False))
         *uninstall, delete_claims = remove.splitlines()

@@ -177,6 +177,13 @@ class Values(Case):
         self.assertEqual((members["spec"]["replicas"], objects["CronJob/plumeria"]["spec"]["suspend"]), (1, True))
         self.assertEqual(pod_spec(members)["initContainers"][0]["command"][-1], f"--token-floor={2**51 + 1}")
 
+    def test_the_job_for_a_survivor_reads_its_volume_and_the_backup(self) -> None:
+        objects = valid({**RESTORE, "restore": {"survivor": 2, "file": "a.backup"}})
+        volumes = pod_spec(objects["Job/plumeria-restore"])["volumes"]
+        claims = [it["persistentVolumeClaim"]["claimName"] for it in volumes]
+        self.assertEqual(claims, ["data-plumeria-2", BACKUP["claimName"]])
+        self.assertEqual(objects["StatefulSet/plumeria"]["spec"]["replicas"], 3)
+
     def test_the_dashboard_is_unchanged(self):
         data = render({"monitoring": {"dashboard": True}})["ConfigMap/plumeria-dashboard"]["data"]
         self.assertEqual(data, {"plumeria.json": (FOLDER / "../grafana/plumeria.json").read_text()})
@@ -220,6 +227,9 @@ class Values(Case):
             ({**RESTORE, "backup": {}}, "needs backup.claimName"),
             ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
             ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
+            ({"restore": {"survivor": 2}}, "restore.survivor needs noBootstrap"),
+            ({**RESTORE, "restore": {"survivor": 4}}, "only 3 members"),
+            ({**RESTORE, "restore": {"survivor": 2, "enabled": True}}, "needs restore.survivor=0"),
             ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
         ]
         for values, message in cases:

@@ -90,7 +90,8 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- else -}}
   {{- /* The volumes outlive `helm uninstall`, and the next installation continues their cluster. */ -}}
   {{- range untilStep 1 10 1 -}}
-    {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+    {{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+    {{- if and $claim (not ($.Values.restore).survivor) -}}
       {{- $before = . -}}
       {{- $remedy = printf " The number comes from the volume claims data-%s-N of an earlier installation. Delete those that you do not need." $name -}}
     {{- end -}}
@@ -120,7 +121,27 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- range dig "spec" "template" "spec" "initContainers" list $installed -}}
   {{- $isRestoring = or $isRestoring (eq .name "restore") -}}
 {{- end -}}
-{{- if $restore.enabled -}}
+{{- $survivor := int $restore.survivor -}}
+{{- if $survivor -}}
+  {{- if $restore.enabled -}}
+    {{- fail "restore.enabled is for the loss of all volumes, so it needs restore.survivor=0" -}}
+  {{- else if not .Values.noBootstrap -}}
+    {{- fail "restore.survivor needs noBootstrap=true, so that the other members create no cluster of their own" -}}
+  {{- else if and $restore.file (not (.Values.backup).claimName) -}}
+    {{- fail "restore.file needs backup.claimName" -}}
+  {{- end -}}
+  {{- if .Release.IsInstall -}}
+    {{- if gt $survivor (int .Values.members) -}}
+      {{- fail (printf "restore.survivor is %d, but there are only %d members" $survivor (int .Values.members)) -}}
+    {{- end -}}
+    {{- range untilStep 1 10 1 -}}
+      {{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+      {{- if and $claim (ne . $survivor) -}}
+        {{- fail (printf "restore.survivor is %d, but the claim data-%s-%d exists, too. To restore, delete all claims except the survivor's. To continue the cluster of these volumes, set restore.survivor=0." $survivor $name .) -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- else if $restore.enabled -}}
   {{- if not .Values.noBootstrap -}}
     {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}
   {{- else if eq (empty $restore.file) (empty $restore.withoutBackup) -}}
@@ -128,11 +149,11 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
   {{- else if and $restore.file (not (.Values.backup).claimName) -}}
     {{- fail "restore.file needs backup.claimName" -}}
   {{- else if and $installed (not $isRestoring) -}}
-    {{- fail "restore.enabled would replace the installed cluster. Set it to false to keep the cluster. To restore, first run `helm uninstall` and delete the members' volume claims." -}}
+    {{- fail "restore.enabled would replace the installed cluster. Set it to false to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
   {{- range untilStep (ternary 2 1 $isRestoring) 10 1 -}}
     {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
-      {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. Delete the claims of all members first." $name .) -}}
+      {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
     {{- end -}}
   {{- end -}}
 {{- else if and (or $restore.file $restore.withoutBackup) (not .Values.noBootstrap) -}}
