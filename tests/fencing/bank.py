@@ -7,8 +7,9 @@ replaced with `lock-server restore`. Each balance must match the recorded transf
 each confirmed transfer must exist.
 
 With --careless, an operator instead empties all data directories, puts back older
-copies, and rolls back the version, again and again. Each time, the next token must be
-above all fences, and each worker must resume without a change to the fence table.
+copies, rolls back the version, and restores from one surviving directory, again and
+again. Each time, the next token must be above all fences, and each worker must resume
+without a change to the fence table. No job that the survivor knew may run again.
 
 Exit status: 0 if all that holds, 1 for a violation, 2 for any other failure.
 """
@@ -50,7 +51,7 @@ MOMENTS = ("between-transactions", "before-write", "before-read", "before-commit
 
 
 class Violation(Exception):
-    """The database does not match the transfers, or a token fell."""
+    """The database does not match the transfers, a token fell, or a job ran twice."""
 
 
 class Worker:
@@ -179,7 +180,14 @@ class Bank:
 
         operator = Operator(self.locks, work)
         sizes = itertools.cycle([3, 2, 1])
+
+        def recover(lags: bool) -> None:
+            if any(map(operator.runs, operator.recover_from_survivor(lags, LEASE))):
+                raise Violation("a job that the survivor knew ran again")
+
         acts: dict[str, Callable[[], object]] = {
+            "recoveries from a lagging survivor": lambda: recover(lags=True),
+            "recoveries from a current survivor": lambda: recover(lags=False),
             "emptied clusters": operator.empty_all_directories,
             "old copies of one member": operator.put_back_one_directory,
             "old copies of all members": operator.put_back_all_directories,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import shutil
 import signal
 import uuid
@@ -51,6 +52,43 @@ class Operator:
         self._put_back(copied)
         self.locks.start(copied, absent)
         return primary
+
+    def recover_from_survivor(self, lags: bool, max_lease: int) -> list[str]:
+        """Loses two disks, and restores from the third.
+
+        Returns the jobs that the survivor knew.
+        """
+        self.wait_until_in_sync()
+        survivor = random.choice(list(self.locks.addresses))
+        known = [uuid.uuid4().hex for _ in range(3)]
+        assert all(map(self.runs, known))
+        last_op = max(self._applied_ops().values())
+        servers.until(
+            lambda: self._applied_ops().get(survivor, 0) >= last_op,
+            "the survivor's log",
+        )
+        if lags:
+            self.locks.kill(survivor)
+        self.work()
+        self.locks.kill()
+        for member in self.locks.addresses.keys() - {survivor}:
+            shutil.rmtree(self.locks.data(member))
+        self.locks.restore(
+            f"--old-data-dir={self.locks.data(survivor)}",
+            "--add-members",
+            f"--max-lease={max_lease}s",
+            member=survivor,
+        )
+        self.locks.start()
+        return known
+
+    def runs(self, job: str) -> bool:
+        """Starts a job that may run once in a year."""
+        timeout = f"--connect-timeout={servers.PATIENCE}s"
+        command = ["--once-per=365d", job, "--", "echo", "ran"]
+        result = self.locks.lockctl(timeout, "run", *command)
+        assert result.returncode == 0, result.stderr
+        return result.stdout == "ran\n"
 
     def roll_back(self, programs: Path, members: list[int]) -> None:
         """Runs an earlier version until it refuses or serves, and then upgrades."""
@@ -100,6 +138,10 @@ class Operator:
 
     def _is_in_sync(self) -> bool:
         return "3 of 3 members in sync" in self.locks.lockctl("status").stdout
+
+    def _applied_ops(self) -> dict[int, int]:
+        status = json.loads(self.locks.lockctl("status", "--json").stdout)
+        return {it["id"]: it.get("applied_op") or 0 for it in status["members"]}
 
     def _copy(self, *members: int) -> None:
         """Each copy shows one moment, like the snapshot of a volume."""

@@ -292,11 +292,10 @@ class LockCluster:
         for member in self.addresses:
             shutil.rmtree(self.data(member))
 
-    def restore(self, *flags: str) -> None:
+    def restore(self, *flags: str, member: int = 1) -> None:
         """Creates the first member, without a backup."""
-        _prepare(
-            ["lock-server", "restore", *self.flags(1), *flags], self.folder / "log"
-        )
+        command = ["lock-server", "restore", *self.flags(member), *flags]
+        _prepare(command, self.folder / "log")
 
     def add_other_members(self) -> None:
         for member, address in list(self.addresses.items())[1:]:
