@@ -135,9 +135,11 @@ fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
         let keeper = cluster.primary().await;
         let (copied, absent) = (keeper % 3 + 1, (keeper + 1) % 3 + 1);
         let saved = cluster.data_dir(copied).with_file_name("saved");
-        [copied, absent].into_iter().for_each(|id| cluster.kill(id));
+        // The primary keeps its majority, so that the lost entries contain no failover.
+        signal(cluster.pid(copied), Signal::STOP);
         copy(&cluster.data_dir(copied), &saved);
-        cluster.spawn(copied);
+        signal(cluster.pid(copied), Signal::CONT);
+        cluster.kill(absent);
         grant(&cluster, "lost-lock").await;
         signal(cluster.pid(keeper), Signal::STOP);
         lose(&mut cluster, copied);
