@@ -231,7 +231,9 @@ fn counter_tokens_jump_with_a_warning_or_stay_small_above_a_floor() {
         job(&cluster, "a").await;
         cluster.kill(1);
         let source = old(&cluster, 1);
-        assert_says(&restore_elsewhere(&[&source, "--tokens=counter"]).expect("restored"), &["tokens jump from"]);
+        for flag in [&source, "--tokens=counter"] {
+            assert_says(&restore_elsewhere(&[flag]).expect("restored"), &["tokens jump from"]);
+        }
         assert_says(&restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"), &["--token-floor"]);
         restore(&cluster, 1, &[&source, "--small-tokens", "--token-floor=5000"]).expect("restored");
         cluster.spawn(1);

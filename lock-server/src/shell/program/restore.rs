@@ -127,7 +127,9 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let mut old = inherit(&mut sources)?;
     let tokens: Vec<_> = sources.iter().map(|source| source.token).collect();
     let is_counter = small_tokens || !admission.added.wants_clock_tokens();
-    let choice = TokenChoice { floor: token_floor.unwrap_or_default(), is_small: small_tokens, is_counter };
+    let was_counter = old.newest.is_some() && !old.machine.has_clock_tokens();
+    let floor = token_floor.unwrap_or_default();
+    let choice = TokenChoice { floor, is_small: small_tokens, is_counter: is_counter || was_counter };
     let (op, jump) = last_op_before(&tokens, choice, now_us())?;
     old.warnings.extend(jump);
     let at = old.newest.map_or("an empty state", |index| &sources[index].name);

@@ -35,7 +35,7 @@ pub(super) struct TokenChoice {
     /// 0 without `--token-floor`.
     pub(super) floor: u64,
     pub(super) is_small: bool,
-    /// Whether the member has `tokens = "counter"`.
+    /// Whether the member's setting or the newest state has counter tokens.
     pub(super) is_counter: bool,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn last_op_before(
              even greater, restore again with the greatest token that your stores have seen as --token-floor",
             (op - now_us) / 1_000_000
         ))
-    } else if !is_small && (known > 0 || is_counter) && known.max(floor) < op / 10 {
+    } else if !is_small && is_counter && known.max(floor) < op / 10 {
         Some(format!(
             "fencing tokens jump from {known} to {op}, because the greatest old token is unknown; if your stores need \
              small tokens, restore again from the same sources with --small-tokens and --token-floor"
@@ -134,10 +134,8 @@ mod tests {
 
     #[test]
     fn small_tokens_jump_with_a_warning_unless_the_operator_names_a_floor_above_them() {
-        for (token, is_counter) in [(500, false), (0, true)] {
-            let (op, warning) = first(token, None, TokenChoice { is_counter, floor: 900, ..PLAIN }).expect("room");
-            assert!(op == NOW_US && warning.contains("--small-tokens"), "{op} {warning}");
-        }
+        let (op, warning) = first(500, None, TokenChoice { is_counter: true, floor: 900, ..PLAIN }).expect("room");
+        assert!(op == NOW_US && warning.contains("--small-tokens"), "{op} {warning}");
         let small = |floor| first(500, None, TokenChoice { floor, is_small: true, is_counter: true });
         assert_eq!(small(900), Ok((900, String::new())));
         assert!(small(499).is_err_and(|line| line.contains("at least 500")));
