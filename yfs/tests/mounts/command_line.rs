@@ -44,9 +44,11 @@ fn a_member_with_no_bootstrap_creates_no_store() {
     std::fs::write(&config, keys).expect("written");
     let mut store = yfs_command();
     store.args(["store", "--config"]).arg(&config).arg("--data-dir").arg(dir.path().join("data"));
+    let log = dir.path().join("log");
+    store.env("RUST_LOG", "info").stderr(std::fs::File::create(&log).expect("created"));
     let _member = Process(store.spawn().expect("yfs runs"));
     wait_until("the member names the setting", || {
-        text(&yfs_command().args(["status", "--store", &socket]).output().expect("yfs runs")).contains("no-bootstrap")
+        std::fs::read_to_string(&log).is_ok_and(|text| text.contains("no-bootstrap forbids a new cluster"))
     });
 }
 
