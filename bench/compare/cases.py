@@ -95,6 +95,7 @@ class Cases:
             "one process repeats a name, with a token": Load(go, "fenced"),
             "8 processes want one name": Load(go, "fenced", processes=8),
             "32 processes with new names": Load(go, "new", processes=32),
+            "32 processes share 10,000 names": Load(go, "moving", processes=32),
         }
         with ExitStack() as stack:
             running = {c: stack.enter_context(new()) for c, new in clusters.items()}

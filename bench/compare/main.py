@@ -24,6 +24,8 @@ from report import Columns, Parts
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 PROGRAMS, PEERS = TARGET / "bench/programs", TARGET / "peers"
+# After one of these errors, the run continues with the next row or part.
+FAILURES = (RuntimeError, OSError, ValueError, subprocess.SubprocessError)
 # For each client of another system, a file in bench/libraries and the text before its
 # version.
 CLIENTS = {
@@ -84,12 +86,24 @@ def measure(row: Row, rounds: int | None) -> Columns:
     return columns
 
 
+def has_measured(row: Row, rounds: int | None, rows: dict[str, Columns]) -> bool:
+    try:
+        rows[row.name] = measure(row, rounds)
+    except FAILURES as error:
+        print(f"FAILED: {error}", flush=True)
+        return False
+    return True
+
+
 def run(options: argparse.Namespace, file: Path) -> bool:
     """Measures, and saves after each row. Returns whether all rows have succeeded."""
     if not (PROGRAMS / "build").exists():
         sys.exit(f"{PROGRAMS} is incomplete: run `bench/run build`")
     about, built = describe(), (PROGRAMS / "build").stat().st_mtime_ns
     print(f"{about}\nThe load is {os.getloadavg()[0]:.1f}.", flush=True)
+    if options.former:
+        print("The former version is ", end="", flush=True)
+        subprocess.run([options.former / "lock-server", "--version"], check=True)
     saved = json.loads(file.read_text()) if file.exists() else {}
     if saved.get("built") != built:
         saved = {"built": built, "about": about, "parts": {}, "complete": {}}
@@ -97,24 +111,23 @@ def run(options: argparse.Namespace, file: Path) -> bool:
     with tempfile.TemporaryDirectory(prefix="data-", dir=file.parent) as data:
         cases = Cases(PROGRAMS, PEERS, Path(data), options.former, options.quick)
         for part in options.parts:
-            saved["parts"][part], saved["complete"][part], failed = {}, False, False
-            for row in getattr(cases, part)():
-                print(
-                    f"{time.monotonic() - began:.0f} s, {part}: {row.name}", flush=True
-                )
-                try:
-                    saved["parts"][part][row.name] = measure(row, options.rounds)
-                except RuntimeError as error:
-                    print(f"FAILED: {error}", flush=True)
-                    failed = True
-                file.write_text(json.dumps(saved))
+            rows, failed = saved["parts"].setdefault(part, {}), False
+            try:
+                for row in getattr(cases, part)():
+                    seconds = time.monotonic() - began
+                    print(f"{seconds:.0f} s, {part}: {row.name}", flush=True)
+                    failed |= not has_measured(row, options.rounds, rows)
+                    file.write_text(json.dumps(saved))
+            except FAILURES as error:
+                print(f"FAILED: {error}", flush=True)
+                failed = True
             saved["complete"][part] = not failed
             file.write_text(json.dumps(saved))
     print(f"{time.monotonic() - began:.0f} s. The results are in {file}.")
     return all(saved["complete"][part] for part in options.parts)
 
 
-def publish(file: Path, is_quick: bool) -> None:
+def publish(file: Path, is_shortened: bool) -> None:
     if not file.exists():
         sys.exit(f"{file} does not exist: run `bench/run compare`")
     saved = json.loads(file.read_text())
@@ -126,7 +139,7 @@ def publish(file: Path, is_quick: bool) -> None:
     texts = report.sections(saved["about"], parts)
     pages = {ROOT / "README.md": {"figures": texts.pop("figures")}}
     pages = {ROOT / "docs/reference/performance.md": texts, **pages}
-    is_trial = is_quick or "release build" not in saved["about"]
+    is_trial = is_shortened or "release build" not in saved["about"]
     for page, sections in pages.items():
         destination = file.with_name(page.name) if is_trial else page
         destination.write_text(report.filled(page, sections))
@@ -137,7 +150,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="bench/run compare", description=__doc__)
     add = parser.add_argument
     add("--parts", default=",".join(PARTS), help="default: %(default)s")
-    add("--rounds", type=int, help="default: 3 to 11, depending on the row")
+    add("--rounds", type=int, help="for a trial; default: 3 to 11")
     add("--former", type=Path, help="folder with an earlier lock-server and lockctl")
     add(
         "--quick", action="store_true", help="one short round, into copies of the pages"
@@ -158,7 +171,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     file = TARGET / "bench" / ("quick.json" if options.quick else "results.json")
     has_succeeded = options.saved or run(options, file)
-    publish(file, options.quick)
+    publish(file, options.rounds is not None)
     sys.exit(0 if has_succeeded else 1)
 
 

@@ -90,7 +90,8 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
         f"{about.partition(' Peers:')[0]}\n",
         f"- Acquiring and releasing a lock takes {use_ms[OURS]} ms, against "
         f"{use_ms[ETCD]} ms with etcd. A single Valkey takes {use_ms[ALONE]} ms, but "
-        "loses its locks in a crash.",
+        "loses its locks in a crash. Only Plumeria does not wait for the answer to the "
+        "release.",
         f"- With a cached lock, that takes {short(cached[fastest])} µs in {fastest}, "
         f"and at most {short(slowest)} µs in the other languages.",
         f"- After a crash of the primary, a client waits {gap_ms[OURS]} ms, against "

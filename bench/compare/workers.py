@@ -6,6 +6,7 @@ SYSTEM is `plumeria`, `valkey`, `valkey-waits`, `etcd` or `zookeeper`. With seve
 addresses, `valkey` uses Redlock. The TASKS share one client, and repeat a step:
 
 - `new` acquires and releases a name that was never used.
+- `moving` does that with one of 10,000 names that all processes use (Go).
 - `cached` does that 1,000 times with one name.
 - `fenced` does it once with that name, and reads the token (Go).
 - `minimal` and `greedy` use the protocol without a library (Rust).
@@ -85,7 +86,9 @@ class Workers:
         before = self.cluster.cpu_us()
         self.begin(seconds)
         # On average, each task has done half of its last step at the deadline.
-        steps = self.end() + self.load.tasks * self.load.processes / 2
+        # With one name, only its holder makes progress.
+        working = self.load.tasks * self.load.processes
+        steps = self.end() + (1 if self.load.work == "fenced" else working) / 2
         uses = steps * (1000 if self.load.work == "cached" else 1)
         used = [b - a for a, b in zip(before, self.cluster.cpu_us(), strict=True)]
         return {
@@ -96,7 +99,8 @@ class Workers:
 
     def fail_primary(self, how: signal.Signals) -> Values:
         """Longest time without a grant."""
-        self.begin(0.5)
+        # A member treats the first second of a view differently.
+        self.begin(2)
         self.end()
         self.begin(1)
         time.sleep(0.2)

@@ -5,6 +5,7 @@ import (
 	"bufio"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"strconv"
 	"strings"
@@ -43,6 +44,8 @@ func stepOf(use use, work string) func() {
 	switch work {
 	case "new":
 		return func() { check(useNew()) }
+	case "moving":
+		return func() { check(use("bench/moving-" + strconv.Itoa(rand.IntN(10_000)))) }
 	case "fenced":
 		return func() { check(use("bench/same")) }
 	case "cached":

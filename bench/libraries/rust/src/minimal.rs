@@ -3,6 +3,7 @@
 //! Each task has a connection with one request under way. The request releases the task's last
 //! lock and acquires a new name.
 
+use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -23,7 +24,7 @@ const LEASE_MS: u64 = 3_600_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Waits until the primary and one replica have flushed the writes of this connection. It returns after
 /// 10 ms, because a replica that answers before its flush reports again only after a second.
-const WAIT: &str = "WAITAOF 1 1 10\r\n";
+const WAIT: &str = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$2\r\n10\r\n";
 
 /// A connection to Plumeria's primary with one session.
 pub(crate) struct Session {
@@ -151,13 +152,23 @@ impl Task for Valkey {
         let (wait, wait_lines) = if self.waits { (WAIT, 3) } else { ("", 0) };
         let (lines, expected) = if self.uses == 0 { (1, "+OK") } else { (2, ":1\r\n+OK") };
         self.uses += 1;
-        let lock = format!("bench/{0}/{1} {0}", self.task, self.uses);
-        let commands = format!("{}SET {lock} NX PX {LEASE_MS}\r\n{wait}", self.release);
+        let (name, owner) = (format!("bench/{}/{}", self.task, self.uses), self.task.to_string());
+        let acquire = command(&["SET", &name, &owner, "NX", "PX", &LEASE_MS.to_string()]);
+        let commands = format!("{}{acquire}{wait}", self.release);
         self.call(&commands, lines + wait_lines, expected).await?;
         while self.answer.contains(":0") {
             self.call(wait, wait_lines, "*2").await?;
         }
-        self.release = format!("DELIFEQ {lock}\r\n");
+        self.release = command(&["DELIFEQ", &name, &owner]);
         Ok(())
     }
+}
+
+/// A command in the form that Redis libraries send.
+fn command(words: &[&str]) -> String {
+    let mut text = format!("*{}\r\n", words.len());
+    for word in words {
+        write!(text, "${}\r\n{word}\r\n", word.len()).expect("a string takes any text");
+    }
+    text
 }
