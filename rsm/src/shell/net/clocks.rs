@@ -24,6 +24,8 @@ const MEASURE_INTERVAL_US: u64 = 20_000;
 const ROUND_TRIP_MAX_US: u64 = 10_000_000;
 /// Age at which a measurement expires. A primary and its backups exchange messages at each heartbeat.
 const MEASUREMENT_MAX_AGE: Duration = Duration::from_secs(2);
+/// A reading expires if it has arrived this long before the latest readings of a majority.
+const READING_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// The clocks of the other members.
 #[derive(Default)]
@@ -34,6 +36,8 @@ pub(crate) struct Clocks(Mutex<BTreeMap<MemberId, Arc<PeerClock>>>);
 pub(crate) struct PeerClock {
     /// Time in its last frame, or 0.
     last_us: AtomicU64,
+    /// Arrival of that time, with the precision of [`MEASURE_INTERVAL_US`].
+    last_arrived: Mutex<Option<Instant>>,
     measurement: Mutex<Option<Measurement>>,
 }
 
@@ -86,11 +90,18 @@ impl PeerClock {
         self.last_us.store(time_us, Ordering::Release);
         if before_us / MEASURE_INTERVAL_US != time_us / MEASURE_INTERVAL_US {
             let arrived = Instant::now();
+            *self.last_arrived.lock() = Some(arrived);
             let round_trip_us = readings.echo_us.and_then(|echo_us| time_of_day_us().checked_sub(echo_us));
             *self.measurement.lock() = round_trip_us
                 .filter(|round_trip_us| *round_trip_us <= ROUND_TRIP_MAX_US)
                 .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived });
         }
+    }
+
+    /// The age of its last time, and that time.
+    fn reading(&self) -> Option<(Duration, u64)> {
+        let arrived = (*self.last_arrived.lock())?;
+        Some((arrived.elapsed(), self.last_us.load(Ordering::Relaxed)))
     }
 
     /// By how much this clock is ahead of the own one. `None` without a recent measurement.
@@ -113,11 +124,21 @@ impl Clocks {
     pub(crate) fn majority_time_us(&self, view: &View, own: MemberId) -> u64 {
         let clocks = self.0.lock();
         let reading = |member| match member == own {
-            true => time_of_day_us(),
-            false => clocks.get(&member).map_or(0, |clock| clock.last_us.load(Ordering::Relaxed)),
+            true => Some((Duration::ZERO, time_of_day_us())),
+            false => clocks.get(&member).and_then(|clock| clock.reading()),
         };
-        reached_by(view.majority(), view.voters().map(|slot| reading(slot.member)).collect())
+        let readings = view.voters().filter_map(|slot| reading(slot.member)).collect();
+        reached_by(view.majority(), recent(view.majority(), readings))
     }
+}
+
+/// The times of the readings that have not expired. Each reading begins with its age.
+///
+/// **The `count` youngest readings never expire.** Otherwise a view that starts slowly would have no time.
+fn recent(count: usize, mut readings: Vec<(Duration, u64)>) -> Vec<u64> {
+    readings.sort_unstable();
+    let max_age = readings.get(count - 1).map_or(Duration::MAX, |(age, _)| *age + READING_MAX_AGE);
+    readings.into_iter().filter(|(age, _)| *age <= max_age).map(|(_, time_us)| time_us).collect()
 }
 
 /// The latest time that at least `count` of the readings have reached, or 0.
@@ -167,6 +188,19 @@ mod tests {
             assert_eq!(reached_by(2, vec![wrong, 100]), wrong.min(100), "the third member is down");
             assert_eq!(reached_by(2, vec![wrong]), 0);
         }
+    }
+
+    #[test]
+    fn the_reading_of_a_stopped_member_expires_but_a_slow_view_change_keeps_a_majority() {
+        let time = |readings: &[(u64, u64)]| {
+            let readings = readings.iter().map(|&(age_s, time_us)| (Duration::from_secs(age_s), time_us));
+            reached_by(2, recent(2, readings.collect()))
+        };
+        assert_eq!(time(&[(0, 900), (0, 100), (1, 999)]), 900, "two running clocks are ahead");
+        assert_eq!(time(&[(0, 900), (0, 100), (6, 999)]), 100, "one of them has stopped");
+        assert_eq!(time(&[(0, 160), (60, 100), (61, 99)]), 100, "the primary has heard nothing for a minute");
+        assert_eq!(time(&[(0, 900), (60, 100), (3600, 999)]), 100);
+        assert_eq!(time(&[(0, 900)]), 0);
     }
 
     #[test]
