@@ -8,10 +8,35 @@ use super::ReplicaThread;
 use crate::shell::net::clocks::time_of_day_us;
 use crate::shell::storage::format::MARKED_REVISION_MIN;
 use crate::shell::storage::store::RecordStore;
-use crate::{Input, Record};
+use crate::{Input, Micros, Record};
 
 /// Shortest time between two calls of [`crate::Application::clock_command`], in µs.
 const ASK_INTERVAL_US: u64 = 100_000;
+/// Least change of the majority's time between two commands for the clock, in µs. While commits stall, the
+/// application does not see the earlier command, and would repeat it at each call.
+const COMMAND_INTERVAL_US: u64 = 2_000_000;
+/// Largest step of the majority's time that causes no warning, in seconds.
+const QUIET_STEP_MAX_S: u64 = 60;
+
+/// The clocks at the submission of an application's own command.
+#[derive(Clone, Copy)]
+pub(super) struct Times {
+    monotonic: Micros,
+    majority_us: u64,
+}
+
+impl Times {
+    fn is_close_to(self, earlier: Times) -> bool {
+        self.majority_us.abs_diff(earlier.majority_us) < COMMAND_INTERVAL_US
+    }
+
+    /// Seconds that the majority's time has gained on the monotonic clock, if they deserve a warning.
+    fn step_since(self, earlier: Times) -> Option<u64> {
+        let expected_us = earlier.majority_us.saturating_add(self.monotonic.saturating_sub(earlier.monotonic));
+        let step_s = self.majority_us.saturating_sub(expected_us) / 1_000_000;
+        (step_s > QUIET_STEP_MAX_S).then_some(step_s)
+    }
+}
 
 impl<S: RecordStore> ReplicaThread<S> {
     pub(super) fn tell_application(&mut self, serving: Option<bool>, executed_ops: u64) {
@@ -44,11 +69,16 @@ impl<S: RecordStore> ReplicaThread<S> {
         (self.state.opened_view, self.state.asked_at_us) = (number, now_us);
         let Some(start) = self.replica.view().map(|view| self.links.view_start(view)) else { return };
         let application = self.replica.machine();
+        let times = Times { monotonic: self.clock.now(), majority_us: start.majority_time_us };
         let command = match is_first {
             true => application.first_command(&start),
+            false if self.state.own_command.is_some_and(|last| times.is_close_to(last)) => None,
             false => application.clock_command(start.majority_time_us),
         };
         if let Some(command) = command {
+            if let Some(step_s) = self.state.own_command.replace(times).and_then(|last| times.step_since(last)) {
+                tracing::warn!(step_s, "the time of day has jumped ahead, and the tokens follow it: check the clocks");
+            }
             let tag = self.state.waiters.one(oneshot::channel().0);
             self.step(Input::Submit { tag, command, urgent: true });
         }
@@ -82,5 +112,28 @@ impl<S: RecordStore> ReplicaThread<S> {
         {
             self.state.snapshot_revision = revision;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(monotonic_s: u64, majority_s: u64) -> Times {
+        Times { monotonic: monotonic_s * 1_000_000, majority_us: majority_s * 1_000_000 }
+    }
+
+    #[test]
+    fn a_command_for_the_clock_is_not_repeated_until_the_time_has_moved() {
+        assert_eq!(
+            [100, 101, 102, 3700].map(|time_s| at(1, time_s).is_close_to(at(0, 100))),
+            [true, true, false, false]
+        );
+    }
+
+    #[test]
+    fn only_a_step_ahead_causes_a_warning_and_an_idle_hour_does_not() {
+        let steps = [at(3600, 3700), at(10, 170), at(10, 3710), at(10, 0)].map(|times| times.step_since(at(0, 100)));
+        assert_eq!(steps, [None, None, Some(3600), None]);
     }
 }

@@ -107,6 +107,8 @@ pub(super) struct ThreadState {
     opened_view: u64,
     /// Time of day at which the application was last asked for a command, in µs since 1970.
     asked_at_us: u64,
+    /// The clocks at the application's last own command.
+    own_command: Option<application::Times>,
     /// The revision of the state when a snapshot was last requested because of it.
     snapshot_revision: u32,
     blocking_flushes: BlockingFlushes,
