@@ -125,7 +125,8 @@ fn the_consent_from_a_failed_init_expires() {
 
 #[test]
 fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
-    let mut old = Deployment::new();
+    let (mut old, new) = (Deployment::new(), Server::start_members(1));
+    new.text(&["run", "c/early", "--", "true"]);
     let set_rules = |old: &Deployment, id, prefix| {
         let rule = |rest| format!("[[rule]]\nclient = 'operator'\n{rest}\n");
         let text = rule("may = ['list', 'members', 'promote']".into())
@@ -157,6 +158,12 @@ fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
     drop(holder.0.stdin.take());
     until("the holder has stopped", || !old.lockctl("locks a/").1.contains("a/held"));
     old.expect("marks a/", 0, "a/report");
+
+    let token = |text: &str| text.split_whitespace().next().and_then(|word| word.parse::<u64>().ok()).expect(text);
+    let last = token(&old.lockctl("run b/probe -- printenv LOCK_TOKEN").1);
+    until("the new cluster has a greater token", || {
+        token(&new.text(&["run", "c/probe", "--", "printenv", "LOCK_TOKEN"])) > last
+    });
 }
 
 #[test]
