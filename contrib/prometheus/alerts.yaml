@@ -96,7 +96,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/members.md#a-data-directory-was-deleted
           summary: The data directory of {{ $labels.instance }} was deleted or replaced.
-          description: The member still works, but loses its data when it stops. Restart only one member at a time.
+          description: >
+            Save a backup now, because the member loses its data when it stops. With at least three voters, then restart
+            one member at a time. With fewer, restore the cluster from that backup.
 
       # plumeria-backup.timer saves one each hour, and the first one within 6 minutes.
       - alert: PlumeriaBackupOld

@@ -43,9 +43,12 @@ impl StoreFiles {
             differing_looks = changed.map_or(0, |_| differing_looks.saturating_add(1));
             // The first look can fall between the member's own replacement of its store and its new identity.
             let line = changed.filter(|_| differing_looks >= 2).map(|index| {
+                let next = match handle.status().view.as_ref().is_some_and(|view| view.tolerated_failures() > 0) {
+                    true => "then restart it while the others are in sync",
+                    false => "and restore the cluster from it, because it has too few members to survive a restart",
+                };
                 format!(
-                    "{} was deleted or replaced, so this member loses its data when it stops: restart it while the \
-                     others are in sync",
+                    "{} was deleted or replaced, so this member loses its data when it stops: save a backup now, {next}",
                     self.paths[index].display()
                 )
             });

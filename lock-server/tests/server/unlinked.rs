@@ -20,6 +20,7 @@ fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_r
             wait_for(port, "plumeria_store_unlinked", |unlinked| unlinked == 1.0).await;
             let (code, line) = get(port, "/readyz").await;
             assert!(code == "503" && line.contains("/store was deleted or replaced"), "{line}");
+            assert!(line.contains("save a backup now, then restart it"), "{line}");
             let remarks = cluster.status(id).await.and_then(|status| status.waits_for);
             assert!(remarks.is_some_and(|line| line.contains("loses its data when it stops")));
         }
@@ -31,5 +32,17 @@ fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_r
             }
         }
         assert_eq!(token(&holder.repeat(crate::cluster::acquire("a")).await), held);
+    });
+}
+
+#[test]
+fn a_single_member_whose_directory_is_deleted_advises_a_restore() {
+    run(async {
+        let (cluster, ports) = started(1).await;
+        wait_for(ports[0], "plumeria_ready", |ready| ready == 1.0).await;
+        while std::fs::remove_dir_all(cluster.data_dir(1)).is_err() {}
+        wait_for(ports[0], "plumeria_store_unlinked", |unlinked| unlinked == 1.0).await;
+        let (_, line) = get(ports[0], "/readyz").await;
+        assert!(line.contains("save a backup now, and restore the cluster"), "{line}");
     });
 }
