@@ -22,7 +22,10 @@ fi
 install -d -m 755 $to $to/tls
 install -m 644 -t $to/tls tls/*.crt
 install -g plumeria -m 640 -t $to/tls tls/*.key
-for file in lockctl.toml plumeria.toml; do
-    if [ -e $to/$file ]; then echo "$to/$file exists and is kept"; else install -m 644 -t $to $file; fi
-done
+install_once() {
+    if [ -e "$2" ]; then echo "$2 exists and is kept"; else install -m 644 "$1" "$2"; fi
+}
+# Under its own name, it would be the default of all clients on this host.
+install_once lockctl.toml $to/backup.toml
+install_once plumeria.toml $to/plumeria.toml
 systemctl enable --now plumeria.service plumeria-backup.timer
