@@ -51,6 +51,12 @@ fn each_folder_is_valid_and_private_and_a_later_member_never_creates_a_cluster()
     assert!(check(&dir.join("member-4")).contains("bootstrap   forbidden"));
     assert!(dir.join("shop/lockctl.toml").exists() && !dir.join("bootstrap-code").exists());
 
+    fs::remove_dir_all(dir.join("member-1")).expect("removed for a renewal");
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name plumeria"));
+    assert!(!is_ok && text.contains("is for the cluster 'orders'") && !dir.join("member-1").exists(), "{text}");
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
+    assert!(is_ok && check(&dir.join("member-1")).contains("member 1 of the cluster orders"), "{text}");
+
     fs::rename(dir.join("ca"), parent.path().join("safe")).expect("moved");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
     assert!(!is_ok && text.contains("has no CA; put back") && !dir.join("bootstrap-code").exists(), "{text}");

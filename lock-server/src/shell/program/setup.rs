@@ -22,6 +22,8 @@ use crate::shell::program::PROGRAM;
 
 /// Folder of the CA. No client can have this name.
 const AUTHORITY_DIR: &str = "ca";
+/// File in that folder with the name of the cluster. All other folders are deleted for a renewal.
+const NAME_FILE: &str = "cluster-name";
 const CODE_FILE: &str = "bootstrap-code";
 /// Distance between a member's port and the port of its metrics.
 const METRICS_PORT_OFFSET: u16 = 10;
@@ -38,9 +40,9 @@ pub(crate) struct SetupFlags {
     /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client.
     #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = "operator")]
     clients: Vec<String>,
-    /// Name of the cluster.
-    #[arg(long, default_value = PROGRAM.cluster)]
-    name: String,
+    /// Name of the cluster, by default plumeria. Later calls for the directory keep the first name.
+    #[arg(long)]
+    name: Option<String>,
     /// Days for which the certificates are valid. A new CA is valid for ten years.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
@@ -58,10 +60,11 @@ pub(crate) fn setup(flags: &SetupFlags) -> ExitCode {
 
 impl SetupFlags {
     fn write_all(&self) -> Result<String, String> {
-        self.check_members()?;
         let (authority_dir, code_file) = (self.dir.join(AUTHORITY_DIR), self.dir.join(CODE_FILE));
         let found = Authority::read(&authority_dir)?;
         let is_new = found.is_none();
+        let name = self.cluster_name(&authority_dir.join(NAME_FILE), is_new)?;
+        self.check_members(&name)?;
         if is_new && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
             return Err(format!(
@@ -74,20 +77,24 @@ impl SetupFlags {
         let mut folders = Vec::new();
         if is_new {
             let issued = authority.issued().clone();
-            let content = vec![("ca.crt".into(), issued.certificate, 0o644), ("ca.key".into(), issued.key, 0o600)];
+            let content = vec![
+                ("ca.crt".into(), issued.certificate, 0o644),
+                ("ca.key".into(), issued.key, 0o600),
+                (NAME_FILE.into(), format!("{name}\n"), 0o644),
+            ];
             folders.push((authority_dir, "the CA; keep it away from all hosts".into(), content));
         }
         for (id, endpoint, _) in &self.cluster.0 {
-            let holder = Holder::Member(id.0, self.name.clone());
-            let mut content = self.client_files(&authority, &holder)?;
-            content.push(("plumeria.toml".into(), self.member_config(*id, endpoint, code)?, 0o644));
+            let holder = Holder::Member(id.0, name.clone());
+            let mut content = self.client_files(&name, &authority, &holder)?;
+            content.push(("plumeria.toml".into(), self.member_config(&name, *id, endpoint, code)?, 0o644));
             content.push(("install".into(), include_str!("install.sh").into(), 0o755));
             let what = format!("copy it to {}, and run its script 'install' there as root", split(endpoint)?.0);
             folders.push((self.dir.join(holder.file_stem()), what, content));
         }
         for holder in self.clients.iter().cloned().map(Holder::Client) {
             let what = "for a client; set LOCK_CONFIG to its lockctl.toml".into();
-            folders.push((self.dir.join(holder.file_stem()), what, self.client_files(&authority, &holder)?));
+            folders.push((self.dir.join(holder.file_stem()), what, self.client_files(&name, &authority, &holder)?));
         }
 
         if let Some(code) = code.filter(|_| is_new) {
@@ -108,29 +115,45 @@ impl SetupFlags {
         Ok(lines)
     }
 
+    /// Members refuse certificates for another name, so only the first run chooses it.
+    fn cluster_name(&self, file: &Path, is_new: bool) -> Result<String, String> {
+        if is_new {
+            return Ok(self.name.as_deref().unwrap_or(PROGRAM.cluster).to_owned());
+        }
+        let text = fs::read_to_string(file)
+            .map_err(|error| format!("{}: {error}; this file must contain the cluster's name", file.display()))?;
+        let first = text.trim();
+        match self.name.as_deref().filter(|name| *name != first) {
+            None => Ok(first.to_owned()),
+            Some(name) => Err(format!(
+                "{} is for the cluster '{first}', not '{name}'; leave out --name, or name a new directory",
+                self.dir.display()
+            )),
+        }
+    }
+
     /// Refuses what would keep a member from starting.
-    fn check_members(&self) -> Result<(), String> {
+    fn check_members(&self, name: &str) -> Result<(), String> {
         let is_label = |label: &str| {
             (1..=63).contains(&label.len())
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
                 && label.trim_matches('-') == label
         };
         // The last label of a DNS name is no number.
-        if !self.name.split('.').all(is_label) || self.name.rsplit('.').take(1).any(|last| last.parse::<u64>().is_ok())
-        {
-            return Err(wire::TlsError::Cluster(self.name.clone()).to_string());
+        if !name.split('.').all(is_label) || name.rsplit('.').take(1).any(|last| last.parse::<u64>().is_ok()) {
+            return Err(wire::TlsError::Cluster(name.to_owned()).to_string());
         }
         if self.clients.iter().any(|client| client == CODE_FILE) {
             return Err(format!("the name '{CODE_FILE}' is reserved; give the client another one"));
         }
         self.cluster.0.iter().try_for_each(|(id, ..)| {
-            let settings = NodeSettings::new(*id, &self.name, self.cluster.0.clone(), &self.dir);
+            let settings = NodeSettings::new(*id, name, self.cluster.0.clone(), &self.dir);
             settings.check().map_err(|error| error.to_string())
         })
     }
 
     /// The files with which `lockctl` reaches the cluster. A member's host uses them for its backups.
-    fn client_files(&self, authority: &Authority, holder: &Holder) -> Result<Vec<File>, String> {
+    fn client_files(&self, name: &str, authority: &Authority, holder: &Holder) -> Result<Vec<File>, String> {
         let (issued, stem) = (authority.issue_verified(holder, self.days)?, holder.file_stem());
         let endpoints: Vec<_> = self.cluster.0.iter().map(|(_, endpoint, _)| endpoint.to_string()).collect();
         let config = format!(
@@ -139,10 +162,9 @@ endpoints = "{}"
 tls-cert = "tls/{stem}.crt"
 tls-key = "tls/{stem}.key"
 tls-ca = "tls/ca.crt"
-tls-cluster = "{}"
+tls-cluster = "{name}"
 "#,
-            endpoints.join(","),
-            self.name
+            endpoints.join(",")
         );
         Ok(vec![
             (format!("tls/{stem}.crt"), issued.certificate, 0o644),
@@ -152,8 +174,14 @@ tls-cluster = "{}"
         ])
     }
 
-    fn member_config(&self, id: MemberId, endpoint: &Endpoint, code: Option<BootstrapCode>) -> Result<String, String> {
-        let (SetupFlags { cluster, name, .. }, (host, metrics_port)) = (self, split(endpoint)?);
+    fn member_config(
+        &self,
+        name: &str,
+        id: MemberId,
+        endpoint: &Endpoint,
+        code: Option<BootstrapCode>,
+    ) -> Result<String, String> {
+        let (cluster, (host, metrics_port)) = (&self.cluster, split(endpoint)?);
         let bootstrap = code.map_or("no-bootstrap = true".into(), |code| format!("bootstrap-code = \"{code}\""));
         Ok(format!(
             r#"# Member {id} of a Plumeria cluster. `lock-server --help` explains all settings.
