@@ -217,7 +217,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} has expired.
-          description: New connections fail. Renew it, or change the CA if the member's log names that. No restart is needed.
+          description: New connections can fail. Renew it, or change the CA if the member's log names that. No restart is needed.
 
       - alert: PlumeriaSessionsRefused
         expr: max by (job, reason) (plumeria_refuses_sessions) > 0

@@ -297,11 +297,12 @@ mod tests {
         let both = [&dir, &other].map(|dir| fs::read_to_string(dir.path().join("ca.crt")).expect("read")).concat();
         let check = |dir: &Path| {
             fs::write(dir.join("ca.crt"), &both).expect("written");
-            crate::expiry::check(&Tls::member(files(dir, "member-1"), 1).expect("it starts"))
+            let tls = Tls::member(files(dir, "member-1"), 1).expect("it starts");
+            assert_eq!(crate::expiry::check(&tls), Ok(()), "the member is ready");
+            tls.ends_with_authority().then(|| humantime::format_rfc3339_seconds(*tls.validity().end()).to_string())
         };
-        assert_eq!(check(dir.path()), Ok(()));
-        let line = check(other.path()).expect_err("expired");
-        assert!(line.starts_with("the CA of this member expired at 2001-01-01T00:00:00Z"), "{line}");
+        assert_eq!(check(dir.path()), None);
+        assert_eq!(check(other.path()).as_deref(), Some("2001-01-01T00:00:00Z"));
     }
 
     #[test]

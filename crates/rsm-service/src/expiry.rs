@@ -21,13 +21,13 @@ const WARNING_INTERVAL: Duration = DAY;
 /// Time between two looks at the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks that others accept the certificate.
+/// Checks that other members accept the certificate. They ignore the end of the root CA.
 ///
 /// # Errors
 /// One line says that it has expired.
 pub(crate) fn check(tls: &Tls) -> Result<(), String> {
-    let end = *tls.validity().end();
-    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, tls.ends_with_authority())) }
+    let end = tls.own_end();
+    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, false)) }
 }
 
 /// Logs a warning each day while the certificate is near its end or has expired.
@@ -77,6 +77,8 @@ mod tests {
             assert_eq!(on(last_quiet), None);
             assert!(on(last_quiet + 1).expect("a warning").contains("expires at"));
             assert!(on(days + 1).expect("a warning").contains("expired at"));
+            let line = warning(&(day(0)..=day(days)), true, day(days + 1)).expect("a warning");
+            assert!(line.starts_with("the CA of this member expired at"), "{line}");
         }
     }
 }

@@ -64,12 +64,11 @@ impl TlsFiles {
         let client = client.map_err(unfit)?.with_root_certificates(roots);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
-        let ends_with_authority = authority_end.is_some();
         Ok(Sides {
             server: Arc::new(server),
             client: Arc::new(client),
             validity,
-            ends_with_authority,
+            own_end: *own.end(),
             authorities_fingerprint,
         })
     }

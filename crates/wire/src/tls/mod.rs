@@ -104,7 +104,7 @@ pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
-    ends_with_authority: bool,
+    own_end: SystemTime,
     authorities_fingerprint: u32,
 }
 
@@ -214,7 +214,14 @@ impl Tls {
     /// Returns whether the authority's certificate ends first, so that a renewal needs another authority.
     #[doc(hidden)]
     pub fn ends_with_authority(&self) -> bool {
-        self.last_reading().sides.ends_with_authority
+        let sides = self.last_reading().sides.clone();
+        *sides.validity.end() < sides.own_end
+    }
+
+    /// Returns the end of the certificate in use and its intermediate certificates, whatever the authority's end.
+    #[doc(hidden)]
+    pub fn own_end(&self) -> SystemTime {
+        self.last_reading().sides.own_end
     }
 
     /// Returns the name that the certificate of this member contains.
