@@ -27,7 +27,8 @@ const FILE_MAX_BYTES: u64 = 1024;
 pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> {
     let (begun, file) = (Instant::now(), &options.file);
     let code = read_code(file)?;
-    let mut has_seen_no_cluster = false;
+    let (mut has_seen_no_cluster, mut has_given_consent) = (false, false);
+    let repeat = format!("repeat this command, because it must delete {} once the cluster exists", file.display());
     loop {
         let cluster = gather(common).await;
         let (exists, silent) = (cluster.status.view.is_some(), cluster.silent_addresses());
@@ -35,11 +36,16 @@ pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> 
         match &code {
             // Only a member with the same code proves that this is the cluster of the file.
             Some(code) if exists || silent.is_empty() => {
-                if show_code(code, &cluster, common).await? && exists {
+                let is_accepted = show_code(code, &cluster, common).await?;
+                if is_accepted && exists {
                     fs::remove_file(file).map_err(|error| {
                         Failure::system(format!("the cluster exists, so delete {}: {error}", file.display()))
                     })?;
                     break;
+                }
+                if is_accepted && !has_given_consent {
+                    has_given_consent = true;
+                    say(&format!("creating the cluster; after an interruption, {repeat}"));
                 }
             }
             None if exists => break,
@@ -53,10 +59,18 @@ pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> 
             _ => {}
         }
         let missing = [by_reason(&silent), cluster.verdict().lines].concat();
-        check_time(&cluster, &missing, begun, options.timeout, common).await?;
+        check_time(&cluster, &missing, begun, options.timeout, common).await.map_err(|failure| match code {
+            Some(_) => Failure::new(failure.exit, format!("{}; {repeat}", failure.line)),
+            None => failure,
+        })?;
         tokio::time::sleep(PAUSE).await;
     }
-    if !has_seen_no_cluster {
+    if code.is_none() {
+        say(&format!(
+            "the cluster exists already, and {} was not found; if the file is elsewhere, repeat this command with its path",
+            file.display()
+        ));
+    } else if !has_seen_no_cluster {
         say("the cluster exists already");
     }
     in_sync::wait(&Wait { id: None, timeout: options.timeout }, common).await

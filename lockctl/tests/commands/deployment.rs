@@ -78,7 +78,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.expect("members wait --timeout 1s", 69, "the cluster has no view yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     assert!(!deployment.path("bootstrap-code").exists());
-    deployment.expect("init bootstrap-code", 0, "the cluster exists already");
+    deployment.expect("init bootstrap-code", 0, "the cluster exists already, and bootstrap-code was not found");
     assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
     deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
 
@@ -100,6 +100,7 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     let mut deployment = Deployment::new();
     (1..=2).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
+    deployment.expect("init bootstrap-code --timeout 1s", 69, "repeat this command");
     deployment.start(3);
     fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
     deployment.expect("init other", 2, "another bootstrap-code");
@@ -120,7 +121,7 @@ fn the_consent_from_a_failed_init_expires() {
         deployment.expect(&format!("init bootstrap-code --timeout 2s --endpoints {some}"), 69, "no view yet");
         deployment.wait_until_all_ask_for_init();
     }
-    deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
+    deployment.expect("init bootstrap-code", 0, "after an interruption, repeat this command");
 }
 
 #[test]
