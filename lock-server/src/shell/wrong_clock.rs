@@ -63,8 +63,12 @@ mod tests {
 
     #[test]
     fn a_short_difference_causes_no_hand_over_and_a_lasting_one_ever_fewer() {
-        assert_eq!(attempts(|check| check % CHECKS_MIN != 0), [0; 0]);
+        assert_eq!(attempts(|check| !check.is_multiple_of(CHECKS_MIN)), [0; 0]);
         assert_eq!(attempts(|_| true), [5, 65, 185, 425, 905]);
-        assert_eq!(attempts(|check| check % 10 != 0), [5, 65, 185, 425, 905], "a right clock resets no pause");
+        assert_eq!(
+            attempts(|check| !check.is_multiple_of(10)),
+            [5, 65, 185, 425, 905],
+            "a right clock resets no pause"
+        );
     }
 }

@@ -116,23 +116,26 @@ fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
 fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over_once() {
     run(async {
         let hosts = Hosts::start().await;
-        let wrong = hosts.cluster.primary().await;
-        hosts.set_clock(wrong, -600);
-        hosts.reports(&format!("the clock of member {wrong} is 600 s behind")).await;
-        // A refusal for the time is `Invalid`. Others come from the hand-over.
-        for attempt in 0.. {
-            match begin_job(&hosts.cluster, &format!("job-{attempt}")).await {
-                Ok(Marked::Yours) => break,
-                other => {
-                    assert!(matches!(other, Err(ref refusal) if !matches!(refusal, Refusal::Invalid(_))), "{other:?}")
-                }
+        let mut stepped = Vec::new();
+        // The job must begin on the member with the wrong clock. If the hand-over comes first, its successor is next.
+        let wrong = loop {
+            let wrong = hosts.cluster.primary().await;
+            stepped.push(wrong);
+            hosts.set_clock(wrong, -600);
+            hosts.reports(&format!("the clock of member {wrong} is 600 s behind")).await;
+            let begun = begin_job(&hosts.cluster, &format!("job-{}", stepped.len())).await;
+            // A refusal for the time is `Invalid`. Others come from the hand-over.
+            assert!(!matches!(begun, Err(Refusal::Invalid(_))), "{begun:?}");
+            if begun == Ok(Marked::Yours) && hosts.cluster.primary().await == wrong {
+                break wrong;
             }
-        }
+            hosts.set_clock(wrong, 0);
+        };
         hosts.reports(&format!("the clock of member {wrong} is 600 s behind the primary's")).await;
         let port = hosts.ports[hosts.cluster.primary().await - 1];
         let metric = format!("plumeria_clock_difference_seconds{{member=\"{wrong}\"}}");
         wait_for(port, &metric, |seconds| (-600.0..-590.0).contains(&seconds)).await;
-        for id in (1..=3).filter(|id| *id != wrong) {
+        for id in (1..=3).filter(|id| !stepped.contains(id)) {
             assert!(!hosts.cluster.logged(id).contains("handing over, because"));
         }
     });
