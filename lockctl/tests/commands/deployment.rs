@@ -78,7 +78,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.expect("members wait --timeout 1s", 69, "the cluster has no view yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     assert!(!deployment.path("bootstrap-code").exists());
-    deployment.expect("init bootstrap-code", 0, "the cluster exists already");
+    deployment.expect("init bootstrap-code", 0, "the cluster exists already, and bootstrap-code was not found");
     assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
     deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
 
@@ -100,6 +100,7 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     let mut deployment = Deployment::new();
     (1..=2).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
+    deployment.expect("init bootstrap-code --timeout 1s", 69, "repeat this command");
     deployment.start(3);
     fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
     deployment.expect("init other", 2, "another bootstrap-code");
@@ -120,12 +121,13 @@ fn the_consent_from_a_failed_init_expires() {
         deployment.expect(&format!("init bootstrap-code --timeout 2s --endpoints {some}"), 69, "no view yet");
         deployment.wait_until_all_ask_for_init();
     }
-    deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
+    deployment.expect("init bootstrap-code", 0, "after an interruption, repeat this command");
 }
 
 #[test]
 fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
-    let mut old = Deployment::new();
+    let (mut old, new) = (Deployment::new(), Server::start_members(1));
+    new.text(&["run", "c/early", "--", "true"]);
     let set_rules = |old: &Deployment, id, prefix| {
         let rule = |rest| format!("[[rule]]\nclient = 'operator'\n{rest}\n");
         let text = rule("may = ['list', 'members', 'promote']".into())
@@ -157,6 +159,12 @@ fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
     drop(holder.0.stdin.take());
     until("the holder has stopped", || !old.lockctl("locks a/").1.contains("a/held"));
     old.expect("marks a/", 0, "a/report");
+
+    let token = |text: &str| text.split_whitespace().next().and_then(|word| word.parse::<u64>().ok()).expect(text);
+    let last = token(&old.lockctl("run b/probe -- printenv LOCK_TOKEN").1);
+    until("the new cluster has a greater token", || {
+        token(&new.text(&["run", "c/probe", "--", "printenv", "LOCK_TOKEN"])) > last
+    });
 }
 
 #[test]
