@@ -203,6 +203,22 @@ fn a_damaged_directory_gives_the_state_before_the_damage_and_an_empty_one_is_ref
 }
 
 #[test]
+fn a_witness_adds_the_entries_that_a_lagging_replica_has_missed() {
+    run(async {
+        let mut cluster = Cluster::stopped(3);
+        cluster.witnesses.extend([3]);
+        (1..=3).for_each(|id| cluster.spawn(id));
+        job(&cluster, "a").await;
+        catch_up(&cluster, 2).await;
+        cluster.kill(2);
+        job(&cluster, "b").await;
+        [1, 3].into_iter().for_each(|id| cluster.kill(id));
+        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect("restored"), &["restored: 1;"]);
+        assert_says(&restore_elsewhere(&[&old(&cluster, 2), &old(&cluster, 3)]).expect("restored"), &["restored: 2;"]);
+    });
+}
+
+#[test]
 fn each_durability_mode_gives_what_it_has_kept() {
     run(async {
         for (mode, expected) in [("full-ss", "restored: 1;"), ("ring", "restored: 1;"), ("epoch-ss", "in memory")] {
