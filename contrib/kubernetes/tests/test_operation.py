@@ -180,17 +180,17 @@ class Operation(Case):
         self.wait_until("a scheduled backup replaces the first", lambda: first not in backups())
         before = self.token()
 
-        remove, restore, finish = samples("Restore without a survivor")
+        uninstall = samples("Restore")[0].splitlines()[:2]
+        delete_claims, restore = samples("Restore without a survivor")[0].split("\n", 1)
         again = f"{UPGRADE} --set noBootstrap=true,restore.enabled=true,restore.file=a"
         self.assertIn("would replace the installed cluster", self.sh(again, succeeds=False))
-        *uninstall, delete_claims = remove.splitlines()
         self.sh("\n".join(uninstall))
         self.assertIn("data-plumeria-1 exists", self.sh(restore, succeeds=False))
         self.sh(delete_claims)
         # The file of the sample does not exist.
         notes, file = self.sh(restore), f"plumeria/{backups()[-1]}"
-        printed = notes.replace(" --namespace default", "").replace("CHART", "contrib/kubernetes/plumeria")
-        self.assertIn(finish, printed.replace("\n  ", "\n"))
+        printed = notes.split("THE RESTORE IS NOT COMPLETE")[1].replace("CHART", "contrib/kubernetes/plumeria")
+        finish = "\n".join(re.findall(r"^  ((?:kubectl|helm) .*)", printed, re.MULTILINE))
         self.wait_until("the log names the backups", lambda: file in self.sh("kubectl logs plumeria-1 -c restore"))
         self.assertIn("has not finished", self.sh(f"{UPGRADE} --set restore.enabled=false", succeeds=False))
         self.sh(f"{UPGRADE} --set restore.file={file},restore.maxLease=1s")
