@@ -7,6 +7,7 @@ pub(crate) mod open_port;
 pub(crate) mod restore;
 mod restore_sources;
 mod restore_tokens;
+pub(crate) mod setup;
 pub(crate) mod web_page;
 
 use rsm_service::Program;

@@ -3,6 +3,7 @@
 pub(crate) mod durability;
 pub(crate) mod epoch_store;
 pub(crate) mod evidence;
+mod files;
 pub(crate) mod format;
 pub(crate) mod log_writer;
 pub(crate) mod mirror_copy;
