@@ -38,12 +38,17 @@ async fn job(cluster: &Cluster, job: &str) -> (FencingToken, bool) {
     (token, marked == Marked::Yours)
 }
 
-/// Waits until a member has all entries that the primary has now.
+/// Waits until a member has all entries that the primary has now. Only a clean stop puts them on its disk for sure.
 async fn catch_up(cluster: &Cluster, id: usize) {
     let last_op = cluster.status(cluster.primary().await).await.expect("it answers").last_op;
     while cluster.status(id).await.is_none_or(|status| status.commit_op < last_op) {
         tokio::time::sleep(POLL).await;
     }
+}
+
+fn stop_with_survivor(cluster: &mut Cluster, survivor: usize) {
+    (1..=3).filter(|id| *id != survivor).for_each(|id| cluster.kill(id));
+    cluster.terminate(survivor);
 }
 
 async fn backup(cluster: &Cluster, id: usize) -> (BackupHeader, String) {
@@ -85,6 +90,10 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     entries.filter_map(|entry| Some((entry.file_name().into(), fs::read(entry.path()).ok()?))).collect()
 }
 
+fn remove_files(dir: &Path) {
+    files(dir).keys().for_each(|name| fs::remove_file(dir.join(name)).expect("removed"));
+}
+
 #[track_caller]
 fn assert_says(text: &str, expected: &[&str]) {
     assert!(expected.iter().all(|part| text.contains(part)), "wanted: {expected:?}\n{text}");
@@ -99,7 +108,7 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         try_job(&cluster, "monthly").await;
         catch_up(&cluster, 2).await;
         assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect_err("it runs"), &["is in use by process"]);
-        (1..=3).for_each(|id| cluster.kill(id));
+        stop_with_survivor(&mut cluster, 2);
         let before = files(&cluster.data_dir(2));
         let from = format!("restored from {}\n", cluster.data_dir(2).display());
         for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
@@ -124,7 +133,8 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         while cluster.status(1).await.is_none_or(|status| status.view.is_none()) {
             tokio::time::sleep(POLL).await;
         }
-        (1..=2).for_each(|id| cluster.kill(id));
+        cluster.kill(1);
+        cluster.terminate(2);
         assert_says(&restore(&cluster, 1, &[&old(&cluster, 1)]).expect_err("the wrong host"), &["has no state"]);
         assert_says(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
         fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
@@ -195,7 +205,10 @@ fn a_damaged_directory_gives_the_state_before_the_damage_and_an_empty_one_is_ref
         cluster.terminate(1);
         assert!(damage(&cluster.data_dir(1), b"damaged-job") > 0);
         let before = files(&cluster.data_dir(1));
-        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["restored: 1;", "is damaged after"]);
+        assert_says(
+            &restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"),
+            &["restored: 1;", "is damaged after", "may lack marks"],
+        );
         assert!(files(&cluster.data_dir(1)) == before, "the source has changed");
         let empty = format!("--old-data-dir={}", cluster.disk(1).display());
         assert_says(&restore_elsewhere(&[&empty]).expect_err("no store"), &[&cluster.disk(1).display().to_string()]);
@@ -210,7 +223,7 @@ fn a_witness_adds_the_entries_that_a_lagging_replica_has_missed() {
         (1..=3).for_each(|id| cluster.spawn(id));
         job(&cluster, "a").await;
         catch_up(&cluster, 2).await;
-        cluster.kill(2);
+        cluster.terminate(2);
         job(&cluster, "b").await;
         [1, 3].into_iter().for_each(|id| cluster.kill(id));
         assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect("restored"), &["restored: 1;"]);
@@ -231,7 +244,7 @@ fn each_durability_mode_gives_what_it_has_kept() {
             }
             job(&cluster, "a").await;
             let survivor = cluster.primary().await;
-            (1..=3).for_each(|id| cluster.kill(id));
+            stop_with_survivor(&mut cluster, survivor);
             let text = restore_elsewhere(&[&old(&cluster, survivor), &memory_dir(survivor)]).expect("restored");
             assert_says(&text, &[expected]);
         }
@@ -251,10 +264,58 @@ fn counter_tokens_jump_with_a_warning_or_stay_small_above_a_floor() {
             assert_says(&restore_elsewhere(&[flag]).expect("restored"), &["tokens jump from"]);
         }
         assert_says(&restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"), &["--token-floor"]);
-        restore(&cluster, 1, &[&source, "--small-tokens", "--token-floor=5000"]).expect("restored");
+        let text = restore(&cluster, 1, &[&source]).expect("restored");
+        let aside = text.lines().find_map(|line| line.split_once("then add --old-data-dir ")).expect("the steps").1;
+        remove_files(&cluster.data_dir(1));
+        restore(&cluster, 1, &[&source, "--old-data-dir", aside, "--small-tokens", "--token-floor=5000"])
+            .expect("restored");
         cluster.spawn(1);
         let (token, runs) = job(&cluster, "a").await;
         assert!((5001..1_000_000).contains(&token.0) && !runs, "{token}");
+    });
+}
+
+#[test]
+fn the_configured_backup_file_is_a_source_for_its_own_cluster() {
+    run(async {
+        let (mut cluster, mut other) = (Cluster::start(3).await, Cluster::start(1).await);
+        job(&cluster, "a").await;
+        catch_up(&cluster, 2).await;
+        cluster.terminate(2);
+        job(&cluster, "b").await;
+        let flag = format!("--backup-file={}", backup(&cluster, cluster.primary().await).await.1);
+        let text = restore_elsewhere(&[&old(&cluster, 2), &flag]).expect("restored");
+        assert_says(&text, &["restored from the backup-file", "restored: 2;"]);
+        job(&other, "c").await;
+        other.terminate(1);
+        assert_says(&restore_elsewhere(&[&old(&other, 1), &flag]).expect("restored"), &["is left out", "restored: 1;"]);
+    });
+}
+
+#[test]
+fn an_interrupted_restore_continues_with_the_files_that_it_has_put_aside() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        job(&cluster, "a").await;
+        cluster.terminate(1);
+        let source = old(&cluster, 1);
+        restore(&cluster, 1, &[&source]).expect("restored");
+        remove_files(&cluster.data_dir(1));
+        assert_says(&restore(&cluster, 1, &[&source]).expect_err("it had ended"), &["has no store", "before-restore-"]);
+        fs::create_dir(cluster.data_dir(1).join("restoring")).expect("created");
+        assert_says(&restore(&cluster, 1, &[&source]).expect("restored"), &["was interrupted", "restored: 1;"]);
+    });
+}
+
+#[test]
+fn a_store_that_cannot_be_opened_is_refused_with_advice_for_a_restore() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        job(&cluster, "a").await;
+        cluster.terminate(1);
+        // Each copy of the control record has the member's address.
+        while damage(&cluster.data_dir(1), cluster.endpoints[0].to_string().as_bytes()) > 0 {}
+        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect_err("no control record"), &["keep this directory"]);
     });
 }
 

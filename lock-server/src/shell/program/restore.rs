@@ -23,7 +23,7 @@
 //! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover
 //!   this data before you use the new cluster.
 
-use std::fs::{DirEntry, File};
+use std::fs::File;
 use std::io::{Read, stdin};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -57,8 +57,8 @@ pub(crate) struct RestoreFlags {
     #[arg(long, value_name = "FILE", value_parser = path())]
     config: Option<PathBuf>,
     /// Surviving data directory of the old cluster. Repeat this flag for each one. The new cluster gets
-    /// the newest state of these and the backup. If it is the member's own data directory, its files
-    /// move into a subdirectory.
+    /// the newest state of these, the backup, and the same cluster's --backup-file. If it is the member's
+    /// own data directory, its files move into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
     /// Add the other members of --cluster. They join when they start with empty data directories.
@@ -123,7 +123,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let (settings, admission) = settings::resolve(serve, added, config)?;
     let node = &settings.node;
     make_new_files_private();
-    let (mut sources, replaces_store) = read_sources(file.as_deref(), &old_data_dir, node)?;
+    let (mut sources, replaces_store) =
+        read_sources(file.as_deref(), &old_data_dir, admission.added.backup_file.as_deref(), node)?;
     let mut old = inherit(&mut sources)?;
     let tokens: Vec<_> = sources.iter().map(|source| source.token).collect();
     let is_counter = small_tokens || !admission.added.wants_clock_tokens();
@@ -131,7 +132,6 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let floor = token_floor.unwrap_or_default();
     let choice = TokenChoice { floor, is_small: small_tokens, is_counter: is_counter || was_counter };
     let (op, jump) = last_op_before(&tokens, choice, now_us())?;
-    old.warnings.extend(jump);
     let at = old.newest.map_or("an empty state", |index| &sources[index].name);
     let longest_lease = max_lease.max(old.longest_lease);
     let mut machine = old.machine.into_restored(op, longest_lease).map_err(|problem| format!("{at}: {problem}"))?;
@@ -141,7 +141,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let options = RestoreOptions { replaces_store, adds_members: add_members };
     let (cluster, aside) =
         rsm::make_restored_store_with(node, op, &machine.snapshot(), options).map_err(|error| error.to_string())?;
-    old.warnings.iter().for_each(|warning| rsm_service::say(&format!("warning: {warning}")));
+    old.warnings.extend(jump.map(|jump| format!("{jump}; {}", steps_to_repeat(&node.data_dir, aside.as_deref()))));
+    old.warnings.iter().map(String::as_str).for_each(warn);
     let aside = aside.map(|dir| format!("the old files are now in {}\n", dir.display())).unwrap_or_default();
     let wait = humantime::format_duration(machine.waits_after_restore().unwrap_or_default());
     let others = node.members.iter().filter(|(member, ..)| *member != node.member && !add_members);
@@ -166,25 +167,76 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     ))
 }
 
+fn warn(line: &str) {
+    rsm_service::say(&format!("warning: {line}"));
+}
+
+/// The new store must not be a source of the next attempt, because it has the new tokens.
+fn steps_to_repeat(dir: &Path, aside: Option<&Path>) -> String {
+    let first = format!("for that, do not start the member, and remove the files in {}", dir.display());
+    match aside {
+        Some(aside) => format!("{first}, but keep its subdirectories; then add --old-data-dir {}", aside.display()),
+        None => format!("{first}, but keep its subdirectories"),
+    }
+}
+
 /// Also returns whether the member's own data directory is one of the sources.
-fn read_sources(file: Option<&Path>, dirs: &[PathBuf], node: &NodeSettings) -> Result<(Vec<Source>, bool), String> {
+fn read_sources(
+    file: Option<&Path>,
+    dirs: &[PathBuf],
+    timer_file: Option<&Path>,
+    node: &NodeSettings,
+) -> Result<(Vec<Source>, bool), String> {
     let mut sources = Vec::new();
     if let Some(file) = file {
         let name = if file.as_os_str() == "-" { "the backup".to_owned() } else { file.display().to_string() };
         sources.push(Source::backup(name, &read(file)?)?);
     }
     let id_of = |dir: &Path| dir.metadata().ok().map(|found| (found.dev(), found.ino()));
-    let is_lost_and_found = |entry: DirEntry| entry.file_name() == "lost+found";
     let mut own = None;
     for dir in dirs {
-        if id_of(dir).is_some_and(|id| Some(id) == id_of(&node.data_dir)) {
-            // On a new disk, the backup is all there is.
-            if file.is_some() && dir.read_dir().is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_lost_and_found))) {
-                continue;
+        let source = Source::directory(dir, &node.memory_dir)?;
+        let is_own = id_of(dir).is_some_and(|id| Some(id) == id_of(&node.data_dir));
+        if is_own
+            && !source.as_ref().is_some_and(Source::has_state)
+            && let Some((aside, was_interrupted)) = rsm::store_before_restore(dir)
+            && !dirs.iter().any(|named| id_of(named) == id_of(&aside))
+        {
+            let at = aside.display();
+            if was_interrupted {
+                warn(&format!("an earlier restore was interrupted, so {at} is a source"));
+                sources.extend(Source::directory(&aside, &node.memory_dir)?);
+            } else {
+                warn(&format!(
+                    "the state from before an earlier restore is left out; to use it, add --old-data-dir {at}"
+                ));
             }
-            own = Some(sources.len());
         }
-        sources.push(Source::directory(dir, &node.memory_dir)?);
+        match source {
+            Some(source) => {
+                own = own.or(is_own.then_some(sources.len()));
+                sources.push(source);
+            }
+            // On a new disk, the other sources are all there is.
+            None if is_own && (!sources.is_empty() || dirs.iter().any(|other| id_of(other) != id_of(dir))) => {}
+            None => {
+                return Err(format!(
+                    "{} has no store: name a data directory that has survived, or a backup",
+                    dir.display()
+                ));
+            }
+        }
+    }
+    let is_named = |path: &Path| file.is_some_and(|file| id_of(file) == id_of(path));
+    if let Some(path) = timer_file.filter(|path| !matches!(path.try_exists(), Ok(false)) && !is_named(path)) {
+        let name = format!("the backup-file {}", path.display());
+        match read(path).and_then(|bytes| Source::backup(name.clone(), &bytes)) {
+            Ok(backup) if backup.fits(&sources) => sources.push(backup),
+            Ok(_) => {
+                warn(&format!("{name} is left out, because the sources are not of its cluster; to use it, name it"))
+            }
+            Err(problem) => warn(&format!("the backup-file is left out: {problem}")),
+        }
     }
     match own {
         Some(index) => sources[index].check_replacement(&sources)?,

@@ -9,7 +9,8 @@
 //!   entries of a witness count, and so do those behind damage that another source covers.
 //! - *The highest viewstamp wins*, as in a view change (S4). That history has all that an earlier view committed.
 //! - *A history that the winner contradicts keeps its marks.* They were committed if a member returned to an older
-//!   copy of its store. Other sources add no marks, because that would undo an operator's deletions.
+//!   copy of its store. A diverged member's history counts as contradicted, because a later snapshot hides that.
+//!   Other sources add no marks, because that would undo an operator's deletions.
 //! - *The first source with a state names the cluster.* Viewstamps of two clusters cannot be compared.
 //! - *Each source counts for the tokens and the wait*, because these can only grow.
 
@@ -33,6 +34,7 @@ pub(super) struct Source {
     pub(super) token: KnownToken,
     /// What it lacks, for a warning.
     problem: Option<String>,
+    is_diverged: bool,
 }
 
 /// The lock table after an entry.
@@ -66,14 +68,24 @@ impl Source {
         let at_us = Some(header.taken_us).filter(|taken_us| *taken_us > 0);
         let token = KnownToken { token: header.op.max(state.machine.applied()), at_us };
         let cluster = Some(ClusterId(header.cluster));
-        Ok(Source { name, cluster, state: Some(state), loose_entries: Vec::new(), token, problem: None })
+        Ok(Source {
+            name,
+            cluster,
+            state: Some(state),
+            loose_entries: Vec::new(),
+            token,
+            problem: None,
+            is_diverged: false,
+        })
     }
 
-    /// Reads a directory without changing it.
-    pub(super) fn directory(dir: &Path, memory_dir: &Path) -> Result<Source, String> {
+    /// Reads a directory without changing it. `None` if it has no store.
+    pub(super) fn directory(dir: &Path, memory_dir: &Path) -> Result<Option<Source>, String> {
         let name = dir.display().to_string();
         let named = |problem: String| format!("{name}: {problem}");
-        let old = rsm::read_old_store(dir, memory_dir).map_err(|error| error.to_string())?;
+        let Some(old) = rsm::read_old_store(dir, memory_dir).map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
         // A witness's snapshot is empty.
         let mut state = match old.stored.snapshot.as_ref().filter(|image| image.size_bytes() > 0) {
             Some(image) => State::of(&image.joined(), image.viewstamp).map_err(named)?,
@@ -86,13 +98,14 @@ impl Source {
             false => Machine::token_offset_in(&old.stored).map_err(named)?.max(state.machine.token_offset()),
         };
         let slot = old.stored.control.config.as_ref().and_then(|config| config.last.slot(old.stored.identity.member));
-        let unknown = "may not know the greatest token: check this host's clock, or pass --token-floor";
+        let unknown =
+            "may lack marks and the greatest token: check your jobs and this host's clock, or pass --token-floor";
         let problem = if old.lacks_memory {
             Some("has no state, because its member kept that in memory; for the mode ring, check --memory-dir".into())
         } else if old.highest_op == 0 {
             Some("has no state, because its member has never had one".into())
         } else if is_whole {
-            None
+            old.has_uncertain_end.then(|| format!("has an unreadable end after op {}, and {unknown}", state.last.op))
         } else if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
             Some(format!("belongs to a witness, which has only the end of the log and {unknown}"))
         } else {
@@ -102,7 +115,26 @@ impl Source {
         loose_entries.retain(|entry| entry.viewstamp > state.last);
         let token = KnownToken { token: old.highest_op.saturating_add(offset), at_us: None };
         let state = (state.last.op > 0).then_some(state);
-        Ok(Source { name, cluster: old.cluster, state, loose_entries, token, problem })
+        Ok(Some(Source {
+            name,
+            cluster: old.cluster,
+            state,
+            loose_entries,
+            token,
+            problem,
+            is_diverged: old.is_diverged,
+        }))
+    }
+
+    pub(super) fn has_state(&self) -> bool {
+        self.state.is_some()
+    }
+
+    /// Whether this is of the cluster that the other sources name.
+    pub(super) fn fits(&self, others: &[Source]) -> bool {
+        let first = others.iter().find(|source| source.has_state());
+        let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some()));
+        first.is_some_and(|first| first.cluster == self.cluster)
     }
 
     /// Refuses to replace this directory by a cluster that does not continue it.
@@ -198,7 +230,8 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let (newest, winner) = states.pop().unzip();
     let mut winner = winner.unwrap_or_default();
     for (index, other) in states {
-        let count = if winner.lacks(other.last) { winner.machine.adopt_marks(&other.machine) } else { 0 };
+        let is_contradicted = sources[index].is_diverged || winner.lacks(other.last);
+        let count = if is_contradicted { winner.machine.adopt_marks(&other.machine) } else { 0 };
         if count > 0 {
             let name = &sources[index].name;
             warnings.push(format!("{name} has entries that the newest state lacks; marks taken from it: {count}"));
@@ -242,7 +275,15 @@ mod tests {
         state.follow(log).expect("known ops");
         let token = KnownToken { token: log.last().map_or(0, |entry| entry.viewstamp.op), at_us: None };
         let (state, loose_entries) = if state.last.op > 0 { (Some(state), Vec::new()) } else { (None, log.to_vec()) };
-        Source { name: "dir".into(), cluster: Some(ClusterId(cluster)), state, loose_entries, token, problem: None }
+        Source {
+            name: "dir".into(),
+            cluster: Some(ClusterId(cluster)),
+            state,
+            loose_entries,
+            token,
+            problem: None,
+            is_diverged: false,
+        }
     }
 
     /// The index of the newest source, the marked jobs, and the longest lease in ms.
@@ -269,6 +310,16 @@ mod tests {
         let state = snapshot.state.take().expect("a state");
         snapshot.state = State::of(&state.machine.snapshot(), state.last).ok();
         assert_eq!(outcome(vec![source(7, &older), snapshot]), (Some(1), "b".into(), 1000));
+    }
+
+    #[test]
+    fn a_diverged_member_keeps_its_marks_although_a_later_snapshot_hides_the_contradiction() {
+        let common = with_job(&[], 1, "a", 1000);
+        let mut later = source(7, &with_job(&with_job(&common, 2, "c", 1000), 2, "d", 1000));
+        let state = later.state.take().expect("a state");
+        later.state = State::of(&state.machine.snapshot(), state.last).ok();
+        let diverged = Source { is_diverged: true, ..source(7, &with_job(&common, 1, "b", 1000)) };
+        assert_eq!(outcome(vec![diverged, later]), (Some(1), "abcd".into(), 1000));
     }
 
     #[test]

@@ -79,7 +79,7 @@ pub(super) fn last_op_before(
     } else if !is_small && is_counter && known.max(floor) < op / 10 {
         Some(format!(
             "fencing tokens jump from {known} to {op}, because the greatest old token is unknown; if your stores need \
-             small tokens, restore again from the same sources with --small-tokens and --token-floor"
+             small tokens, restore again with --small-tokens and --token-floor"
         ))
     } else {
         None

@@ -5,6 +5,7 @@ use std::path::Path;
 use nvm_log::{Outcome, Store, StoreContents};
 
 use crate::shell::node::StartError;
+use crate::shell::storage::evidence;
 use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{decode, identity_of};
 use crate::{ClusterId, Control, Identity, MemberId, StoredState};
@@ -22,14 +23,32 @@ pub struct OldStore {
     pub highest_op: u64,
     /// Whether log and snapshot were in memory that is not available.
     pub lacks_memory: bool,
+    /// Whether an incomplete end of the log was dropped that may have been durable.
+    pub has_uncertain_end: bool,
+    /// Whether the member has stopped because the cluster lacks its committed entries.
+    pub is_diverged: bool,
 }
 
-/// Reads a member's data directory. In the mode `ring`, the log comes from `memory_dir`.
+/// Reads a member's data directory. In the mode `ring`, the log comes from `memory_dir`. `None` if there is no store.
 ///
 /// # Errors
-/// There is no store, it is in use, or it cannot be read.
+/// The store is in use, or it cannot be read.
 #[doc(hidden)]
-pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
+pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<Option<OldStore>, StartError> {
+    // The messages of these errors have advice for a member that starts.
+    let damage = match read(dir, memory_dir) {
+        Err(StartError::Store { error: nvm_log::Error::NotFound { .. }, .. }) => return Ok(None),
+        Err(StartError::Store { error: nvm_log::Error::Damaged { part, detail }, .. }) => {
+            format!("the {part} is damaged ({detail})")
+        }
+        Err(StartError::Format { error: FormatError::Malformed { what }, .. }) => format!("the {what} is malformed"),
+        other => return other.map(Some),
+    };
+    let problem = format!("{damage}; keep this directory, and restore from other directories or from a backup");
+    Err(StartError::Content { dir: dir.to_owned(), problem })
+}
+
+fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
     let in_format = |error| StartError::Format { dir: dir.to_owned(), error };
     let mut contents = contents_of(dir)?;
     let blob = contents.control.take();
@@ -54,8 +73,16 @@ pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartEr
         Some((_, control)) => control.map_err(in_format)?,
     };
     let (cluster, highest_op) = (control.config.as_ref().map(|config| config.last.cluster), highest_op_in(&contents));
+    let has_uncertain_end = matches!(contents.outcome, Outcome::Uncertain { .. });
     let stored = StoredState { control, ..decode(contents).map_err(in_format)? };
-    Ok(OldStore { stored, cluster, highest_op, lacks_memory })
+    Ok(OldStore {
+        stored,
+        cluster,
+        highest_op,
+        lacks_memory,
+        has_uncertain_end,
+        is_diverged: evidence::check(dir).is_err(),
+    })
 }
 
 /// The highest op that a store mentions, damaged ones included. 0 if there is none. The store must

@@ -112,6 +112,15 @@ pub fn make_restored_store_with(
     Ok((cluster, aside))
 }
 
+/// The subdirectory with the store that the last restore has replaced, and whether that restore was interrupted.
+#[doc(hidden)]
+pub fn store_before_restore(dir: &Path) -> Option<(PathBuf, bool)> {
+    let entries = fs::read_dir(dir).ok()?.flatten();
+    let asides = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE));
+    let last = asides.max_by_key(|entry| entry.metadata().and_then(|found| found.modified()).ok())?;
+    Some((last.path(), dir.join(UNFINISHED).exists()))
+}
+
 /// The names in a directory, except those that a restore or the file system has created.
 fn content_of(dir: &Path) -> Vec<OsString> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
