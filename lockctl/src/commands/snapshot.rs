@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use daemon::files::NewFile;
-use lock_client::{BackupFailure, BackupHeader, Refusal, fetch_backup, input};
+use lock_client::{BackupError, BackupFailure, BackupHeader, Refusal, fetch_backup, input};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -170,8 +170,8 @@ fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure>
     let (what, suffix) = match bytes.map(|bytes| BackupHeader::read(&bytes).map(|(old, _)| old)) {
         Ok(Ok(old)) if old.cluster != new.cluster => ("a backup of another cluster", suffix_of(&old)),
         Ok(Ok(old)) if (old.view, old.op) > (new.view, new.op) => ("a later state", suffix_of(&old)),
-        Ok(_) => return Ok(()),
-        Err(_) => ("unreadable", format!("before-{}", suffix_of(new))),
+        Ok(Ok(_) | Err(BackupError::Foreign)) => return Ok(()),
+        Ok(Err(_)) | Err(_) => ("unreadable", format!("before-{}", suffix_of(new))),
     };
     let aside = path.with_added_extension(suffix);
     fs::rename(path, &aside).map_err(|error| cannot_write(&aside, &error))?;

@@ -95,7 +95,8 @@ for another process. So the command skips that session unless you pass --parked.
 A client that still runs opens a new session, and waits again. So first stop its
 process, or set 'quota = { sessions = 0 }' in its access rule on all members.
 
-The access rules must allow force-release for all names.
+The access rules must allow force-release for all names. Unless they also allow
+list for all names, the command cannot see parked locks, and frees them, too.
 
 Exit status: 1 if one of the sessions is not live, or if no session was ended.
 

@@ -70,6 +70,16 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
 }
 
 #[test]
+fn overwrite_puts_a_backup_of_a_newer_format_aside() {
+    let (members, dir) = (member::start(&[1, 2]), tempfile::tempdir().expect("a directory"));
+    let file = dir.path().join("backup");
+    fs::write(&file, b"PLUMBAK\x02").expect("written");
+    let (exit, text) =
+        lockctl(&members.addresses[0], &["snapshot", "save", "--overwrite", &file.display().to_string()]);
+    assert!(exit == Some(0) && text.contains("was unreadable") && files(dir.path()).len() == 2, "{text}");
+}
+
+#[test]
 fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
     let members = member::start(&[1, 2]);
     let (exit, text) =
