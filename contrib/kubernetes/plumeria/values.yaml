@@ -50,8 +50,10 @@ backup:
 
 # restore creates a new cluster after the loss of the volumes. Follow docs/operate/kubernetes.md#restore.
 restore:
-  # restore.survivor is the number of the member whose volume has survived. Only `helm install` uses it.
+  # restore.survivor is the number of the member whose volume has survived. No member runs while it is set.
   survivor: 0
+  # restore.lost lists the members whose volumes cannot be read. The restore reads those of all others.
+  lost: []
   # restore.enabled is for the loss of all volumes. It runs only member 1, and restores its empty volume first.
   enabled: false
   # restore.file is the path of the backup in backup.claimName, such as "plumeria/2026-01-31T120000Z.backup".

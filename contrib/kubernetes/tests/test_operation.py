@@ -150,19 +150,23 @@ class Operation(Case):
         self.install(samples("Install")[0])
         self.assertEqual(self.sh(job), "ran\n")
         before, downs = self.token(), [self.crash(1), self.crash(3)]
-        save, uninstall, delete_claims, install, report = samples("Restore")[0].splitlines()
-        install = install.replace("maxLease=30s", "maxLease=1s")
+        read, finish = samples("Restore")
+        save, uninstall, install, report = read.splitlines()
+        install = re.sub(r"restore.file=.*30s", "restore.maxLease=1s", install)
         self.sh(f"{save}\n{uninstall}")
         for down in downs:
             down.unlink()
-        self.assertIn("data-plumeria-1 exists", self.sh(install, succeeds=False))
-        self.sh(f"{delete_claims}\n{install}")
-        self.assertIn("marks restored: 1;", self.sh(report))
+        # Volume 3 is read, too. The second installation finds the marker.
+        install = install.replace("{1,3}", "{1}")
+        self.assertIn("/member-3/data has the state", self.sh(f"{install}\n{report}"))
+        self.assertRegex(self.sh(f"{uninstall}\n{install}\n{report}"), "(?s)restored before.*marks restored: 1;")
+        self.assertIn("data-plumeria-1 exists", self.sh(finish.splitlines()[-1], succeeds=False))
+        self.sh(finish)
         self.settle()
         self.assertIn("3 of 3 members in sync", self.sh(f"{LOCKCTL} status"))
         self.assertEqual(self.sh(job), "")
         self.assertGreater(self.token(), before)
-        self.assertNotIn("was restored", self.sh(UPGRADE))
+        self.assertIn("only for `helm install`", self.sh(f"{UPGRADE} --set restore.survivor=2", succeeds=False))
 
     def test_a_scheduled_backup_restores_one_cluster_after_the_loss_of_all_volumes(self) -> None:
         def backups() -> list[str]:

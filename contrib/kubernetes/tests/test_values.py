@@ -177,12 +177,12 @@ class Values(Case):
         self.assertEqual((members["spec"]["replicas"], objects["CronJob/plumeria"]["spec"]["suspend"]), (1, True))
         self.assertEqual(pod_spec(members)["initContainers"][0]["command"][-1], f"--token-floor={2**51 + 1}")
 
-    def test_the_job_for_a_survivor_reads_its_volume_and_the_backup(self) -> None:
-        objects = valid({**RESTORE, "restore": {"survivor": 2, "file": "a.backup"}})
+    def test_the_job_for_a_survivor_reads_all_remaining_volumes_and_the_backup(self) -> None:
+        objects = valid({**RESTORE, "restore": {"survivor": 2, "lost": [1], "file": "a.backup"}})
         volumes = pod_spec(objects["Job/plumeria-restore"])["volumes"]
         claims = [it["persistentVolumeClaim"]["claimName"] for it in volumes]
-        self.assertEqual(claims, ["data-plumeria-2", BACKUP["claimName"]])
-        self.assertEqual(objects["StatefulSet/plumeria"]["spec"]["replicas"], 3)
+        self.assertEqual(claims, ["data-plumeria-2", "data-plumeria-3", BACKUP["claimName"]])
+        self.assertEqual(objects["StatefulSet/plumeria"]["spec"]["replicas"], 0)
 
     def test_the_dashboard_is_unchanged(self):
         data = render({"monitoring": {"dashboard": True}})["ConfigMap/plumeria-dashboard"]["data"]
@@ -267,6 +267,12 @@ class Upgrade(Case):
         with self.assertRaisesRegex(Refused, "the installed cluster has 5.*volume claims"):
             install(installed=claims)
         install({"members": 5}, installed=claims)
+
+    def test_a_survivor_needs_its_claim(self) -> None:
+        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data-plumeria-1"}}
+        install({"noBootstrap": True, "restore": {"survivor": 1, "lost": [2, 3]}}, installed={1: claim})
+        with self.assertRaisesRegex(Refused, "data-plumeria-2 does not exist"):
+            install({"noBootstrap": True, "restore": {"survivor": 2, "lost": [1, 3]}}, installed={1: claim})
 
     def test_the_name_and_the_addresses_of_a_cluster_cannot_change(self):
         for key in ("clusterName", "clusterDomain"):

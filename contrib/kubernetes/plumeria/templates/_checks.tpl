@@ -121,6 +121,13 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- range dig "spec" "template" "spec" "initContainers" list $installed -}}
   {{- $isRestoring = or $isRestoring (eq .name "restore") -}}
 {{- end -}}
+{{- $claims := list -}}
+{{- range untilStep 1 10 1 -}}
+  {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+    {{- $claims = append $claims . -}}
+  {{- end -}}
+{{- end -}}
+{{- $restored := dig "metadata" "annotations" "plumeria/survivor" "0" $installed | int -}}
 {{- $survivor := int $restore.survivor -}}
 {{- if $survivor -}}
   {{- if $restore.enabled -}}
@@ -134,13 +141,22 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- if gt $survivor (int .Values.members) -}}
       {{- fail (printf "restore.survivor is %d, but there are only %d members" $survivor (int .Values.members)) -}}
     {{- end -}}
-    {{- range untilStep 1 10 1 -}}
-      {{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
-      {{- if and $claim (ne . $survivor) -}}
-        {{- fail (printf "restore.survivor is %d, but the claim data-%s-%d exists, too. To restore, delete all claims except the survivor's. To continue the cluster of these volumes, set restore.survivor=0." $survivor $name .) -}}
+    {{- $lost := toStrings ($restore.lost | default list) -}}
+    {{- if has (toString $survivor) $lost -}}
+      {{- fail (printf "restore.survivor is %d, but restore.lost names that member" $survivor) -}}
+    {{- end -}}
+    {{- /* Each namespace has this object, but `lookup` finds nothing in `helm template`. */ -}}
+    {{- $rootCa := (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt") -}}
+    {{- range untilStep 1 (add1 .Values.members | int) 1 -}}
+      {{- if and (or $rootCa $claims) (not (has . $claims)) (not (has (toString .) $lost)) -}}
+        {{- fail (printf "the claim data-%s-%d does not exist, so name that member in restore.lost, and another one in restore.survivor" $name .) -}}
       {{- end -}}
     {{- end -}}
+  {{- else if ne $restored $survivor -}}
+    {{- fail "restore.survivor is only for `helm install`. Set it to 0 to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
+{{- else if and $restored (without $claims $restored) -}}
+  {{- fail (printf "the claim data-%s-%d exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and all claims except data-%s-%d." $name (first (without $claims $restored)) $name $name $restored) -}}
 {{- else if $restore.enabled -}}
   {{- if not .Values.noBootstrap -}}
     {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}

@@ -11,7 +11,7 @@ spec:
   schedule: {{ quote .Values.backup.schedule }}
   timeZone: Etc/UTC
   # During a restore, a new backup could delete the file that is being restored.
-  suspend: {{ (.Values.restore).enabled | default false }}
+  suspend: {{ not (empty (or (.Values.restore).enabled (.Values.restore).survivor)) }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:

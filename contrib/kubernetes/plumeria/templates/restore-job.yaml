@@ -1,13 +1,19 @@
 {{- $restore := .Values.restore | default dict }}
 {{- if and $restore.survivor .Release.IsInstall }}
 {{- $name := include "plumeria.fullname" . }}
+{{- $others := list }}
+{{- range untilStep 1 (add1 .Values.members | int) 1 }}
+{{- if not (has (toString .) (toStrings (append ($restore.lost | default list) $restore.survivor))) }}
+{{- $others = append $others . }}
+{{- end }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-restore
   labels:
     {{- include "plumeria.labels" . | nindent 4 }}
-  # The hook runs once, and Helm starts the members only if it succeeds.
+  # Helm installs the other objects only if the hook succeeds.
   annotations:
     helm.sh/hook: pre-install
 spec:
@@ -27,7 +33,10 @@ spec:
           {{- include "plumeria.container" . | nindent 10 }}
           # The chart's other objects do not exist yet, and the command needs neither certificates nor access rules.
           command:
-            - /usr/bin/lock-server
+            - /bin/bash
+            - -c
+            - |
+              {{- .Files.Get "files/restore-survivor.bash" | trim | nindent 14 }}
             - restore
             - --id={{ int $restore.survivor }}
             - --cluster={{ include "plumeria.memberList" . }}
@@ -35,6 +44,9 @@ spec:
             - --data-dir=/var/lib/plumeria/data
             - --log-mib={{ int .Values.storage.logMib }}
             - --old-data-dir=/var/lib/plumeria/data
+            {{- range $others }}
+            - --old-data-dir=/member-{{ . }}/data
+            {{- end }}
             - --add-members
             - --max-lease={{ $restore.maxLease | default "1h" }}
             - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
@@ -51,12 +63,19 @@ spec:
           {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/plumeria}
+            {{- range $others }}
+            - {name: member-{{ . }}, mountPath: /member-{{ . }}, readOnly: true}
+            {{- end }}
             {{- if $restore.file }}
             - {name: backup, mountPath: /backup, readOnly: true}
             {{- end }}
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $name }}-{{ int $restore.survivor }}}
+        {{- range $others }}
+        - name: member-{{ . }}
+          persistentVolumeClaim: {claimName: data-{{ $name }}-{{ . }}}
+        {{- end }}
         {{- if $restore.file }}
         - name: backup
           persistentVolumeClaim: {claimName: {{ quote .Values.backup.claimName }}}

@@ -11,9 +11,14 @@ metadata:
   name: {{ quote $name }}
   labels:
     {{- include "plumeria.labels" . | nindent 4 }}
+  {{- with $restore.survivor }}
+  # No member runs before the claims of the old cluster are deleted.
+  annotations:
+    plumeria/survivor: {{ int . | quote }}
+  {{- end }}
 spec:
   serviceName: {{ quote $name }}
-  replicas: {{ if $restore.enabled }}1{{ else }}{{ int .Values.members }}{{ end }}
+  replicas: {{ if $restore.survivor }}0{{ else if $restore.enabled }}1{{ else }}{{ int .Values.members }}{{ end }}
   # The number in a pod's name is the member's id.
   ordinals: {start: 1}
   # A member is ready only when a majority runs, so all must start at once.

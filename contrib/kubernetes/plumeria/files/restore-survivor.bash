@@ -1,0 +1,14 @@
+# Restores the survivor's store once. The arguments are those of `lock-server restore`.
+# shellcheck shell=bash
+set -euo pipefail
+data=/var/lib/plumeria/data
+marker=$data.survived
+# The marker expires when a member writes to the store, because a later restore can have the same arguments.
+if [[ -f $marker && $(head -n 1 "$marker") == "$*" && -z $(find "$data" -newer "$marker") ]]; then
+    echo "this volume was restored before, with this result:"
+    tail -n +2 "$marker"
+    exit
+fi
+{ echo "$*"; lock-server restore "$@" 2>&1; } | tee "$marker.new"
+mv "$marker.new" "$marker"
+sync -f "$marker"
