@@ -68,11 +68,13 @@ class Operator:
             "the survivor's log",
         )
         if lags:
-            self.locks.kill(survivor)
+            self.locks.terminate(survivor)
         self.work()
-        self.locks.kill()
         for member in self.locks.addresses.keys() - {survivor}:
+            self.locks.kill(member)
             shutil.rmtree(self.locks.data(member))
+        if not lags:
+            self.locks.terminate(survivor)
         self.locks.restore(
             f"--old-data-dir={self.locks.data(survivor)}",
             "--add-members",

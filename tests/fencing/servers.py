@@ -287,6 +287,12 @@ class LockCluster:
             process.kill()
             process.wait()
 
+    def terminate(self, member: int) -> None:
+        """Stops a member cleanly, so that its disk has all its entries."""
+        process = self.running.pop(member)
+        process.terminate()
+        process.wait()
+
     def lose_all_data(self) -> None:
         self.kill()
         for member in self.addresses:

@@ -1,6 +1,7 @@
 """The guide's program with writes that arrive late, and with a lost cluster."""
 
 import shlex
+import shutil
 import subprocess
 
 import pytest
@@ -71,7 +72,10 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
         assert "lock-server restore --token-floor N" in refused.output
 
         ((greatest,),) = store.run("SELECT MAX(seen) FROM plumeria_fences")
-        locks.lose_all_data()
+        locks.terminate(1)
+        locks.kill()
+        for member in (2, 3):
+            shutil.rmtree(locks.data(member))
         command = block("After the loss of a cluster", "sh").strip()
         command = command.replace("15s", f"{SHORT_LEASE}s") + " --allow-volatile"
         variables = {"LIST": locks.list, "DIR": locks.data(1), "GREATEST": greatest}
@@ -81,8 +85,10 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
             shlex.split(command), env=servers.clean_environment(), check=True
         )
         locks.start()
-        locks.add_other_members()
-        locks.wait_until_ready()
+        servers.until(
+            lambda: "3 of 3 members in sync" in locks.lockctl("status").stdout,
+            "the copies of the other members",
+        )
         locks.kill(1)
         restored = withdraw()
         assert restored.finish(), restored.output
