@@ -283,6 +283,7 @@ mod tests {
     use std::sync::mpsc;
 
     use futures::StreamExt;
+    use tarpc::context;
     use tarpc::server::{BaseChannel, Channel};
     use wire::{Listener, Welcome};
 
