@@ -91,6 +91,7 @@ def has_measured(row: Row, rounds: int | None, rows: dict[str, Columns]) -> bool
         rows[row.name] = measure(row, rounds)
     except FAILURES as error:
         print(f"FAILED: {error}", flush=True)
+        rows.pop(row.name, None)
         return False
     return True
 
@@ -169,7 +170,7 @@ def main() -> None:
         options.rounds = options.rounds or 1
     # The clusters' data is removed on the way out.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    file = TARGET / "bench" / ("quick.json" if options.quick else "results.json")
+    file = TARGET / "bench" / ("trial.json" if options.rounds else "results.json")
     has_succeeded = options.saved or run(options, file)
     publish(file, options.rounds is not None)
     sys.exit(0 if has_succeeded else 1)

@@ -161,6 +161,12 @@ class Operation(Case):
         self.assertIn("/member-3/data has the state", self.sh(f"{install}\n{report}"))
         self.assertRegex(self.sh(f"{uninstall}\n{install}\n{report}"), "(?s)restored before.*marks restored: 1;")
         self.assertIn("data-plumeria-1 exists", self.sh(finish.splitlines()[-1], succeeds=False))
+        plain = install.partition(" --set")[0]
+        self.assertIn("data-plumeria-1 exists", self.sh(f"{uninstall}\n{plain}", succeeds=False))
+        # The survivor is of a new cluster already, so the marks of volume 3 would be lost.
+        self.sh(install.replace("maxLease=1s", "maxLease=2s"), succeeds=False)
+        self.assertIn("a source is of another cluster", self.sh(report))
+        self.sh(f"{uninstall}\n{install.replace('{1}', '{1,3}')}")
         self.sh(finish)
         self.settle()
         self.assertIn("3 of 3 members in sync", self.sh(f"{LOCKCTL} status"))

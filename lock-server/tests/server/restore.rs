@@ -124,6 +124,7 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         let mut cluster = Cluster::start(3).await;
         let (before, _) = job(&cluster, "monthly").await;
         catch_up(&cluster, 2).await;
+        let timer = format!("--backup-file={}", backup(&cluster, cluster.primary().await).await.1);
         for id in [1, 3] {
             cluster.kill(id);
             fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
@@ -135,7 +136,7 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         }
         cluster.kill(1);
         cluster.terminate(2);
-        assert_says(&restore(&cluster, 1, &[&old(&cluster, 1)]).expect_err("the wrong host"), &["has no state"]);
+        assert_says(&restore(&cluster, 1, &[&old(&cluster, 1), &timer]).expect_err("the wrong host"), &["has no state"]);
         assert_says(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
         fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
 

@@ -10,5 +10,10 @@ if [[ -f $marker && $(head -n 1 "$marker") == "$*" && -z $(find "$data" -newer "
     exit
 fi
 { echo "$*"; lock-server restore "$@" 2>&1; } | tee "$marker.new"
+# The operator deletes the other volumes after a success.
+if grep -q 'its marks are left out' "$marker.new"; then
+    echo "a source is of another cluster; to continue without its marks, name all other members in restore.lost, and clear restore.file"
+    exit 1
+fi
 mv "$marker.new" "$marker"
 sync -f "$marker"

@@ -121,10 +121,15 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- range dig "spec" "template" "spec" "initContainers" list $installed -}}
   {{- $isRestoring = or $isRestoring (eq .name "restore") -}}
 {{- end -}}
+{{- $oldIds := dig "data" dict (lookup "v1" "ConfigMap" $.Release.Namespace (printf "%s-old-claims" $name)) -}}
 {{- $claims := list -}}
-{{- range untilStep 1 10 1 -}}
-  {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
-    {{- $claims = append $claims . -}}
+{{- $oldClaims := list -}}
+{{- range $member := untilStep 1 10 1 -}}
+  {{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $member)) -}}
+    {{- $claims = append $claims $member -}}
+    {{- if has .metadata.uid (values $oldIds) -}}
+      {{- $oldClaims = append $oldClaims .metadata.name -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}
 {{- $restored := dig "metadata" "annotations" "plumeria/survivor" "0" $installed | int -}}
@@ -155,8 +160,8 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
   {{- else if ne $restored $survivor -}}
     {{- fail "restore.survivor is only for `helm install`. Set it to 0 to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
-{{- else if and $restored (without $claims $restored) -}}
-  {{- fail (printf "the claim data-%s-%d exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and all claims except data-%s-%d." $name (first (without $claims $restored)) $name $name $restored) -}}
+{{- else if $oldClaims -}}
+  {{- fail (printf "the claim %s exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s." (first $oldClaims) $name (join " " $oldClaims)) -}}
 {{- else if $restore.enabled -}}
   {{- if not .Values.noBootstrap -}}
     {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}

@@ -173,7 +173,7 @@ fn warn(line: &str) {
 
 /// The new store must not be a source of the next attempt, because it has the new tokens.
 fn steps_to_repeat(dir: &Path, aside: Option<&Path>) -> String {
-    let first = format!("for that, do not start the member, and remove the files in {}", dir.display());
+    let first = format!("for that, stop all members, and remove the files in {}", dir.display());
     match aside {
         Some(aside) => format!("{first}, but keep its subdirectories; then add --old-data-dir {}", aside.display()),
         None => format!("{first}, but keep its subdirectories"),
@@ -227,6 +227,17 @@ fn read_sources(
             }
         }
     }
+    // Each host has a backup-file, so it must not make a restore on the wrong host succeed.
+    match own {
+        Some(index) => sources[index].check_replacement(&sources)?,
+        None if rsm::highest_op(&node.data_dir).is_ok() => {
+            return Err(format!(
+                "{0} is not empty: to use its data, add --old-data-dir {0}; otherwise move its files away",
+                node.data_dir.display()
+            ));
+        }
+        None => {}
+    }
     let is_named = |path: &Path| file.is_some_and(|file| id_of(file) == id_of(path));
     if let Some(path) = timer_file.filter(|path| !matches!(path.try_exists(), Ok(false)) && !is_named(path)) {
         let name = format!("the backup-file {}", path.display());
@@ -237,16 +248,6 @@ fn read_sources(
             }
             Err(problem) => warn(&format!("the backup-file is left out: {problem}")),
         }
-    }
-    match own {
-        Some(index) => sources[index].check_replacement(&sources)?,
-        None if rsm::highest_op(&node.data_dir).is_ok() => {
-            return Err(format!(
-                "{0} is not empty: to use its data, add --old-data-dir {0}; otherwise move its files away",
-                node.data_dir.display()
-            ));
-        }
-        None => {}
     }
     Ok((sources, own.is_some()))
 }
