@@ -152,7 +152,7 @@ class Operation(Case):
         before, downs = self.token(), [self.crash(1), self.crash(3)]
         read, finish = samples("Restore")
         save, uninstall, install, report = read.splitlines()
-        install = re.sub(r"restore.file=.*30s", "restore.maxLease=1s", install)
+        install = re.sub(r"restore.file=.*1h", "restore.maxLease=1s", install)
         self.sh(f"{save}\n{uninstall}")
         for down in downs:
             down.unlink()

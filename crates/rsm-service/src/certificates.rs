@@ -11,8 +11,9 @@ use rcgen::{
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Days for which a new CA is valid.
 const AUTHORITY_DAYS: u32 = 3650;
-/// Certificates are valid from this long before they are issued, for hosts whose clocks are behind.
-const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(3600);
+/// Certificates are valid from this long before they are issued, for hosts whose clocks are behind. It covers
+/// a clock in the wrong time zone.
+const CLOCK_DIFFERENCE_MAX: Duration = DAY;
 /// Name of every CA. Two CAs differ only by their keys.
 const AUTHORITY_NAME: &str = "Plumeria CA";
 

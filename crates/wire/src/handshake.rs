@@ -116,7 +116,7 @@ pub(crate) fn words(error: &Error, whose: &str) -> String {
                 "the other side refused this side's certificate: it is not from a CA that the other side accepts".into()
             }
             AlertDescription::CertificateExpired => {
-                "the other side refused this side's certificate: it has expired".into()
+                "the other side refused this side's certificate: it has expired, or that side's clock is wrong".into()
             }
             AlertDescription::BadCertificate
             | AlertDescription::UnsupportedCertificate

@@ -136,7 +136,10 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         }
         cluster.kill(1);
         cluster.terminate(2);
-        assert_says(&restore(&cluster, 1, &[&old(&cluster, 1), &timer]).expect_err("the wrong host"), &["has no state"]);
+        assert_says(
+            &restore(&cluster, 1, &[&old(&cluster, 1), &timer]).expect_err("the wrong host"),
+            &["has no state"],
+        );
         assert_says(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
         fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
 

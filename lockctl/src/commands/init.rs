@@ -51,8 +51,8 @@ pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> 
             None if exists => break,
             None if silent.is_empty() => {
                 return Err(Failure::usage(format!(
-                    "{} does not exist, and the members have no data. If the cluster was created before, its data is \
-                     lost: check the volumes, or restore it as docs/operate/backup.md says",
+                    "{} does not exist, and the members have no data. Check the path. If the cluster was created \
+                     before, its data is lost: check the volumes, or restore it as docs/operate/backup.md says",
                     file.display()
                 )));
             }

@@ -16,7 +16,7 @@ fail() {
 id plumeria > /dev/null 2>&1 || fail "the user plumeria is missing, so install the package first"
 if [ -e $to/plumeria.toml ]; then
     cmp -s tls/ca.crt $to/tls/ca.crt || fail "$to has a member with another CA"
-    [ -e "$to/$certificate" ] || fail "$to has another member than this one"
+    [ -e "$to/$certificate" ] || fail "$to has another member than this one; if that member has never served, stop it and remove $to"
 fi
 
 install -d -m 755 $to $to/tls

@@ -103,7 +103,7 @@ impl Source {
         let problem = if old.lacks_memory {
             Some("has no state, because its member kept that in memory; for the mode ring, check --memory-dir".into())
         } else if old.highest_op == 0 {
-            Some("has no state, because its member has never had one".into())
+            Some("has no state, because its member began with an empty directory".into())
         } else if is_whole {
             old.has_uncertain_end.then(|| format!("has an unreadable end after op {}, and {unknown}", state.last.op))
         } else if slot.is_some_and(|slot| slot.kind == Kind::Witness) {

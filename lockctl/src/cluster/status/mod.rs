@@ -303,12 +303,17 @@ impl Cluster {
             let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("{id} has {hash}")).collect();
             warnings.push(format!("the members' states differ at op {op}: {}", members.join(", ")));
         }
-        let clusters: BTreeSet<u128> =
-            statuses(&self.reports).map(|status| status.cluster).filter(|id| *id != 0).collect();
+        let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
+        for status in statuses(&self.reports).filter(|status| status.cluster != 0) {
+            clusters.entry(status.cluster).or_default().push(format!("member {}", status.id));
+        }
         if clusters.len() > 1 {
+            let groups: Vec<_> = clusters.values().map(|members| members.join(" and ")).collect();
             warnings.push(format!(
-                "the endpoints belong to {} different clusters, which can grant the same lock: stop all but one",
-                clusters.len()
+                "the endpoints belong to {} different clusters, which can grant the same lock: stop all but one \
+                 (one has {})",
+                clusters.len(),
+                groups.join(", another has ")
             ));
         }
         warnings
