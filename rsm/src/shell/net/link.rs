@@ -229,6 +229,7 @@ impl Link {
             match self.dial().await {
                 Ok((connection, incarnation)) => {
                     let since = Instant::now();
+                    self.outbox.drop_heartbeats();
                     let outdated = self.context.revisions.exceeded(connection.revision());
                     let broken = tokio::select! {
                         broken = self.serve(connection, incarnation) => broken,

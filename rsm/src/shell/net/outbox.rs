@@ -21,7 +21,7 @@ use wire::Connection;
 use crate::core::limits::MESSAGE_MAX_BYTES;
 use crate::shell::inbox::size_bytes;
 use crate::shell::net::clocks::PeerClock;
-use crate::{Envelope, Incarnation};
+use crate::{Envelope, Incarnation, Message};
 
 /// First [`wire::REVISION`] whose members accept [`MESSAGES_FOLLOW`].
 pub(crate) const REVISION_MIN: u32 = 2;
@@ -108,9 +108,15 @@ impl Outbox {
         self.0.lock().waiting.clear();
     }
 
+    /// Drops the heartbeats that have waited for a connection. A member that has just started would treat their
+    /// commit point as current, and report too early that it has caught up.
+    pub(crate) fn drop_heartbeats(&self) {
+        self.0.lock().waiting.retain(|envelope| !matches!(envelope.message, Message::Heartbeat { .. }));
+    }
+
     /// The waiting messages, for tests without a connection.
     #[cfg(test)]
-    pub(crate) fn take_all(&self) -> Vec<crate::Message> {
+    pub(crate) fn take_all(&self) -> Vec<Message> {
         self.0.lock().waiting.drain(..).map(|envelope| envelope.message).collect()
     }
 
