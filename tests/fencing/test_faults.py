@@ -77,7 +77,7 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
         for member in (2, 3):
             shutil.rmtree(locks.data(member))
         command = block("After the loss of a cluster", "sh").strip()
-        command = command.replace("15s", f"{SHORT_LEASE}s") + " --allow-volatile"
+        command = command.replace("1h", f"{SHORT_LEASE}s") + " --allow-volatile"
         variables = {"LIST": locks.list, "DIR": locks.data(1), "GREATEST": greatest}
         for variable, value in variables.items():
             command = command.replace(f"${variable}", str(value))

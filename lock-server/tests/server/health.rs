@@ -74,7 +74,7 @@ fn a_member_warns_before_its_certificate_expires_and_is_not_ready_until_it_is_re
         };
         let flags = ["ca", "key", "cert"].map(|name| format!("--tls-{name}={}", dir.join(name).display()));
         cluster.extra[0].extend(flags);
-        install(LONG);
+        install(LONG * 48);
         cluster.spawn(1);
         readiness(ports[0], "200").await;
         assert!(!cluster.logged(1).contains("certificate of this member"));
@@ -87,7 +87,7 @@ fn a_member_warns_before_its_certificate_expires_and_is_not_ready_until_it_is_re
         assert_eq!(sample(&page, "plumeria_certificate_validity_seconds{limit=\"end\"}"), Some(end));
         assert_eq!(sample(&page, "plumeria_ready"), Some(0.0));
 
-        install(LONG);
+        install(LONG * 48);
         readiness(ports[0], "200").await;
     });
 }

@@ -23,7 +23,7 @@ const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
 const DELAYS_PER_ROUND: u64 = 20;
 /// Smallest and largest step of the time of day, in seconds.
 const STEP_S: (u64, u64) = (1, 1 << 25);
-/// The same with TLS. A host refuses the certificates if its clock is over an hour behind their creation.
+/// The same with TLS. A host refuses the certificates if its clock is over a day behind their creation.
 const STEP_WITH_TLS_S: (u64, u64) = (1, 1 << 11);
 /// Flushes and round trips that a failover, a new session and a grant may take together, in
 /// addition to [`DEADLINE`].

@@ -12,7 +12,9 @@ fi
 { echo "$*"; lock-server restore "$@" 2>&1; } | tee "$marker.new"
 # The operator deletes the other volumes after a success.
 if grep -q 'its marks are left out' "$marker.new"; then
-    echo "a source is of another cluster; to continue without its marks, name all other members in restore.lost, and clear restore.file"
+    echo "DELETE NO CLAIM: a source is of another cluster than this volume, which has been restored"
+    echo "to keep that source's marks, make its member restore.survivor, and name this member in restore.lost"
+    echo "to continue without them, name all other members in restore.lost, and clear restore.file"
     exit 1
 fi
 mv "$marker.new" "$marker"

@@ -161,7 +161,7 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- fail "restore.survivor is only for `helm install`. Set it to 0 to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
 {{- else if $oldClaims -}}
-  {{- fail (printf "the claim %s exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s." (first $oldClaims) $name (join " " $oldClaims)) -}}
+  {{- fail (printf "the claim %s exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s. To return to the old cluster instead, delete the survivor's claim and configmap/%s-old-claims." (first $oldClaims) $name (join " " $oldClaims) $name) -}}
 {{- else if $restore.enabled -}}
   {{- if not .Values.noBootstrap -}}
     {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}

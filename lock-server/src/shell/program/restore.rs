@@ -173,7 +173,11 @@ fn warn(line: &str) {
 
 /// The new store must not be a source of the next attempt, because it has the new tokens.
 fn steps_to_repeat(dir: &Path, aside: Option<&Path>) -> String {
-    let first = format!("for that, stop all members, and remove the files in {}", dir.display());
+    let first = format!(
+        "if clients have used the new cluster, restore from its own directory; otherwise stop all members, and \
+         remove the files in {}",
+        dir.display()
+    );
     match aside {
         Some(aside) => format!("{first}, but keep its subdirectories; then add --old-data-dir {}", aside.display()),
         None => format!("{first}, but keep its subdirectories"),
