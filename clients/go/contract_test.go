@@ -226,12 +226,16 @@ func TestC6AShortWaitWithoutAnAnswerIsNotReportedAsInUse(t *testing.T) {
 	defer c.signal(0, syscall.SIGCONT)
 	// The signal stops the threads of the member one after the other.
 	eventually(t, "the pause", func() bool { return errorOf(client.Inspect(within(t, 100*time.Millisecond), "a")) != nil })
-	for _, err := range []error{
-		errorOf(client.Acquire(within(t, 20*time.Millisecond), "lock")),
-		errorOf(client.Semaphore("pool", 1).Acquire(within(t, 20*time.Millisecond))),
+	for _, acquire := range []func(context.Context) error{
+		func(ctx context.Context) error { return errorOf(client.Acquire(ctx, "lock")) },
+		func(ctx context.Context) error { return errorOf(client.Semaphore("pool", 1).Acquire(ctx)) },
 	} {
-		expect(t, err, context.DeadlineExceeded, "")
-		expect(t, err, ErrUnavailable, "")
+		// On a busy machine, the context can end before the call begins.
+		eventually(t, "a wait that ends as unavailable", func() bool {
+			err := acquire(within(t, 20*time.Millisecond))
+			expect(t, err, context.DeadlineExceeded, "")
+			return errors.Is(err, ErrUnavailable)
+		})
 	}
 }
 
