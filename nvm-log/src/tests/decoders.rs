@@ -3,7 +3,9 @@
 
 use std::cell::RefCell;
 
-use super::forgery::{Part, Random};
+use test_size::Random;
+
+use super::forgery::{Part, replacement};
 use super::fuzz::{SEEDS_MIN, for_a_while};
 use super::options;
 use super::run::SALT;
@@ -31,7 +33,7 @@ fn store_with(at: u64, bytes: &[u8]) -> UndoMedia {
 
 /// Random bytes, mostly zeros, because a decoder refuses nearly all other numbers.
 fn sparse(len: usize, random: &mut Random) -> Vec<u8> {
-    (0..len).map(|_| if random.one_in(6) { random.next() as u8 } else { 0 }).collect()
+    (0..len).map(|_| if random.one_in(6) { random.number() as u8 } else { 0 }).collect()
 }
 
 // Each of these functions returns whether the decoder accepted the bytes.
@@ -44,10 +46,10 @@ fn superblock(random: &mut Random) -> bool {
     if random.one_in(2) {
         put(&mut bytes, 64, &place.log_offset.to_le_bytes());
         put(&mut bytes, 72, &place.log_bytes.to_le_bytes());
-        bytes[80] = 1 + random.below(2) as u8;
+        bytes[80] = 1 + random.index(2) as u8;
     }
     Part::Superblock.sum(SALT, &mut bytes);
-    let mut medium = store_with(NARROW.superblocks[random.below(2)], &bytes).media().store;
+    let mut medium = store_with(NARROW.superblocks[random.index(2)], &bytes).media().store;
     let Ok(found) = Superblock::read(&mut medium) else { return false };
     found.write(&mut medium).expect("the medium is sound");
     assert_eq!(Superblock::read(&mut medium).expect("it was just written"), found);
@@ -55,7 +57,7 @@ fn superblock(random: &mut Random) -> bool {
 }
 
 fn control(random: &mut Random) -> bool {
-    let mut bytes = sparse(512 + random.below(90), random);
+    let mut bytes = sparse(512 + random.index(90), random);
     let blob_len = (bytes.len() - 512) as u32;
     put(&mut bytes, 0, b"CTL1");
     put(&mut bytes, 16, &blob_len.to_le_bytes());
@@ -64,7 +66,7 @@ fn control(random: &mut Random) -> bool {
         (bytes[at], bytes[at + 7]) = (bytes[at] & 0xc0, 0);
     }
     Part::Control.sum(SALT, &mut bytes);
-    let mut medium = store_with(NARROW.controls.concat()[random.below(4)], &bytes).media().store;
+    let mut medium = store_with(NARROW.controls.concat()[random.index(4)], &bytes).media().store;
     let Ok(found) = Record::read(&medium, NARROW, SALT) else { return false };
     found.write(&mut medium, NARROW, SALT, &mut Vec::new()).expect("the medium is sound");
     assert_eq!(Record::read(&medium, NARROW, SALT).expect("it was just written"), found);
@@ -77,7 +79,7 @@ fn flush_mark(random: &mut Random) -> bool {
     let is_spoilt = random.one_in(10);
     Part::FlushMark.sum(SALT, &mut bytes);
     bytes[5] ^= u8::from(is_spoilt);
-    let mut medium = store_with(NARROW.flush_marks[random.below(2)], &bytes).media().store;
+    let mut medium = store_with(NARROW.flush_marks[random.index(2)], &bytes).media().store;
     let lines = FlushMarks::read(&medium, NARROW, SALT).expect("the medium is sound");
     let Some(found) = lines.newest() else { return false };
     assert!(!is_spoilt && lines.reach() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
@@ -88,9 +90,9 @@ fn flush_mark(random: &mut Random) -> bool {
 
 fn frame(random: &mut Random) -> bool {
     let mut bytes = sparse(64, random);
-    bytes[12] = 1 + random.below(3) as u8;
-    put(&mut bytes, 24, &(LINE * (random.next() % 1000)).to_le_bytes());
-    put(&mut bytes, 8, &(random.next() as u32 % 5000).to_le_bytes());
+    bytes[12] = 1 + random.index(3) as u8;
+    put(&mut bytes, 24, &(LINE * (random.number() % 1000)).to_le_bytes());
+    put(&mut bytes, 8, &(random.number() as u32 % 5000).to_le_bytes());
     Part::Frame.sum(SALT, &mut bytes);
     let Some(found) = Header::decode(SALT, geometry(), &bytes) else { return false };
     let fits = found.length() <= geometry().bytes_to_end(found.position);
@@ -101,12 +103,12 @@ fn frame(random: &mut Random) -> bool {
 
 /// An area with random bytes, and a forged control record that names a snapshot there.
 fn area(random: &mut Random) -> bool {
-    let size = random.below(4 * PAGE as usize);
+    let size = random.index(4 * PAGE as usize);
     let area = UndoMedia::new([Vec::new(), sparse(size, random), Vec::new()]);
     let [area, _] = area.media().areas;
-    let meta = SnapshotMeta { view: random.next(), op: random.next(), tag: random.next() };
-    let bytes = random.other(size as u64);
-    let stored = Stored { generation: random.next(), meta, bytes, manifest_sum: random.next() as u32 };
+    let meta = SnapshotMeta { view: random.number(), op: random.number(), tag: random.number() };
+    let bytes = replacement(random, size as u64);
+    let stored = Stored { generation: random.number(), meta, bytes, manifest_sum: random.number() as u32 };
     assert_eq!(Stored::decode(&Stored::encode(Some(&stored))), Some(stored));
     let read = snapshot::read(&area, SALT, &stored).expect("the medium is sound");
     let (_, is_whole) = snapshot::check(&area, SALT, &stored, 0, &mut Vec::new()).expect("the medium is sound");
@@ -119,7 +121,7 @@ fn a_decoded_value_encodes_to_itself() {
     let decoders = [superblock, control, flush_mark, frame, area];
     let taken = RefCell::new([0u64; 5]);
     let seeds = for_a_while(|random| {
-        let which = random.below(decoders.len());
+        let which = random.index(decoders.len());
         taken.borrow_mut()[which] += u64::from(decoders[which](random));
         Ok(())
     });

@@ -1,50 +1,24 @@
 //! Bytes that no store wrote: random ones, and parts of a whole store with other numbers and right
 //! checksums.
 
+use test_size::Random;
+
 use crate::core::frame::{HEADER, Header};
 use crate::core::layout::{Geometry, LINE, NARROW, checksum, put, u32_at, u64_at};
 use crate::sim::Images;
 
-/// Random numbers that depend only on a seed.
-pub(super) struct Random(u64);
-
-impl Random {
-    pub(super) fn of(seed: u64) -> Random {
-        Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    pub(super) fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit.max(1) as u64) as usize
-    }
-
-    pub(super) fn one_in(&mut self, odds: usize) -> bool {
-        self.below(odds) == 0
-    }
-
-    pub(super) fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.next() as u8).collect()
-    }
-
-    /// A replacement for a number: a near one, a limit, or a random one.
-    pub(super) fn other(&mut self, number: u64) -> u64 {
-        match self.below(9) {
-            0 => 0,
-            1 => u64::MAX - self.next() % 3,
-            2 => (1 << 62) - LINE * (self.next() % 3),
-            3 => number.wrapping_add(LINE * (1 + self.next() % 300)),
-            4 => number.wrapping_sub(LINE * (1 + self.next() % 300)),
-            5 => number.wrapping_add(1 + self.next() % 5),
-            6 => number.wrapping_sub(1 + self.next() % 5),
-            7 => number ^ 1 << self.below(64),
-            _ => self.next(),
-        }
+/// A replacement for a number: a near one, a limit, or a random one.
+pub(super) fn replacement(random: &mut Random, number: u64) -> u64 {
+    match random.index(9) {
+        0 => 0,
+        1 => u64::MAX - random.number() % 3,
+        2 => (1 << 62) - LINE * (random.number() % 3),
+        3 => number.wrapping_add(LINE * (1 + random.number() % 300)),
+        4 => number.wrapping_sub(LINE * (1 + random.number() % 300)),
+        5 => number.wrapping_add(1 + random.number() % 5),
+        6 => number.wrapping_sub(1 + random.number() % 5),
+        7 => number ^ 1 << random.index(64),
+        _ => random.number(),
     }
 }
 
@@ -110,12 +84,12 @@ impl Part {
     pub(super) fn forge(self, store: &mut [u8], salt: u64, geometry: Geometry, random: &mut Random) {
         let places = self.places(store, salt, geometry);
         let (from, to) = self.words();
-        let at = from + random.below((to - from) / 4) * 4;
+        let at = from + random.index((to - from) / 4) * 4;
         let wide = at + 8 <= to && !random.one_in(3);
-        let Some(&chosen) = places.get(random.below(places.len())) else { return };
+        let Some(&chosen) = places.get(random.index(places.len())) else { return };
         let alike = random.one_in(3) && !matches!(self, Part::Frame);
         let number =
-            random.other(if wide { u64_at(store, chosen + at) } else { u64::from(u32_at(store, chosen + at)) });
+            replacement(random, if wide { u64_at(store, chosen + at) } else { u64::from(u32_at(store, chosen + at)) });
         for place in places.into_iter().filter(|place| alike || *place == chosen) {
             let width = if wide { 8 } else { 4 };
             put(store, place + at, &number.to_le_bytes()[..width]);
@@ -127,26 +101,26 @@ impl Part {
 /// Returns a medium, an offset and at most `max_bytes` damaged bytes for that place. They are
 /// random, zeros, copied from elsewhere in the store, or have flipped bits.
 pub(super) fn spoil(images: &Images, max_bytes: usize, random: &mut Random) -> (usize, usize, Vec<u8>) {
-    let which = if random.one_in(4) { 1 + random.below(2) } else { 0 };
+    let which = if random.one_in(4) { 1 + random.index(2) } else { 0 };
     let size = images[which].len();
-    let unit = [1, 8, 64, 512, 4096][random.below(5)];
-    let offset = random.below(size) / unit * unit;
-    let len = (unit * (1 + random.below(8))).min(max_bytes).min(size - offset);
+    let unit = [1, 8, 64, 512, 4096][random.index(5)];
+    let offset = random.index(size) / unit * unit;
+    let len = (unit * (1 + random.index(8))).min(max_bytes).min(size - offset);
     let mut bytes = images[which][offset..offset + len].to_vec();
-    match random.below(5) {
+    match random.index(5) {
         0 => bytes.fill(0),
         1 => bytes = random.bytes(len),
         2 => {
-            let from = &images[random.below(3)];
-            let start = random.below(from.len().saturating_sub(len) / unit + 1) * unit;
+            let from = &images[random.index(3)];
+            let start = random.index(from.len().saturating_sub(len) / unit + 1) * unit;
             let copied = from.get(start..start + len).unwrap_or_default();
             bytes[..copied.len()].copy_from_slice(copied);
         }
         _ => {
-            for _ in 0..1 + random.below(8) {
-                let at = random.below(len);
+            for _ in 0..1 + random.index(8) {
+                let at = random.index(len);
                 if let Some(byte) = bytes.get_mut(at) {
-                    *byte ^= 1 << random.below(8);
+                    *byte ^= 1 << random.index(8);
                 }
             }
         }

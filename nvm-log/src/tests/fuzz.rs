@@ -10,7 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use super::forgery::{Part, Random, spoil};
+use test_size::Random;
+
+use super::forgery::{Part, replacement, spoil};
 use super::options;
 use super::oracle::{Oracle, Verdicts};
 use super::run::Step::{self, *};
@@ -39,7 +41,7 @@ pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u
     let alive = watchdog();
     loop {
         alive.send(seed).expect("the watchdog lives as long as this");
-        let why = match catch_unwind(AssertUnwindSafe(|| case(&mut Random::of(seed)))) {
+        let why = match catch_unwind(AssertUnwindSafe(|| case(&mut Random(seed)))) {
             Ok(Ok(())) => None,
             Ok(Err(why)) => Some(why),
             Err(_) => Some("a panic, above".to_owned()),
@@ -90,7 +92,7 @@ fn a_random_damaged_range_loses_no_op_without_a_report() {
     let images = oracles.each_ref().map(|oracle| oracle.media.images());
     let verdicts = RefCell::new(Verdicts::default());
     let seeds = for_a_while(|random| {
-        let which_oracle = random.below(oracles.len());
+        let which_oracle = random.index(oracles.len());
         let (which, offset, bytes) = spoil(&images[which_oracle], PAGE as usize, random);
         let place = format!("{} bytes at {offset:#x} of medium {which}", bytes.len());
         let judged = oracles[which_oracle].judge(|media| media.apply(&Event::Store { which, offset, bytes }));
@@ -107,22 +109,22 @@ fn forged_bytes_never_cause_a_panic() {
     let images = oracles().map(|oracle| oracle.media.images());
     let opened = RefCell::new(0);
     let seeds = for_a_while(|random| {
-        let mut images = images[random.below(images.len())].clone();
+        let mut images = images[random.index(images.len())].clone();
         if random.one_in(20) {
             let len = images[0].len();
             images[0][PAGE as usize..].copy_from_slice(&random.bytes(len - PAGE as usize));
         }
         let geometry = Geometry::for_log(NARROW, options().ring_bytes).ok_or("the size is allowed")?;
-        for _ in 0..1 + random.below(4) {
-            Part::ALL[random.below(4)].forge(&mut images[0], SALT, geometry, random);
+        for _ in 0..1 + random.index(4) {
+            Part::ALL[random.index(4)].forge(&mut images[0], SALT, geometry, random);
         }
-        for _ in 0..random.below(3) {
+        for _ in 0..random.index(3) {
             let (which, offset, bytes) = spoil(&images, 64, random);
             images[which][offset..offset + bytes.len()].copy_from_slice(&bytes);
         }
         if random.one_in(10) {
-            let which = random.below(3);
-            let len = random.below(images[which].len() + 1);
+            let which = random.index(3);
+            let len = random.index(images[which].len() + 1);
             images[which].truncate(len);
         }
         *opened.borrow_mut() += u64::from(live(images, random)?);
@@ -155,7 +157,7 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
             let mut images = images.clone();
             part.put_everywhere(&mut images[0], SALT, geometry, at, number);
             for seed in 0..100 {
-                live(images.clone(), &mut Random::of(seed)).unwrap_or_else(|why| panic!("{what}: {why}"));
+                live(images.clone(), &mut Random(seed)).unwrap_or_else(|why| panic!("{what}: {why}"));
             }
         }
     }
@@ -174,19 +176,19 @@ fn live(images: Images, random: &mut Random) -> Result<bool, String> {
     if held > bytes {
         return Err(format!("{held} bytes were made of {bytes}"));
     }
-    for _ in 0..random.below(20) {
+    for _ in 0..random.index(20) {
         let (view, op) = store.last_viewstamp();
-        let op = if random.one_in(8) { random.other(op) } else { op };
-        let body = vec![3; random.below(1500)];
+        let op = if random.one_in(8) { replacement(random, op) } else { op };
+        let body = vec![3; random.index(1500)];
         let frame = Frame { kind: 1, view, first_op: op.wrapping_add(1), count: 1, previous: (view, op), body };
-        match random.below(10) {
+        match random.index(10) {
             0..3 => drop(store.append(&frame)),
             3 => drop(store.truncate_after(op.saturating_sub(1))),
             4 => drop(store.set_control(b"another")),
-            5 => drop(store.repair(&found.frames[random.below(found.frames.len())..])),
+            5 => drop(store.repair(&found.frames[random.index(found.frames.len())..])),
             6 => drop(store.release_prefix(op)),
             7 => drop(store.write_snapshot(SnapshotMeta { view, op, tag: 1 }, b"state")),
-            8 => drop(store.scrub(random.next() % 5000)),
+            8 => drop(store.scrub(random.number() % 5000)),
             _ => drop(store.flush()),
         }
         drop((store.statistics(), store.free_bytes(), store.read_snapshot()));

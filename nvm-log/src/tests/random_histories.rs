@@ -4,7 +4,8 @@
 
 use std::cell::Cell;
 
-use super::forgery::Random;
+use test_size::Random;
+
 use super::fuzz::{SEEDS_MIN, for_a_while};
 use super::options;
 use super::repairs::{LOG_OFFSET, new};
@@ -38,11 +39,11 @@ impl History {
     fn step(&mut self, random: &mut Random) -> Result<(), String> {
         let ends = self.log.iter().map(|frame| (frame.view, frame.last_op())).filter(|(_, op)| *op > self.snapshot.1);
         let ends: Vec<(u64, u64)> = ends.collect();
-        let done = match random.below(12) {
+        let done = match random.index(12) {
             0..7 => self.append(random),
-            7 if !ends.is_empty() => self.truncate(ends[random.below(ends.len())].1),
+            7 if !ends.is_empty() => self.truncate(ends[random.index(ends.len())].1),
             8 if !ends.is_empty() && random.one_in(2) => {
-                let (view, op) = ends[random.below(ends.len())];
+                let (view, op) = ends[random.index(ends.len())];
                 (self.before, self.snapshot) = (self.snapshot.1, (view, op));
                 self.store.write_snapshot(SnapshotMeta { view, op, tag: 0 }, b"state")
             }
@@ -57,7 +58,7 @@ impl History {
 
     fn append(&mut self, random: &mut Random) -> Result<(), Error> {
         let previous = self.store.last_viewstamp();
-        let (count, body) = (1 + random.below(3) as u32, vec![random.below(200) as u8; random.below(150)]);
+        let (count, body) = (1 + random.index(3) as u32, vec![random.index(200) as u8; random.index(150)]);
         let frame = Frame { kind: 0, view: self.view, first_op: previous.1 + 1, count, previous, body };
         self.store.append(&frame)?;
         self.log.push(frame);
@@ -79,8 +80,8 @@ impl History {
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last / line_bytes + 1);
-        for _ in 0..random.below(5) {
-            let (line, lines) = (random.below(used.max(1)), 1 + random.below(6));
+        for _ in 0..random.index(5) {
+            let (line, lines) = (random.index(used.max(1)), 1 + random.index(6));
             let end = ((line + lines) * line_bytes).min(log_bytes);
             self.disk.damage(0, LOG_OFFSET + line * line_bytes..LOG_OFFSET + end, |bytes| bytes.fill(0x55));
         }
@@ -127,7 +128,7 @@ fn repeated_damage_in_several_places_never_yields_a_wrong_log() {
     let seeds = for_a_while(|random| {
         let mut history = History::begin();
         for _ in 0..LIVES {
-            for _ in 0..5 + random.below(40) {
+            for _ in 0..5 + random.index(40) {
                 history.step(random)?;
             }
             let found = history.spoil(random)?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lock_protocol::{Notice, RequestNumber};
 use rsm::Rejection;
+use test_size::Random;
 
 use super::{Primary, X, ms, name, token};
 use crate::core::machine::Op;
@@ -15,19 +16,6 @@ use crate::mutant::{self, Mutant};
 
 const RUNS: u64 = 150;
 const STEPS: u64 = 250;
-
-/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % end
-    }
-}
 
 /// Runs one client. Returns by how much a lease ended too early at worst, and how many leases
 /// ended.

@@ -1,10 +1,14 @@
-//! Chooses between the short and the long run of a test, and reports a test that cannot run.
+//! Chooses between the short and the long run of a test, gives it random numbers, and reports a test that cannot run.
 //!
 //! `cargo test` makes the short runs. `tests/scripts/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
 //! ones.
 
+mod random;
+
 use std::io::Write;
 use std::panic::Location;
+
+pub use random::Random;
 
 /// Returns the value for this run, for example a number of seeds.
 pub fn short_or_long<T>(short: T, long: T) -> T {

@@ -9,6 +9,7 @@ mod server;
 use std::collections::BTreeMap;
 
 use lock_protocol::{LockSet, Outcome, Request};
+use test_size::Random;
 
 use super::*;
 use crate::core::outbox::{BatchId, Outbox};
@@ -17,18 +18,6 @@ pub(crate) use server::{Notice, Server};
 const CLIENTS: usize = 3;
 const SEEDS: u64 = 3000;
 const STEPS: usize = 250;
-
-/// A small generator (xorshift64*), so that a seed always has the same meaning.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        usize::try_from(self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33).expect("31 bits") % bound
-    }
-}
 
 /// Number of a connection of one client.
 type Connection = u32;
@@ -90,7 +79,7 @@ impl World {
             sets: BTreeMap::new(),
         });
         World {
-            random: Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
+            random: Random(seed),
             server: Server::default(),
             clients: clients.collect(),
             messages: Vec::new(),
@@ -153,7 +142,7 @@ impl World {
     }
 
     fn ask(&mut self, at: usize) {
-        let mode = if self.random.below(2) == 0 { Mode::Shared } else { Mode::Exclusive };
+        let mode = if self.random.index(2) == 0 { Mode::Shared } else { Mode::Exclusive };
         let client = &mut self.clients[at];
         let waiter = self.asked;
         self.asked += 1;
@@ -167,7 +156,7 @@ impl World {
         client.waiting.push((WaiterId(u64::MAX), waiter));
         let set = SetId(waiter as u64);
         client.sets.insert(set, mode);
-        let in_set = self.random.below(3) == 0;
+        let in_set = self.random.index(3) == 0;
         let id = self.step(at, |lock, step| match in_set {
             true => lock.join(set, mode, waiter, step),
             false => lock.wait(mode, waiter, step),
@@ -186,9 +175,9 @@ impl World {
     fn end_user(&mut self, at: usize) {
         let count = self.clients[at].users.len();
         if count > 0 {
-            let user = self.random.below(count);
+            let user = self.random.index(count);
             let (_, term, token) = self.clients[at].users.remove(user);
-            if self.random.below(4) == 0 {
+            if self.random.index(4) == 0 {
                 self.step(at, |lock, step| lock.end_uncached(term, token, step));
             } else if !self.clients[at].lock.end_cached(term, token) {
                 self.step(at, CachedLock::settle);
@@ -268,8 +257,8 @@ impl World {
 
     fn random_step(&mut self) {
         self.now_ns += 500_000;
-        let at = self.random.below(CLIENTS);
-        match self.random.below(100) {
+        let at = self.random.index(CLIENTS);
+        match self.random.index(100) {
             0..15 => self.ask(at),
             15..20 => self.leave(at),
             20..38 => self.end_user(at),
@@ -280,12 +269,12 @@ impl World {
             72..74 => self.ask_again(at),
             74..76 => self.suspend_or_resume(at),
             76 => drop(self.step(at, |lock, step| lock.evict(step))),
-            77 if self.random.below(4) == 0 && !self.server.holders.is_empty() => {
-                let which = self.random.below(self.server.holders.len());
+            77 if self.random.index(4) == 0 && !self.server.holders.is_empty() => {
+                let which = self.random.index(self.server.holders.len());
                 self.server.force(which);
             }
             roll if !self.messages.is_empty() => {
-                let which = self.random.below(self.messages.len());
+                let which = self.random.index(self.messages.len());
                 match (&self.messages[which], roll) {
                     // Only notices are repeated or lost on their own. TCP does not do that to a
                     // request.
@@ -301,7 +290,7 @@ impl World {
     fn notify(&mut self) {
         let notices = self.server.notices();
         if !notices.is_empty() && self.messages.len() < 40 {
-            let (at, notice) = notices[self.random.below(notices.len())].clone();
+            let (at, notice) = notices[self.random.index(notices.len())].clone();
             self.messages.push(Message::Notice(at, notice));
         }
     }

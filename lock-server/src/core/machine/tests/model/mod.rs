@@ -17,35 +17,11 @@ use test_size::short_or_long;
 
 use super::super::{Limits, Machine, Op, Reply};
 use run::Run;
+use test_size::Random;
 
 const LIMITS: Limits =
     Limits { sessions: 6, locks_per_session: 4, waiters_per_session: 3, request_window: 12, entries: 60 };
 const OPS_PER_RUN: u64 = 1_500;
-
-/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014). The seed determines a run.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end.max(1)
-    }
-
-    fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-
-    fn mode(&mut self) -> Mode {
-        if self.one_in(2) { Mode::Shared } else { Mode::Exclusive }
-    }
-}
 
 #[test]
 fn the_machine_does_the_same_as_the_model_over_random_ops() {
@@ -72,7 +48,7 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
         let mut bytes = run.any_op().encode();
         for _ in 0..1 + random.below(4) {
             let at = random.below(bytes.len() as u64) as usize;
-            bytes[at] = random.next() as u8;
+            bytes[at] = random.number() as u8;
         }
         bytes.truncate(bytes.len() - random.below(3).min(bytes.len() as u64) as usize);
         number += 1;
@@ -87,7 +63,7 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
             reply == Reply::Malformed,
             Op::decode(&bytes).is_err() && crate::machine::AddedOp::decode(&bytes).is_err()
         );
-        let noise: Vec<u8> = (0..random.below(40)).map(|_| random.next() as u8).collect();
+        let noise: Vec<u8> = (0..random.below(40)).map(|_| random.number() as u8).collect();
         number += 1;
         run.primary.apply(number, &noise);
         drop(Reply::decode(&noise)); // It must not panic.
@@ -108,7 +84,7 @@ fn a_snapshot_with_changed_bytes_is_refused_or_gives_a_consistent_state() {
             let mut bytes = snapshot.clone();
             for _ in 0..1 + random.below(3) {
                 let at = random.below(bytes.len() as u64) as usize;
-                bytes[at] = random.next() as u8;
+                bytes[at] = random.number() as u8;
             }
             let mut machine = Machine::default();
             if machine.restore(&bytes).is_ok() {
@@ -136,4 +112,8 @@ fn a_snapshot_with_a_huge_count_is_refused_without_allocating_for_it() {
     let mut bytes = empty[..empty.len() - 2].to_vec();
     bytes.extend([[0xff; 9].as_slice(), &[0x01], &[0x00]].concat());
     assert!(Machine::default().restore(&bytes).is_err());
+}
+
+fn random_mode(random: &mut Random) -> Mode {
+    if random.one_in(2) { Mode::Shared } else { Mode::Exclusive }
 }

@@ -11,7 +11,7 @@ use rsm::StateMachine;
 
 use super::permits::PermitView;
 use super::reference::{Model, ModelDone, ModelEntry};
-use super::{LIMITS, Random};
+use super::{LIMITS, Random, random_mode};
 use crate::core::machine::{Effect, Machine, Op, Reply, Revoke};
 
 /// The primary, a backup, the model, and the ops so far.
@@ -198,17 +198,18 @@ impl Run {
             _ if self.has_permits && self.random.one_in(2) => self.any_permit_command(session, number),
             0..5 => {
                 let name = LockName::new(format!("{}", self.random.below(5))).expect("a name");
-                Command::Acquire { name, mode: self.random.mode() }
+                Command::Acquire { name, mode: random_mode(&mut self.random) }
             }
             5..8 => {
-                let requeue = if self.random.one_in(2) { Some(self.random.mode()) } else { None };
+                let requeue = if self.random.one_in(2) { Some(random_mode(&mut self.random)) } else { None };
                 Command::Release { name, token, requeue }
             }
             8 => Command::Downgrade { name, token },
             9 => Command::Upgrade { name, token },
             10 => {
-                let mut lock =
-                    || (LockName::new(format!("{}", self.random.below(5))).expect("a name"), self.random.mode());
+                let mut lock = || {
+                    (LockName::new(format!("{}", self.random.below(5))).expect("a name"), random_mode(&mut self.random))
+                };
                 let locks = [lock(), lock(), lock()];
                 let count = 1 + self.random.below(3) as usize;
                 Command::AcquireAll { set: LockSet::new(locks.into_iter().take(count)).expect("few locks") }
