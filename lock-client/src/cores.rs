@@ -4,6 +4,7 @@
 //! [`Opening`] and [`Route`] open a session. [`SimulatedClient`] then runs the client on one
 //! thread, with a clock that its owner sets.
 
+pub use crate::api::hold::Hold;
 pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
 pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};

@@ -9,6 +9,7 @@ pub(crate) mod client;
 pub(crate) mod connect;
 pub(crate) mod fenced;
 pub mod history;
+pub(crate) mod hold;
 mod hooks;
 pub(crate) mod members;
 mod nesting;

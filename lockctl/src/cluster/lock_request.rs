@@ -13,7 +13,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, select_all};
-use lock_client::cores::keep_claiming;
+use lock_client::cores::{Hold, keep_claiming};
 use lock_client::{
     AcquireError, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize,
     PublishError, QueryError, TRANSFER_MAX, Ticket,
@@ -171,14 +171,17 @@ pub(crate) async fn acquire(
                 let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
                 permit.set_outage_grace(request.outage_grace);
                 let is_fresh = is_fresh(client, permit.lost()).await;
-                if is_fresh { Ok(((Vec::new(), false), Some(permit))) } else { Err(NotAcquired::Again) }
+                if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::Again) }
             }
-            _ => Ok((acquire_locks(client, request, waiting).await?, None)),
+            _ => {
+                let (guards, is_claimed) = acquire_locks(client, request, waiting).await?;
+                Ok((guards.into_iter().map(Hold::Lock).collect(), is_claimed))
+            }
         }
     };
-    let (client, ((guards, is_claimed), permit), waited) = in_session(request, common, interrupted, attempt).await?;
+    let (client, (holds, is_claimed), waited) = in_session(request, common, interrupted, attempt).await?;
     let has_outage_grace = !request.outage_grace.is_zero();
-    let held = HeldLocks { client, guards, permit, run: None, has_outage_grace, is_claimed, waited };
+    let held = HeldLocks { client, holds, has_outage_grace, is_claimed, waited };
     let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
     tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
     Ok(held)

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use lock_client::cores::Hold;
 use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
 use crate::cluster::held_locks::HeldLocks;
@@ -99,11 +100,8 @@ pub(crate) async fn begin(
         };
     match in_session(request, common, interrupted, attempt).await? {
         (client, Ok((run, previous)), waited) => {
-            let (guards, has_outage_grace) = (Vec::new(), !request.outage_grace.is_zero());
-            Ok(Ok((
-                HeldLocks { client, guards, permit: None, run: Some(run), has_outage_grace, is_claimed: false, waited },
-                previous,
-            )))
+            let (holds, has_outage_grace) = (vec![Hold::Run(Box::new(run))], !request.outage_grace.is_zero());
+            Ok(Ok((HeldLocks { client, holds, has_outage_grace, is_claimed: false, waited }, previous)))
         }
         (client, Err(skip), _) => {
             close(&client).await;
@@ -178,7 +176,7 @@ fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
 
 /// Reports the outcome, while the lock is held. It waits through an outage until the lock is lost.
 pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
-    let Some(run) = &held.run else { return Ok(()) };
+    let [Hold::Run(run)] = &held.holds[..] else { return Ok(()) };
     if outcome == RunOutcome::Lost {
         // A run without an outcome counts as lost, too, so this report needs no outage grace.
         return Ok(tokio::time::timeout(held.valid_for(), run.end(outcome)).await.unwrap_or(Ok(()))?);

@@ -4,9 +4,8 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
-use lock_client::{
-    AcquireError, LockClient, LockGuard, Mode, Once, OnceError, Period, Permit, PermitError, QueryError, Retry,
-};
+use lock_client::cores::Hold;
+use lock_client::{AcquireError, LockClient, LockGuard, Mode, Once, OnceError, Period, PermitError, QueryError, Retry};
 
 /// A client library. `id` is the number of the call within the process.
 pub(super) trait Library {
@@ -110,12 +109,6 @@ impl From<OnceError> for Refused {
     }
 }
 
-/// What a user of the Rust client holds.
-pub(super) enum Hold {
-    Guard(LockGuard),
-    Permit(Permit),
-}
-
 impl Library for LockClient {
     type Hold = Hold;
 
@@ -135,7 +128,7 @@ impl Library for LockClient {
             Some(timeout) => self.acquire_timeout(name, mode, timeout).await?,
         };
         guard.set_outage_grace(grace);
-        Ok(Granted { token: guard.token().0, slot: 0, hold: Hold::Guard(guard) })
+        Ok(Granted { token: guard.token().0, slot: 0, hold: Hold::Lock(guard) })
     }
 
     async fn heat(&self, _: u64, name: &str, count: u64, block: impl AsyncFn(&LockGuard)) -> Result<u64, Refused> {
@@ -167,21 +160,15 @@ impl Library for LockClient {
             Some(timeout) => semaphore.acquire_timeout(timeout).await?,
         };
         permit.set_outage_grace(grace);
-        Ok(Granted { token: permit.token().0, slot: permit.slot(), hold: Hold::Permit(permit) })
+        Ok(Granted { token: permit.token().0, slot: permit.slot(), hold: Hold::Permit(Box::new(permit)) })
     }
 
     async fn valid_for(&self, hold: &Hold) -> Result<Duration, Refused> {
-        Ok(match hold {
-            Hold::Guard(guard) => guard.valid_for(),
-            Hold::Permit(permit) => permit.valid_for(),
-        })
+        Ok(hold.valid_for())
     }
 
     async fn confirm(&self, hold: &Hold) -> Result<bool, Refused> {
-        Ok(match hold {
-            Hold::Guard(guard) => guard.confirm().await.is_ok(),
-            Hold::Permit(permit) => permit.confirm().await.is_ok(),
-        })
+        Ok(hold.confirm().await.is_ok())
     }
 
     async fn release(&self, hold: Hold) -> Result<(), Refused> {

@@ -5,13 +5,13 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
+use lock_client::cores::Hold;
 use lock_client::cores::{after_losses, end_grant, keep_claiming};
 use lock_client::{
     ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
     WatchedLock,
 };
 
-use super::guard::Guard;
 use super::session::Session;
 use super::{Error, ErrorKind, EventKind, Held, Loss, Patience, Purpose, Request, Sessions, Wait};
 use crate::listener::Kind;
@@ -24,7 +24,7 @@ impl Sessions {
     pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
-        let held = Held::new(Guard::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
+        let held = Held::new(Hold::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
         let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block));
         may_begin.then_some(held).inspect(|held| self.observe_cached(held))
     }
@@ -68,7 +68,7 @@ impl Sessions {
                 };
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
                 let held =
-                    guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold, grace));
+                    guards.into_iter().map(|guard| self.hold(Hold::Lock(guard), &session, request.max_hold, grace));
                 let held = held.map(|held| held.map(|held| held.claimed(is_claimed))).collect::<Result<Vec<_>, _>>()?;
                 let is_kept = || held.iter().all(|held| held.keep_for_block(|block| !block.is_lost()));
                 let may_begin = match purpose {
@@ -132,7 +132,7 @@ impl Sessions {
                 ClaimError::Acquire(error) => wait.error(error),
                 error => error.into(),
             })?;
-            Ok(self.hold(Guard::Lock(guard), &session, max_hold, grace)?.claimed(true))
+            Ok(self.hold(Hold::Lock(guard), &session, max_hold, grace)?.claimed(true))
         };
         let held = self.call_within(patience.with_ticket(), attempt).await.map_err(|error| request.named(error))?;
         // Unlike an acquire, a claim cannot start again if it has lost the lock already.
@@ -190,7 +190,7 @@ impl Sessions {
                 let permit = permit(&session.client, name, size, wait, started).await;
                 let permit = permit.map_err(|error| wait.permit_error(error))?;
                 let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
-                let held = self.hold(Guard::Permit(Box::new(permit)), &session, max_hold, grace)?;
+                let held = self.hold(Hold::Permit(Box::new(permit)), &session, max_hold, grace)?;
                 if !has_missed_grace(&held) {
                     return Ok(held);
                 }
@@ -214,7 +214,7 @@ impl Sessions {
 
     pub(super) fn hold(
         &self,
-        guard: Guard,
+        guard: Hold,
         session: &Session,
         max_hold: Option<Duration>,
         grace: Duration,

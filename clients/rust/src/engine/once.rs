@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use lock_client::cores::Hold;
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
-use super::guard::Guard;
 use super::session::Session;
 use super::{Error, EventKind, Held, Patience, Purpose, Sessions, Wait};
 use crate::listener::Kind;
@@ -88,7 +88,7 @@ impl Sessions {
             .map_err(|error| error.about(&job.name))?;
         Ok(match once.map_err(|error| Error::from(error).about(&job.name))? {
             Once::Run(run) => {
-                let held = self.hold(Guard::Run(Box::new(run)), &session, job.max_hold, grace)?;
+                let held = self.hold(Hold::Run(Box::new(run)), &session, job.max_hold, grace)?;
                 // The period may be marked, so a run that must not begin is an error and not a skip.
                 let is_lost = purpose != Purpose::Guard && !held.keep_for_block(|block| !block.is_lost());
                 if is_lost || (!may_pass && self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_some()) {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{FutureExt, Shared, try_join_all};
+use lock_client::cores::Hold;
 use lock_client::{
-    AcquireError, ClaimError, LockClient, LockGuard, LockValue, Mode, OnceError, Period, Permit, PermitError,
-    PermitSize, PublishError, QueryError, Retry, Run, RunOutcome, RunRequest, Ticket, TransferError,
+    AcquireError, ClaimError, LockClient, LockValue, Mode, OnceError, Period, PermitError, PermitSize, PublishError,
+    QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -35,9 +36,7 @@ struct Granted {
 }
 
 enum Guard {
-    Lock(LockGuard),
-    Permit(Permit),
-    Run(Run),
+    Held(Hold),
     /// A lock whose transfer has begun.
     Transferred {
         token: u64,
@@ -46,19 +45,15 @@ enum Guard {
 }
 
 impl Held {
-    fn new(item: Item, terms: &Terms, guard: Guard, link: &SessionLink) -> Self {
+    fn new(item: Item, terms: &Terms, hold: Hold, link: &SessionLink) -> Self {
         let (terms, reports) = (Mutex::new(terms.clone()), link.reports.clone());
-        Held(Arc::new(Granted { item, terms, guard, reports, reporting: Arc::default() }))
+        Held(Arc::new(Granted { item, terms, guard: Guard::Held(hold), reports, reporting: Arc::default() }))
     }
 
     /// Publishes a value with a lock. Returns false if the lock is lost.
     pub(crate) async fn publish(&self, new: LockValue) -> Result<bool, Refusal> {
-        let guard = match &self.0.guard {
-            Guard::Lock(guard) => guard,
-            Guard::Run(run) => run.guard(),
-            Guard::Transferred { .. } => return Ok(false),
-            Guard::Permit(_) => return Err(Refusal::Conflict("a permit has no value".to_owned())),
-        };
+        let Guard::Held(hold) = &self.0.guard else { return Ok(false) };
+        let guard = hold.lock().ok_or_else(|| Refusal::Conflict("a permit has no value".to_owned()))?;
         match guard.publish(new.as_str()).await {
             Ok(()) => {}
             Err(PublishError::NotHeld) => return Ok(false),
@@ -75,7 +70,7 @@ impl Held {
     /// Starts the transfer in a task, so that it goes on if the caller's connection closes. After an error,
     /// the grant is unchanged.
     pub(crate) fn begin_transfer(&mut self, within: Duration) -> Result<(), Refusal> {
-        let Guard::Lock(guard) = &self.0.guard else {
+        let Guard::Held(Hold::Lock(guard)) = &self.0.guard else {
             return Err(Refusal::Conflict("the lock of a run cannot be transferred".to_owned()));
         };
         if let Err(error @ TransferError::Invalid(_)) = guard.check_transfer(within) {
@@ -85,7 +80,7 @@ impl Held {
         let transferred = Guard::Transferred { token: self.token(), result: result.shared() };
         // A request that publishes a value has a clone.
         let granted = Arc::get_mut(&mut self.0).ok_or(Refusal::Concurrent)?;
-        if let Guard::Lock(guard) = std::mem::replace(&mut granted.guard, transferred) {
+        if let Guard::Held(Hold::Lock(guard)) = std::mem::replace(&mut granted.guard, transferred) {
             drop(tokio::spawn(async move { drop(done.send(guard.transfer(within).await)) }));
         }
         Ok(())
@@ -122,7 +117,7 @@ impl Held {
 
     /// Like [`Held::end_run`], but the report ends with this future.
     pub(super) async fn report(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
-        let Guard::Run(run) = &self.0.guard else {
+        let Guard::Held(Hold::Run(run)) = &self.0.guard else {
             return Err(Refusal::Conflict(format!("the session holds {} as a plain lock, not for a run", self.0.item)));
         };
         let ended = if outcome == RunOutcome::Succeeded { run.succeeded().await } else { run.end(outcome).await };
@@ -145,22 +140,18 @@ impl Grant for Held {
 
     fn token(&self) -> u64 {
         match &self.0.guard {
-            Guard::Lock(guard) => guard.token().0,
-            Guard::Permit(permit) => permit.token().0,
-            Guard::Run(run) => run.guard().token().0,
+            Guard::Held(hold) => hold.token().0,
             Guard::Transferred { token, .. } => *token,
         }
     }
 
     fn slot(&self) -> Option<u32> {
-        if let Guard::Permit(permit) = &self.0.guard { Some(permit.slot()) } else { None }
+        if let Guard::Held(hold) = &self.0.guard { hold.slot() } else { None }
     }
 
     fn valid_for(&self) -> Duration {
         match &self.0.guard {
-            Guard::Lock(guard) => guard.valid_for(),
-            Guard::Permit(permit) => permit.valid_for(),
-            Guard::Run(run) => run.guard().valid_for(),
+            Guard::Held(hold) => hold.valid_for(),
             Guard::Transferred { .. } => Duration::ZERO,
         }
     }
@@ -200,7 +191,7 @@ async fn locks(
     items: &[Item],
     mode: Mode,
     value: Option<&LockValue>,
-) -> Result<Vec<Guard>, Failure> {
+) -> Result<Vec<Hold>, Failure> {
     let guards = match items {
         [item] => vec![client.acquire(item.name().as_str(), mode).await?],
         items => client.acquire_all(items.iter().map(|item| (item.name().as_str(), mode)).collect::<Vec<_>>()).await?,
@@ -215,28 +206,28 @@ async fn locks(
             _ => Failure::Again,
         })?;
     }
-    Ok(guards.into_iter().map(Guard::Lock).collect())
+    Ok(guards.into_iter().map(Hold::Lock).collect())
 }
 
-async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Guard, Failure> {
-    Ok(Guard::Permit(client.semaphore(name, size.limit())?.with_weight(size.weight())?.acquire().await?))
+async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Hold, Failure> {
+    Ok(Hold::Permit(Box::new(client.semaphore(name, size.limit())?.with_weight(size.weight())?.acquire().await?)))
 }
 
-async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Guard, Failure> {
-    client.claim(ticket).await.map(Guard::Lock).map_err(|error| match error {
+async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
+    client.claim(ticket).await.map(Hold::Lock).map_err(|error| match error {
         ClaimError::Acquire(error) => error.into(),
         ClaimError::Spent => Failure::Refused(Refusal::Spent),
         error => Failure::Refused(Refusal::Conflict(error.to_string())),
     })
 }
 
-async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Guard, Failure> {
+async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Hold, Failure> {
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
     let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
         // A lease that is nearly over must not use up the period.
         client.until_lease_is_fresh().await;
         match guard.begin_run(&request).await? {
-            Ok(run) => return Ok(Guard::Run(run)),
+            Ok(run) => return Ok(Hold::Run(Box::new(run))),
             Err(mark) => Skipped::Done { mark },
         }
     } else if let Some(holder) = client.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next()) {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use lock_client::cores::{LockId, Receipt, RunningBlock};
+use lock_client::cores::{Hold, LockId, Receipt, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
-use super::guard::{Guard, transfer};
+use super::guard::{check_transfer, failed, publish, succeeded, transfer};
 use super::observation::Record;
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
@@ -36,7 +36,7 @@ pub struct Held {
 
 struct State {
     /// After the release, why the lock is invalid. Only `calls` share the guard.
-    guard: Result<Arc<Guard>, Loss>,
+    guard: Result<Arc<Hold>, Loss>,
     blocks: Arc<Blocks>,
     /// Whether `blocks` counts this use.
     is_block: bool,
@@ -64,16 +64,16 @@ struct Call {
 }
 
 impl Held {
-    pub(super) fn new(mut guard: Guard, grace: Duration, blocks: Arc<Blocks>) -> Self {
+    pub(super) fn new(mut guard: Hold, grace: Duration, blocks: Arc<Blocks>) -> Self {
         let has_grace = !grace.is_zero();
         if has_grace {
             guard.set_outage_grace(grace);
         }
         let of_lock = |lock: &LockGuard, period| (lock.name().clone(), lock.peek_token(), lock.mode(), None, period);
         let (name, token, mode, slot, period) = match &guard {
-            Guard::Lock(lock) => of_lock(lock, None),
-            Guard::Permit(permit) => (permit.name().clone(), permit.token(), Mode::Shared, Some(permit.slot()), None),
-            Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
+            Hold::Lock(lock) => of_lock(lock, None),
+            Hold::Permit(permit) => (permit.name().clone(), permit.token(), Mode::Shared, Some(permit.slot()), None),
+            Hold::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
         let receipt = guard.lock().and_then(Receipt::take);
         let (is_block, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
@@ -258,9 +258,9 @@ impl Held {
         state
             .guard
             .iter()
-            .try_for_each(|guard| guard.check_transfer(within))
+            .try_for_each(|guard| check_transfer(guard, within))
             .map_err(|error| error.about(&self.name))?;
-        let Some(Guard::Lock(guard)) = state.take_guard(Loss::Transferred) else { unreachable!("it is a valid lock") };
+        let Some(Hold::Lock(guard)) = state.take_guard(Loss::Transferred) else { unreachable!("it is a valid lock") };
         state.end_block();
         Ok(transfer(guard, within))
     }
@@ -287,7 +287,7 @@ impl Held {
     /// See [`LockGuard::publish`]. It begins with [`Held::confirm_step`].
     pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
         let confirmed = self.has_grace.then(|| self.confirm_step());
-        let published = self.call(|guard| async move { guard.publish(value).await }.boxed());
+        let published = self.call(|guard| async move { publish(&guard, value).await }.boxed());
         async move {
             OptionFuture::from(confirmed).await.transpose()?;
             published.await
@@ -297,7 +297,7 @@ impl Held {
     /// See [`lock_client::Run::succeeded`]. It begins with [`Held::confirm_end`].
     pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.until_valid())).unzip();
-        let reported = self.call(|guard| async move { guard.succeeded().await }.boxed());
+        let reported = self.call(|guard| async move { succeeded(&guard).await }.boxed());
         async move {
             OptionFuture::from(before).await.transpose()?;
             reported.await?;
@@ -310,7 +310,7 @@ impl Held {
     /// Reports that the job has failed. The caller has the job's error to return, so this has none. If
     /// the report does not arrive, the run counts as lost.
     pub fn failed(&self) -> impl Future<Output = ()> + use<> {
-        self.call(|guard| async move { guard.failed().await }.boxed()).map(drop)
+        self.call(|guard| async move { failed(&guard).await }.boxed()).map(drop)
     }
 
     /// Resolves when the lock is lost or released.
@@ -321,7 +321,7 @@ impl Held {
     /// Like [`Held::call`], but also fails at the end of the maximum hold.
     fn call_within_hold<F, W>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F, W>
     where
-        F: FnOnce(Arc<Guard>) -> W,
+        F: FnOnce(Arc<Hold>) -> W,
         W: Future<Output = Result<(), lock_client::Loss>> + Send + 'static,
     {
         let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
@@ -340,7 +340,7 @@ impl Held {
     /// Runs a future that uses the guard. It fails if the lock is lost, or is released meanwhile.
     fn call<F>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F>
     where
-        F: FnOnce(Arc<Guard>) -> BoxFuture<'static, Result<(), Error>>,
+        F: FnOnce(Arc<Hold>) -> BoxFuture<'static, Result<(), Error>>,
     {
         let call = Arc::new(Mutex::new(Call { future: Err(Loss::Forked), waker: Waker::noop().clone() }));
         if let Some(state) = self.state.get() {
@@ -404,7 +404,7 @@ impl State {
     }
 
     /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the use has ended before.
-    fn take_guard(&mut self, loss: Loss) -> Option<Guard> {
+    fn take_guard(&mut self, loss: Loss) -> Option<Hold> {
         let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
         let guard = std::mem::replace(&mut self.guard, Err(loss)).ok()?;
         if self.record.is_some() {

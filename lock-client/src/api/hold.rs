@@ -1,0 +1,105 @@
+//! A lock, a permit or a run, for code that treats them alike.
+
+use std::time::Duration;
+
+use crate::{FencingToken, LockGuard, LockName, Loss, Permit, Releasing, Run};
+
+/// One guard of any kind. Each method is that of [`LockGuard`] with the same name.
+#[derive(Debug)]
+pub enum Hold {
+    /// A lock.
+    Lock(LockGuard),
+    /// A permit of a semaphore.
+    Permit(Box<Permit>),
+    /// The run of a job.
+    Run(Box<Run>),
+}
+
+/// Evaluates the call with the permit, or with the guard of the lock.
+macro_rules! with_guard {
+    ($hold:expr, |$guard:ident| $call:expr) => {
+        match $hold {
+            Hold::Lock($guard) => $call,
+            Hold::Permit($guard) => $call,
+            Hold::Run(run) => {
+                let $guard = run.guard();
+                $call
+            }
+        }
+    };
+}
+
+impl Hold {
+    /// The guard of the lock, or `None` for a permit.
+    #[inline]
+    pub fn lock(&self) -> Option<&LockGuard> {
+        match self {
+            Hold::Lock(guard) => Some(guard),
+            Hold::Permit(_) => None,
+            Hold::Run(run) => Some(run.guard()),
+        }
+    }
+
+    /// The slot of a permit.
+    pub fn slot(&self) -> Option<u32> {
+        if let Hold::Permit(permit) = self { Some(permit.slot()) } else { None }
+    }
+
+    /// The name of the lock or semaphore.
+    pub fn name(&self) -> &LockName {
+        with_guard!(self, |guard| guard.name())
+    }
+
+    /// The fencing token.
+    pub fn token(&self) -> FencingToken {
+        with_guard!(self, |guard| guard.token())
+    }
+
+    /// Time for which it is certainly held.
+    #[inline]
+    pub fn valid_for(&self) -> Duration {
+        with_guard!(self, |guard| guard.valid_for())
+    }
+
+    /// Why it is invalid.
+    #[inline]
+    pub fn loss(&self) -> Option<Loss> {
+        with_guard!(self, |guard| guard.loss())
+    }
+
+    /// Whether it is invalid for good.
+    #[inline]
+    pub fn is_lost(&self) -> bool {
+        with_guard!(self, |guard| guard.is_lost())
+    }
+
+    /// Resolves when it is lost.
+    pub async fn lost(&self) {
+        with_guard!(self, |guard| guard.lost().await);
+    }
+
+    /// Waits while it is suspended. Returns an error if it is lost.
+    pub async fn confirm(&self) -> Result<(), Loss> {
+        with_guard!(self, |guard| guard.confirm().await)
+    }
+
+    /// Does nothing for a run, which has its grace from its request.
+    pub fn set_outage_grace(&mut self, grace: Duration) {
+        match self {
+            Hold::Lock(guard) => guard.set_outage_grace(grace),
+            Hold::Permit(permit) => permit.set_outage_grace(grace),
+            Hold::Run(_) => {}
+        }
+    }
+
+    /// Releases it. A lock stays cached only if `may_cache` is set. Permits and runs are never cached.
+    #[inline]
+    pub fn finish(self, may_cache: bool) -> Releasing {
+        match self {
+            Hold::Lock(guard) if may_cache => guard.finish(),
+            Hold::Lock(guard) => guard.finish_uncached(),
+            Hold::Permit(permit) => permit.finish(),
+            Hold::Run(run) => run.finish(),
+        }
+    }
+}
