@@ -1,13 +1,11 @@
 """The guide's program with writes that arrive late, and with a lost cluster."""
 
-import shlex
 import shutil
-import subprocess
 
 import pytest
 
 import servers
-from holders import SHORT_LEASE, block
+from holders import SHORT_LEASE
 from plumeria.sql import StaleToken, create_table, fence
 from recipes import RECIPES
 
@@ -76,13 +74,11 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
         locks.kill()
         for member in (2, 3):
             shutil.rmtree(locks.data(member))
-        command = block("After the loss of a cluster", "sh").strip()
-        command = command.replace("1h", f"{SHORT_LEASE}s") + " --allow-volatile"
-        variables = {"LIST": locks.list, "DIR": locks.data(1), "GREATEST": greatest}
-        for variable, value in variables.items():
-            command = command.replace(f"${variable}", str(value))
-        subprocess.run(
-            shlex.split(command), env=servers.clean_environment(), check=True
+        locks.restore(
+            f"--old-data-dir={locks.data(1)}",
+            "--add-members",
+            f"--token-floor={greatest}",
+            f"--max-lease={SHORT_LEASE}s",
         )
         locks.start()
         servers.until(

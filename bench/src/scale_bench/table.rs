@@ -1,7 +1,5 @@
 //! Writes the figures as a table into a page.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use test_cluster::machine::Machine;
 
 /// One figure.
@@ -58,14 +56,7 @@ pub fn goal_table(machine: &Machine, load: &str, outcomes: &[Outcome]) -> String
 
 fn heading(machine: &Machine, load: &str) -> String {
     let build = if machine.optimised { "an optimised build" } else { "a debug build" };
-    format!(
-        "Version {}, {}, {} cores (load before the run {:.1}), Linux {}, {build}; {load}.",
-        env!("CARGO_PKG_VERSION"),
-        day(machine.unix_time_s),
-        machine.cores,
-        machine.load,
-        machine.kernel
-    )
+    format!("Version {}, {} cores, {build}; {load}.", env!("CARGO_PKG_VERSION"), machine.cores)
 }
 
 /// The page with a new table between the markers of this name, or `None` if it has no such markers.
@@ -74,11 +65,6 @@ pub fn page_with(page: &str, name: &str, table: &str) -> Option<String> {
     let (before, rest) = page.split_once(&begin)?;
     let (_, after) = rest.split_once(&end)?;
     Some(format!("{before}{begin}\n{table}{end}{after}"))
-}
-
-fn day(unix_time_s: u64) -> String {
-    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(unix_time_s)).to_string();
-    time.split('T').next().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

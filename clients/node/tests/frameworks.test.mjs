@@ -10,7 +10,7 @@ import { GUIDE, PATIENCE, example, examples, isFree, test } from './support.mjs'
 
 const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
 const ESBUILD = 'esbuild@0.28.2';
-const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43', '@types/jest@29.5.14'];
+const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43', '@types/jest@29.5.14', '@opentelemetry/api@1'];
 
 /**
  * Makes a project with these tools, this package and these files.
@@ -147,7 +147,6 @@ test("OpenTelemetry gets a wait in the caller's trace and in the metrics, also i
   const text = `import assert from 'node:assert/strict';
     import * as sdk from '@opentelemetry/sdk-metrics';
     import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
-    import { connect } from 'plumeria';
     ${example(GUIDE, 'otelListener')}
     const [spans, exporter] = [new InMemorySpanExporter(), new sdk.InMemoryMetricExporter(sdk.AggregationTemporality.CUMULATIVE)];
     new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }).register();
