@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use lock_client::Mode::{Exclusive, Shared};
 use lock_client::{CacheMode, FencedStore, LockClient, LockGuard};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 /// With this lease, only a release can free a lock during a test.
 async fn connect(cluster: &Cluster, cache_mode: CacheMode) -> LockClient {

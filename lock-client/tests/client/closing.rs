@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, LockClient, Loss, SessionState};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 /// A client, and the locks that its revoke hook was called for.
 async fn connect(cluster: &Cluster) -> (LockClient, impl Fn() -> Vec<String>) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use lock_client::Mode::Exclusive;
 use lock_client::{Builder, ClusterIdentity, ConnectError, LockClient, SessionState};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 const LONG: Duration = Duration::from_secs(600);
 const SHORT: Duration = Duration::from_secs(1);

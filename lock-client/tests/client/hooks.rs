@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::fake::{Cluster, soon, until};
 use lock_client::{FlushError, LockClient, Mode, Revocation, blocking};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use Mode::Exclusive;
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, LockClient, Loss, Mode, SessionState};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 const WAIT: Duration = Duration::from_millis(200);
 const SET: [(&str, Mode); 2] = [("free", Exclusive), ("l", Exclusive)];

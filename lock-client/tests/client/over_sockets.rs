@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::fake::{Cluster, soon, until};
 use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, QueryError, blocking};
 
 use Mode::{Exclusive, Shared};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

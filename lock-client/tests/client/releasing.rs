@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use lock_client::Mode::Exclusive;
 use lock_client::{Builder, LockClient, LockGuard, Releasing, SessionState};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 /// The documented limit of the wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);

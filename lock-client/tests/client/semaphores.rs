@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lock_client::{AcquireError, LockClient, Mode, OnceError, Period, PermitError, Retry};
-
-use crate::fake::{Cluster, soon};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::soon;
 
 #[tokio::test]
 async fn l36_a_server_of_an_older_version_gets_no_request_for_a_permit_or_mark() {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, Builder, LockClient};
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 /// With this lease, no keep-alive brings a revoke in time.
 const LONG: Duration = Duration::from_secs(600);

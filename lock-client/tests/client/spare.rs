@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lock_client::LockClient;
 use lock_client::Mode::Exclusive;
-
-use crate::fake::{Cluster, soon, until};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::{soon, until};
 
 #[tokio::test]
 async fn l32_a_spare_connection_is_replaced_when_it_ends_and_saves_the_dial_of_a_failover() {

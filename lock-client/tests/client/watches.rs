@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use lock_client::{LockClient, Mode, QueryError, WatchEvent};
-
-use crate::fake::{Cluster, soon};
+use test_cluster::fake::Cluster;
+use test_cluster::wait::soon;
 
 #[tokio::test]
 async fn a_watch_reports_silence_when_the_lease_ends_and_then_the_end_of_the_silence() {

@@ -1,18 +1,17 @@
 //! Several teams share a cluster: identities, quotas, removed rules and the bounds on watches.
 
-use std::time::{Duration, Instant};
-
 use futures::{StreamExt, stream};
 use lock_protocol::{
     Amounts, Changes, ClientIdentity, Command, FetchChanges, Listing, LockValue, Marked, Mode, Open, Outcome, Period,
     Publish, Published, Query, QueryAnswer, ReadLocks, Refusal, Request, RequestNumber, SetMark, Submission, Usage,
 };
 use rustix::process::Signal;
+use test_cluster::wait::until_async;
 use test_size::short_or_long;
 
 use crate::cluster::metrics::{get, wait_for, watched};
 use crate::cluster::secured::{Client, Secured};
-use crate::cluster::{DEADLINE, acquire, call, context, name, run, signal, token};
+use crate::cluster::{acquire, call, context, name, run, signal, token};
 
 const SHOP: &str = "spiffe://example.org/Shop";
 const RULES: &str = "rule = [
@@ -29,14 +28,6 @@ pub(crate) fn start(rules: &str) -> (Secured, u16) {
     std::fs::write(&path, rules).expect("written");
     cluster.extra[0].push(format!("--access-rules={}", path.display()));
     (Secured::start(cluster), ports[0])
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < DEADLINE, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 fn used_up(quota: &str) -> String {
@@ -101,7 +92,7 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         for (client, is_crowded) in [(&shop, true), (&mail, false)] {
             let load =
                 async || client.service.renew(context(), Vec::new()).await.expect("an answer").expect("renewed").load;
-            until("only the full identity is asked to shrink its cache", async || {
+            until_async("only the full identity is asked to shrink its cache", async || {
                 load().await.is_crowded == is_crowded
             })
             .await;
@@ -131,7 +122,7 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         let page = get(port, "/metrics").await.1;
         let refused = format!("plumeria_quota_refusal_age_seconds{{identity=\"{SHOP}\"");
         assert_eq!(page.matches(&refused).count(), 4, "{page}");
-        until("the cancelled watch makes room", async || shop.watch("a/next").await.is_ok()).await;
+        until_async("the cancelled watch makes room", async || shop.watch("a/next").await.is_ok()).await;
     });
 }
 
@@ -175,7 +166,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
             signal(secured.cluster.pid(1), Signal::HUP);
         };
         change(&RULES.replace("mail", "other"));
-        until("the reload", async || secured.cluster.logged(1).contains("access rules read again")).await;
+        until_async("the reload", async || secured.cluster.logged(1).contains("access rules read again")).await;
         assert!(matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. })));
         assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
         let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };
@@ -183,7 +174,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
         change(RULES);
         let inspect = || operator.service.query(context(), Query::Inspect { name: name("a/1") });
         let is_free = async || matches!(inspect().await, Ok(Ok(QueryAnswer::Inspect(lock))) if lock.holders.is_empty());
-        until("the lock is free", is_free).await;
+        until_async("the lock is free", is_free).await;
     });
 }
 
@@ -214,7 +205,7 @@ fn many_short_watches_block_no_other_client_and_end_with_their_connection() {
         operator.watch("b/").await.expect("a new prefix");
         let fetch = operator.watch("a/7").await.expect("a common prefix");
         drop(mail);
-        until("the watches end", async || operator.used("watched_prefixes").await == 2).await;
+        until_async("the watches end", async || operator.used("watched_prefixes").await == 2).await;
         token(&operator.acquire(operator.open(1).await, 1, "a/7").await.expect("an outcome"));
         let changes = operator.service.fetch_changes(context(), fetch).await.expect("an answer");
         assert!(matches!(&changes, Ok(Changes::Next { events, .. }) if events.len() == 1), "{changes:?}");
@@ -236,7 +227,7 @@ fn a_quiet_client_is_served_while_another_sends_full_batches_on_several_connecti
         let batch = Submission { session, floor: RequestNumber(1), requests: (1..=256).map(request).collect() };
         let send = |number: usize| greedy[number % 2].service.submit(context(), batch.clone());
         let work = async {
-            until("the flood", async || quiet.used("lock_entries").await >= 256).await;
+            until_async("the flood", async || quiet.used("lock_entries").await >= 256).await;
             for number in 1..=5 {
                 token(&quiet.acquire(own, number, &format!("b/{number}")).await.expect("no refusal"));
             }

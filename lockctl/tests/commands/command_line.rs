@@ -154,7 +154,7 @@ fn locks_and_inspect_show_holders_and_waiters() {
 
 #[test]
 fn a_very_long_list_of_locks_is_complete() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let mut locks = lockctl(&members.addresses[0], &["locks"]);
     let mut locks = locks.stdout(Stdio::piped()).spawn().expect("it starts");
     let lines = BufReader::new(locks.stdout.take().expect("it is piped")).lines();
@@ -164,7 +164,7 @@ fn a_very_long_list_of_locks_is_complete() {
 
 #[test]
 fn status_shows_the_newest_view_and_the_members_that_do_not_answer() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let endpoint = members.addresses[1].clone();
     let (exit, stdout, stderr) = output(&endpoint, &["status", "--json"]);
     assert_eq!(exit, 0, "{stderr}");
@@ -190,7 +190,7 @@ fn status_shows_the_newest_view_and_the_members_that_do_not_answer() {
 
 #[test]
 fn a_member_without_a_majority_does_not_serve_and_exit_69() {
-    let members = member::start(&[1]);
+    let members = member::start(1);
     let (exit, stdout, _) = output(&members.addresses[0], &["status"]);
     assert_eq!(exit, 69, "{stdout}");
     assert!(stdout.contains("not serving: 1 of 3 members answers, 2 are needed\n"), "{stdout}");
@@ -202,7 +202,7 @@ fn a_member_without_a_majority_does_not_serve_and_exit_69() {
 
 #[test]
 fn members_behind_published_ports_are_asked_where_they_answer() {
-    let members = member::start_behind_published_ports(&[1, 2]);
+    let members = member::start_behind_published_ports(2);
     let published = members.addresses[..2].join(",");
     let (exit, stdout, _) = output(&published, &["status"]);
     assert!(exit == 0 && stdout.contains("serving: view 4, primary 1, 2 of 3 members in sync"), "{stdout}");
@@ -219,28 +219,28 @@ fn members_behind_published_ports_are_asked_where_they_answer() {
 
 #[test]
 fn a_member_that_names_itself_as_the_primary_is_reported_once() {
-    let members = member::start(&[1]);
+    let members = member::start(1);
     let (exit, _, stderr) = output(&members.addresses[0], &["--connect-timeout", "0s", "members", "promote", "2"]);
     assert!(exit == 69 && stderr.matches("not the primary").count() == 1, "{stderr}");
 }
 
 #[test]
 fn a_promotion_whose_result_is_unknown_is_repeated_until_it_has_finished() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let (exit, stdout, stderr) = output(&members.addresses[0], &["members", "promote", "3"]);
     assert_eq!((exit, stdout.as_str()), (0, "member 3 is the primary of view 5\n"), "{stderr}");
 }
 
 #[test]
 fn status_waits_for_members_behind_slow_links() {
-    let members = member::start_slow(&[1, 2], Duration::from_millis(1500));
+    let members = member::start_slow(2, Duration::from_millis(1500));
     let (exit, stdout, stderr) = output(&members.addresses.join(","), &["status"]);
     assert!(exit == 0 && stdout.contains("2 of 3 members in sync"), "{stdout}{stderr}");
 }
 
 #[test]
 fn a_watch_ends_with_success_when_its_reader_leaves() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let mut watch = lockctl(&members.addresses[0], &["status", "--watch", "--interval", "100ms", "--json"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("it starts");
     let first = Lines::of(watch.stdout.take()).next().expect("a line");
@@ -293,7 +293,7 @@ fn a_full_disk_is_a_failure_and_a_closed_pipe_is_not() {
 
 #[test]
 fn the_benchmark_kills_only_a_server() {
-    let members = member::start(&[1]);
+    let members = member::start(1);
     let (exit, _, stderr) = output(&members.addresses[0], &["bench", "--kill-primary"]);
     assert_eq!(exit, 2, "{stderr}");
     assert!(stderr.contains("is no lock-server"), "{stderr}");

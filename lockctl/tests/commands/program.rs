@@ -43,13 +43,8 @@ pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (blocking::LockCl
     (client, guard)
 }
 
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "never came true: {what}");
-        // A look can start a process or run a script, which takes the CPU from what the test waits for.
-        std::thread::sleep((began.elapsed() / 20).clamp(Duration::from_micros(200), Duration::from_millis(50)));
-    }
+pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
+    test_cluster::wait::block_until(PATIENCE, what, holds);
 }
 
 /// Checks cases that mostly wait, several at a time.

@@ -28,7 +28,7 @@ fn files(dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_backup_is_complete_private_and_can_be_described() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup");
     let at = file.display().to_string();
@@ -50,7 +50,7 @@ fn a_backup_is_complete_private_and_can_be_described() {
 
 #[test]
 fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     for (old, expected) in [
         (BackupHeader { cluster: 8, op: 1, ..backup_header() }, Some("was a backup of another cluster")),
         (BackupHeader { view: 5, op: 1, ..backup_header() }, Some("was a later state")),
@@ -71,7 +71,7 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
 
 #[test]
 fn overwrite_puts_a_backup_of_a_newer_format_aside() {
-    let (members, dir) = (member::start(&[1, 2]), tempfile::tempdir().expect("a directory"));
+    let (members, dir) = (member::start(2), tempfile::tempdir().expect("a directory"));
     let file = dir.path().join("backup");
     fs::write(&file, b"PLUMBAK\x02").expect("written");
     let (exit, text) =
@@ -81,7 +81,7 @@ fn overwrite_puts_a_backup_of_a_newer_format_aside() {
 
 #[test]
 fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let (exit, text) =
         lockctl(&members.addresses[0], &["snapshot", "save", "/dev/null", "--member", &members.addresses[0]]);
     assert!(exit == Some(0) && text.contains("state of 1970-") && text.contains(" old, because"), "{text}");
@@ -89,7 +89,7 @@ fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
 
 #[test]
 fn a_failure_is_one_line_and_leaves_no_file() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let (file, nowhere) = (dir.path().join("backup").display().to_string(), dir.path().join("no/backup"));
     let nowhere = nowhere.display().to_string();
@@ -115,7 +115,7 @@ fn a_failure_is_one_line_and_leaves_no_file() {
 
 #[test]
 fn a_link_is_followed_and_stays_a_link() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name).display().to_string();
     for (link, target) in [("link", "target"), ("dangling", "new")] {
@@ -136,7 +136,7 @@ fn a_link_is_followed_and_stays_a_link() {
 
 #[test]
 fn a_pipe_is_written_to_and_stays_a_pipe() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let pipe = dir.path().join("pipe");
     mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR).expect("a pipe");
@@ -156,7 +156,7 @@ fn a_pipe_is_written_to_and_stays_a_pipe() {
 
 #[test]
 fn a_dash_stands_for_standard_output_and_input() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let program = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
@@ -175,7 +175,7 @@ fn a_dash_stands_for_standard_output_and_input() {
 
 #[test]
 fn a_backup_comes_from_the_primary_behind_its_published_port() {
-    let members = member::start_behind_published_ports(&[1, 2]);
+    let members = member::start_behind_published_ports(2);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup").display().to_string();
     let (exit, text) = lockctl(&members.addresses[..2].join(","), &["snapshot", "save", &file]);

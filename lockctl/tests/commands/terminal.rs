@@ -37,7 +37,7 @@ fn plain(output: &str) -> String {
 
 #[test]
 fn status_and_locks_fit_into_80_columns_and_have_colour_unless_it_is_unwanted() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     for arguments in ["status", "status --wide", "members"] {
         let (output, exit) = ended(at_terminal(&members, arguments, &[]));
         assert_eq!(exit, Some(0), "{output}");
@@ -53,7 +53,7 @@ fn status_and_locks_fit_into_80_columns_and_have_colour_unless_it_is_unwanted() 
 
 #[test]
 fn a_key_ends_a_watch_and_the_terminal_is_as_before() {
-    let members = member::start(&[1, 2]);
+    let members = member::start(2);
     for arguments in ["status --watch", "locks --watch"] {
         let mut watch = at_terminal(&members, &format!("{arguments} && stty -a"), &[]);
         let (mut output, mut part, begun) = (Vec::new(), [0; 4096], Instant::now());

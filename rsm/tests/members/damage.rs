@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::cluster::{Cluster, free_endpoints, run, status};
 use nvm_log::{Options, Outcome, Store, StoreContents};
 use rsm::{Handle, Identity, Rejection, SlotState};
+use test_cluster::wait::until;
 use tokio::task::JoinHandle;
 
 /// Offset of the log buffer in a store with a log of 16 MiB (see FORMAT.md of nvm-log).
@@ -193,14 +194,6 @@ fn snapshots(stage: &Stage, id: u64) -> [(u64, File); 2] {
     found
 }
 
-/// Waits until the condition holds.
-async fn until(mut is: impl FnMut() -> bool) {
-    let mut look = tokio::time::interval(PACE);
-    while !is() {
-        look.tick().await;
-    }
-}
-
 /// The end of the used part of the log buffer.
 fn ring_end(store: &File) -> u64 {
     let mut end = RING;
@@ -351,7 +344,7 @@ fn a_running_member_repairs_its_log() {
         let end = ring_end(&store);
         spoil(&store, RING + (end - RING) / 2);
         // The repair stores the second half of the log again, after the first copy.
-        until(|| ring_end(&store) > end + (end - RING) / 3).await;
+        until("the repair of the log", || ring_end(&store) > end + (end - RING) / 3).await;
         stage.add(31, 31).await;
         let before = stage.cluster.handle(id).identity();
         stage.cluster.kill(id).await;
@@ -371,7 +364,7 @@ fn a_running_member_repairs_its_snapshot() {
         let stage = Stage::with(100, 32 << 10).await;
         let id = stage.backup().await;
         let mut spoilt = 0;
-        until(|| {
+        until("the repair of the snapshot", || {
             let [(op, newest), (older, _)] = snapshots(&stage, id);
             // A snapshot that was under way has replaced the damaged one. Damage the new one, too.
             if op > spoilt {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{BUG, Cluster, Words, run, status};
 use rsm::{Backend, Kind, MemberId, Node, NodeSettings, Rejection};
+use test_cluster::wait::until;
 
 #[test]
 fn a_cluster_survives_the_failure_of_its_primary() {
@@ -292,24 +293,16 @@ fn a_member_reports_statistics() {
         for number in 0..100 {
             cluster.remember(&format!("{number} {long}")).await;
         }
-        wait_until(|| handle.statistics().snapshots.count > 0).await;
+        until("a snapshot", || handle.statistics().snapshots.count > 0).await;
         let statistics = handle.statistics();
         assert!(statistics.views >= 1 && statistics.broken_peers == 0, "{statistics:?}");
         assert!(statistics.snapshots.last_bytes > 10_000, "{statistics:?}");
         assert!(statistics.store.flushes >= 100 && statistics.store.appended_bytes > 100_000, "{statistics:?}");
         assert!(handle.status().log_bytes > 0);
 
-        wait_until(|| began.elapsed() > Duration::from_secs(1)).await;
-        wait_until(|| handle.silent_for() < Duration::from_millis(200)).await;
+        until("a second passes", || began.elapsed() > Duration::from_secs(1)).await;
+        until("the replica is heard", || handle.silent_for() < Duration::from_millis(200)).await;
         cluster.kill(1).await;
-        wait_until(|| handle.silent_for() > Duration::from_millis(500)).await;
+        until("the replica is silent", || handle.silent_for() > Duration::from_millis(500)).await;
     });
-}
-
-async fn wait_until(holds: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(30), "the statistics never changed");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }

@@ -15,7 +15,7 @@ use lock_server::certificates::{Authority, Holder, Issued};
 use plumeria_tests::lab::{Cluster, Turn};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use test_cluster::wait::until_async;
 use wire::{DialError, Endpoint, Expected, Hello, Role};
 
 /// Deadline for everything that must happen, also on a busy machine.
@@ -110,15 +110,6 @@ async fn connect(endpoints: &[String], tls: Tls) -> LockClient {
 
 async fn takes(client: &LockClient, name: &str) {
     drop(client.acquire_timeout(name, Mode::Exclusive, DEADLINE).await.expect("the lock is free"));
-}
-
-/// Waits until the condition holds. `what` describes it in a failure.
-async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let deadline = Instant::now() + DEADLINE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -229,7 +220,7 @@ fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing
 
         let log = || fs::read_to_string(secured.cluster.log(1)).expect("its log");
         write(&dir.join("member-1.crt"), "half a certificate");
-        until("damage is logged", || async { log().contains("the new TLS files are wrong") }).await;
+        until_async("damage is logged", async || log().contains("the new TLS files are wrong")).await;
         assert_eq!(log().matches("the new TLS files are wrong").count(), 1, "once, not at each look");
         takes(&secured.connect("indexer-9").await, "b").await;
 
@@ -242,7 +233,8 @@ fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing
             secured.cluster.signal(id, Signal::HUP).expect("it runs");
         }
         for endpoint in &endpoints {
-            until("the new CA is believed", || async { member_status(endpoint, Some(&newcomer)).await.is_ok() }).await;
+            until_async("the new CA is believed", async || member_status(endpoint, Some(&newcomer)).await.is_ok())
+                .await;
         }
         takes(&connect(&endpoints, newcomer).await, "c").await;
         takes(&ours, "d").await;
@@ -284,7 +276,7 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         let reason = "no access rule allows the client indexer-7 to acquire 'billing/a'";
         let denied = PermitError::Acquire(AcquireError::Denied(reason.into()));
         assert_eq!(acquire("billing/a").await.expect_err("before the first permit"), denied);
-        until("all members are connected", || async { acquire("index/a").await.is_ok() }).await;
+        until_async("all members are connected", async || acquire("index/a").await.is_ok()).await;
         assert_eq!(acquire("billing/a").await.expect_err("after the first permit"), denied);
         let permit = acquire("index/a").await.expect("allowed");
         let period = Period::new(0, 1).expect("a period");
@@ -354,7 +346,7 @@ fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
         for id in 1..=3 {
             secured.cluster.signal(id, Signal::HUP).expect("it runs");
         }
-        until("the new rules are in force", || async { indexer.acquire("billing/a", Mode::Exclusive).await.is_ok() })
+        until_async("the new rules are in force", async || indexer.acquire("billing/a", Mode::Exclusive).await.is_ok())
             .await;
         denied(&indexer, "index/c").await;
     });

@@ -13,6 +13,7 @@ use lock_client::{
     member_about,
 };
 use plumeria_tests::lab::{Blow, Cluster, Turn};
+use test_cluster::wait::until_async;
 use tokio::time::{sleep, timeout};
 
 /// Deadline of a whole test, also on a busy machine.
@@ -35,17 +36,14 @@ async fn connect(cluster: &Cluster, name: &str) -> LockClient {
     builder.connect().await.expect("a session")
 }
 
-async fn until(holds: impl AsyncFn() -> bool) {
-    while !holds().await {
-        sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// Starts an acquire, and returns when it is the last of this number of waiters.
 async fn queued(client: &LockClient, limit: u32, weight: u32, waiters: usize) -> tokio::task::JoinHandle<Permit> {
     let semaphore = client.semaphore("encode", limit).and_then(|all| all.with_weight(weight)).expect("a size");
     let acquire = tokio::spawn(async move { semaphore.acquire().await.expect("a permit") });
-    until(async || client.inspect_semaphore("encode").await.is_ok_and(|entry| entry.waiters.len() == waiters)).await;
+    until_async("it waits", async || {
+        client.inspect_semaphore("encode").await.is_ok_and(|entry| entry.waiters.len() == waiters)
+    })
+    .await;
     acquire
 }
 
@@ -247,7 +245,7 @@ fn the_wait_graph_shows_a_deadlock_through_a_lock_and_a_semaphore() {
         assert_eq!(one.deadlocks("").await, Ok(Vec::new()));
         let mut index = pin!(other.acquire("index", Mode::Shared));
         assert!(futures::poll!(&mut index).is_pending());
-        until(async || one.wait_graph("").await.is_ok_and(|graph| graph.queues().len() == 2)).await;
+        until_async("both wait", async || one.wait_graph("").await.is_ok_and(|graph| graph.queues().len() == 2)).await;
 
         let graph = one.wait_graph("").await.expect("an answer");
         let chain = graph.chain(&Resource::Lock(LockName::new("index").expect("a name")));

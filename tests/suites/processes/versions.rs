@@ -13,6 +13,7 @@ use lock_client::{
 use lock_protocol::{PERMIT_REVISION, TRANSFER_MAX, TRANSFER_REVISION};
 use plumeria_tests::lab::{Blow, Checked, Cluster, run_test};
 use test_cluster::DEADLINE;
+use test_cluster::wait::found;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -63,7 +64,7 @@ impl Versions {
     async fn primary_with(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
         let is_it =
             |status: &MemberStatus| status.serving && status.role == lock_client::Role::Primary && holds(status);
-        until(async || self.cluster.statuses().await.into_values().find(is_it)).await
+        found("a primary", async || self.cluster.statuses().await.into_values().find(is_it)).await
     }
 
     /// Checks that the member does not count, gets no ops, and that both sides report the reason.
@@ -73,8 +74,9 @@ impl Versions {
             self.primary_with(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason))).await;
         assert!(!primary.view.expect("a view").in_sync.contains(&id));
         let _guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
-        until(async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason)).await;
-        let status = until(async || self.cluster.status(id).await).await;
+        found("the reason in the log", async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason))
+            .await;
+        let status = found("a status", async || self.cluster.status(id).await).await;
         assert!(!status.serving && status.last_op <= primary.last_op, "{status:?}");
         Ok(())
     }
@@ -93,18 +95,6 @@ async fn relay(mut caller: TcpStream, real: String, revision: u32) -> std::io::R
     }
     caller.write_all(&welcome).await?;
     tokio::io::copy_bidirectional(&mut caller, &mut member).await.map(drop)
-}
-
-async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
-    let found = async {
-        loop {
-            match look().await {
-                Some(found) => return found,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(DEADLINE, found).await.expect("the condition holds in time")
 }
 
 #[expect(clippy::disallowed_methods, reason = "real members compare a period with the time of day")]
@@ -145,7 +135,8 @@ fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_rele
         let backup = versions.cluster.agree_on_any_view().await?.primary % 3 + 1;
         versions.restart(backup, OLD).await?;
         // No feature was used, so the downgrade works.
-        until(async || versions.cluster.status(backup).await.filter(|status| status.serving)).await;
+        found("the backup serves", async || versions.cluster.status(backup).await.filter(|status| status.serving))
+            .await;
 
         versions.cluster.stop(backup, Blow::Kill).await?;
         let encode = client.semaphore("encode", 2).expect("a semaphore");
@@ -156,7 +147,7 @@ fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_rele
         assert_eq!(client.marks("").await, Ok(Vec::new()), "the refused run has left no mark");
 
         versions.restart(backup, NEW).await?;
-        drop(until(async || encode.acquire().await.ok()).await);
+        drop(found("a permit", async || encode.acquire().await.ok()).await);
         versions.restart(backup, OLD).await?;
         versions.expect_excluded(backup).await?;
         let once = versions.connect().await?.run_once("report", this_hour(), Retry::Never).await;
@@ -179,7 +170,7 @@ fn l36_a_transfer_needs_the_upgrade_and_then_its_parked_lock_survives_a_failover
             let ticket = sender.acquire_timeout("a", Mode::Exclusive, DEADLINE).await?.transfer(TRANSFER_MAX).await;
             assert!(ticket.as_ref().is_err_and(|error| error.to_string().contains("lockctl upgrade")), "{ticket:?}");
         }
-        until(async || {
+        found("the upgrade", async || {
             let primary = versions.cluster.endpoint(versions.primary_with(|_| true).await.id);
             Operator::upgrade_at(&primary.parse().expect("an endpoint"), None).await.ok()
         })
@@ -200,7 +191,7 @@ fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgra
     run_test(async {
         let mut versions = Versions::start(NEW).await?;
         let add = MemberChange::Add { member: 4, address: versions.cluster.endpoint(4), witness: false };
-        until(async || {
+        found("a view with four members", async || {
             let primary = versions.primary_with(|_| true).await;
             drop(change_members(&versions.cluster.endpoint(primary.id), None, add.clone()).await);
             primary.view.filter(|view| view.members.len() == 4)

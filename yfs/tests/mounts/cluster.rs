@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
@@ -59,12 +59,8 @@ fn command_of(program: &Path) -> Command {
 }
 
 /// Waits until the condition is true.
-pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_true() {
-        assert!(began.elapsed() < DEADLINE, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn wait_until(what: &str, is_true: impl FnMut() -> bool) {
+    test_cluster::wait::block_until(DEADLINE, what, is_true);
 }
 
 impl Cluster {

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 
-use crate::{client, cluster, until};
+use crate::{client, cluster, until_async};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const TASKS: u64 = 8;
@@ -67,7 +67,8 @@ async fn ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_clien
     }
     failing.close().await.expect("a close");
     assert!(!witness.is_valid());
-    until("no block kept the session", async || other.try_lock("witness").await.expect("an answer").is_some()).await;
+    until_async("no block kept the session", async || other.try_lock("witness").await.expect("an answer").is_some())
+        .await;
 }
 
 /// Panics without a message.

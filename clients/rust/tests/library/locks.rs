@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use plumeria::{Client, Error, ErrorKind, Job, Lock, LockSet, Mode, Outcome, Semaphore, blocking};
 
-use crate::{DEADLINE, client, cluster, until};
+use crate::{DEADLINE, client, cluster, until_async};
 
 crate::trials![
     blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token,
@@ -90,14 +90,14 @@ async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
     let in_block = holder.clone();
     let block =
         tokio::spawn(async move { in_block.with_lock("a", async |_| std::future::pending::<()>().await).await });
-    until("the block runs", async || counts().await == Ok((1, 0))).await;
+    until_async("the block runs", async || counts().await == Ok((1, 0))).await;
     tokio::select! {
         guard = other.lock("a") => panic!("{guard:?}"),
-        () = until("it waits", async || counts().await == Ok((1, 1))) => {}
+        () = until_async("it waits", async || counts().await == Ok((1, 1))) => {}
     }
-    until("it has left", async || counts().await == Ok((1, 0))).await;
+    until_async("it has left", async || counts().await == Ok((1, 0))).await;
     block.abort();
-    until("the lock is free", async || counts().await == Ok((0, 0))).await;
+    until_async("the lock is free", async || counts().await == Ok((0, 0))).await;
     // The lease is 15 s, for which a close would wait if it still counted the block.
     assert_eq!(tokio::time::timeout(Duration::from_secs(10), holder.close()).await, Ok(Ok(())));
 }
@@ -174,7 +174,7 @@ async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
     for (name, outcome) in
         [("once", "failed"), ("blocking", "failed"), ("good", "succeeded"), ("retried", "succeeded"), ("slow", "lost")]
     {
-        until(name, async || {
+        until_async(name, async || {
             observer.latest_run(name).await.expect("an answer").expect("a run").outcome.label() == outcome
         })
         .await;
@@ -199,7 +199,7 @@ async fn a_follower_sees_each_value_of_exactly_its_lock() {
     assert_eq!(watch.next_value().await, Ok(None));
     let guard = leader.lock("leader").await.expect("held");
     guard.publish("again").await.expect("published");
-    until("the watch has a new session", async || watch.next_value().await == Ok(Some("again".to_owned()))).await;
+    until_async("the watch has a new session", async || watch.next_value().await == Ok(Some("again".to_owned()))).await;
 }
 
 async fn a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client() {

@@ -8,7 +8,7 @@ use lock_client::{FencingToken, ForceRelease, LockClient, LockName};
 use plumeria::testing::Cluster;
 use plumeria::{ErrorKind, Lock, LockSet, Loss, Semaphore, State, blocking};
 
-use crate::{DEADLINE, client, cluster, until};
+use crate::{DEADLINE, client, cluster, until_async};
 
 crate::trials![
     a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session,
@@ -70,7 +70,7 @@ async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
     for client in [&client, &crate::client(&cluster)] {
         let error = client.lock(Lock::new("b").timeout(Duration::from_millis(300))).await.expect_err("no answer");
         assert!(error.is_timeout() && error.is_unavailable() && !error.is_in_use(), "{error:?}");
-        until("it is disconnected", async || client.state() == State::Disconnected).await;
+        until_async("it is disconnected", async || client.state() == State::Disconnected).await;
     }
     assert_eq!(guard.lost().await.loss(), Some(Loss::LeaseEnded));
     cluster.start_member(1).expect("started");
@@ -85,7 +85,7 @@ async fn reading_the_state_connects_a_client_whose_first_call_failed() {
     assert_eq!(client.try_lock("a").await.expect_err("no answer").kind(), ErrorKind::Unavailable);
     assert_eq!(client.state(), State::Disconnected);
     cluster.start_member(1).expect("started");
-    until("it is connected", async || client.state() == State::Connected).await;
+    until_async("it is connected", async || client.state() == State::Connected).await;
 }
 
 async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
@@ -100,7 +100,7 @@ async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
         has_stopped.store(true, Ordering::SeqCst);
     });
     let close = async {
-        until("the block runs", async || has_begun.load(Ordering::SeqCst)).await;
+        until_async("the block runs", async || has_begun.load(Ordering::SeqCst)).await;
         let next = async { other.lock(LockSet::new(["a", "bare"])).await.map(|_| has_stopped.load(Ordering::SeqCst)) };
         tokio::join!(client.close(), tokio::time::timeout(Duration::from_secs(10), next))
     };

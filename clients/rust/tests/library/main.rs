@@ -3,10 +3,11 @@
 //! The conformance suite covers the blocking form further: see tests/libraries.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libtest_mimic::{Arguments, Trial};
 use plumeria::testing::Cluster;
+use test_cluster::wait::until_async;
 
 mod blocks;
 mod guide;
@@ -71,12 +72,4 @@ fn cluster(members: u16) -> Cluster {
 
 fn client(cluster: &Cluster) -> plumeria::Client {
     cluster.builder().build().expect("a client")
-}
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !condition().await {
-        assert!(begun.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }

@@ -253,7 +253,7 @@ mod tests {
     use std::future::poll_fn;
 
     use lock_protocol::{FencingToken, LockName};
-    use test_cluster::fake::soon;
+    use test_cluster::wait::soon;
     use tokio::net::UnixStream;
 
     use super::*;

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use lock_client::{Builder, DeadSession, LockClient, Mode, RecoveryError, RetainedLocks};
 use lock_protocol::{LockServiceClient, RecoveryAnswer, RecoveryReport, RecoveryStep, Refusal};
 use plumeria_tests::lab::{Blow, Cluster, Turn, views};
+use test_cluster::wait::until_async;
 use tokio::sync::Semaphore;
 use volume::Volume;
 
@@ -70,15 +71,7 @@ impl Stage {
     }
 
     async fn begins(&self, recoveries: u64) {
-        until("a recovery begins", async || self.begun.load(Ordering::SeqCst) >= recoveries).await;
-    }
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < DEADLINE, "never came true: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        until_async("a recovery begins", async || self.begun.load(Ordering::SeqCst) >= recoveries).await;
     }
 }
 

@@ -3,6 +3,7 @@
 //! - [`Launcher`] starts, signals and queries real server processes.
 //! - [`fake`] is a cluster in memory with switches for faults, for tests of clients.
 //! - [`address`] finds free addresses, and [`calls`] talks to a member without the client library.
+//! - [`wait`] waits for a condition, with a deadline.
 //! - [`machine`] describes the machine that a benchmark ran on.
 
 pub mod address;
@@ -10,5 +11,6 @@ pub mod calls;
 pub mod fake;
 mod launcher;
 pub mod machine;
+pub mod wait;
 
 pub use launcher::{DEADLINE, Launcher, Program, signal};

@@ -6,15 +6,18 @@ mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use lock_protocol::{LockCallbackClient, LockService, Notice, SessionId, SessionNotices};
+use futures::future::BoxFuture;
+use lock_protocol::{
+    LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Notice, SessionId, SessionNotices,
+};
 use parking_lot::Mutex;
 use service::Server;
 use table::{Entry, Table};
-use tarpc::server::{BaseChannel, Channel};
+use tarpc::server::{BaseChannel, Channel, Serve};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -27,6 +30,10 @@ const FORCED_BLOCKED: Duration = Duration::from_secs(1);
 /// Calls under way on one connection. More are refused, as by a real server.
 const CALLS_MAX: usize = 256;
 
+/// Gets the number of a member and a request. Returns the answer, or `None` for the usual answer.
+pub type Script =
+    Box<dyn Fn(usize, &LockServiceRequest) -> Option<BoxFuture<'static, LockServiceResponse>> + Send + Sync>;
+
 /// Switches for faults, and counters.
 #[derive(Default)]
 pub struct Control {
@@ -36,6 +43,8 @@ pub struct Control {
     /// Address of each member.
     pub addresses: Mutex<Vec<String>>,
     primary: AtomicUsize,
+    /// Answers that a test gives instead of the members.
+    pub script: OnceLock<Script>,
     /// Number of coming submissions that the server executes but does not answer. It closes their
     /// connection instead.
     pub lose_answers: AtomicUsize,
@@ -235,7 +244,13 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
             let cut = Arc::new(Notify::new());
             let server = Server { control, member, cut: Arc::clone(&cut), mailbox, notices: Arc::new(notices.into()) };
             let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
-            let work = channel.execute(server.serve()).for_each(|handler| async move { drop(tokio::spawn(handler)) });
+            let answer = tarpc::server::serve(move |context, request| async move {
+                match server.control.script.get().and_then(|script| script(member, &request)) {
+                    Some(answer) => Ok(answer.await),
+                    None => server.serve().serve(context, request).await,
+                }
+            });
+            let work = channel.execute(answer).for_each(|handler| async move { drop(tokio::spawn(handler)) });
             tokio::select! { () = work => {}, () = cut.notified() => {} }
         }
         wire::Role::Callback => {
@@ -258,21 +273,4 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
 fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
     let (version, accepted, length) = (wire::VERSION.to_le_bytes(), [0], [0; 2]);
     [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length].concat()
-}
-
-/// Waits until the condition holds. Panics after [`crate::DEADLINE`].
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + crate::DEADLINE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
-
-/// Returns the future's result. Panics after [`crate::DEADLINE`].
-pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
-    match tokio::time::timeout(crate::DEADLINE, future).await {
-        Ok(output) => output,
-        Err(_) => panic!("not in time: {what}"),
-    }
 }

@@ -1,0 +1,48 @@
+//! Waits for a condition. Each function panics at its deadline, with `what` in the message.
+
+use std::time::{Duration, Instant};
+
+use crate::DEADLINE;
+
+/// Waits until the condition holds, at most for [`DEADLINE`].
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        tokio::time::sleep(pause(began, DEADLINE, what)).await;
+    }
+}
+
+/// Like [`until`], for a condition that makes calls.
+pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    found(what, async || holds().await.then_some(())).await;
+}
+
+/// Repeats the search until it finds a value, at most for [`DEADLINE`].
+pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        match search().await {
+            Some(found) => return found,
+            None => tokio::time::sleep(pause(began, DEADLINE, what)).await,
+        }
+    }
+}
+
+/// Blocks the thread until the condition holds, at most for `deadline`.
+pub fn block_until(deadline: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        std::thread::sleep(pause(began, deadline, what));
+    }
+}
+
+/// Returns the future's result, and waits at most for [`DEADLINE`].
+pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("not within {DEADLINE:?}: {what}"))
+}
+
+/// Time until the next check. It grows, because a check can take the CPU from what the test waits for.
+fn pause(began: Instant, deadline: Duration, what: &str) -> Duration {
+    assert!(began.elapsed() < deadline, "not within {deadline:?}: {what}");
+    (began.elapsed() / 20).clamp(Duration::from_micros(200), Duration::from_millis(50))
+}
