@@ -37,8 +37,7 @@ _CHANGED_OBJECTS = (
 )
 _SEVERAL_BINDS = (
     "the session has several binds, and one call reaches only one database; for each, "
-    "give fenced() a session with only that bind, or give fence() "
-    'session.connection(bind_arguments={"mapper": YourClass})'
+    "give fenced() a session with only that bind"
 )
 
 # Transactions of SQLAlchemy that a test has declared, and that have no fenced block.

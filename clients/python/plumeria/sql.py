@@ -17,7 +17,7 @@ import inspect
 import itertools
 import warnings
 from collections.abc import AsyncIterator, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from plumeria import _sql_activity as activity
 from plumeria import _sql_fence as steps
@@ -33,6 +33,14 @@ from plumeria._sql_async import async_driver, async_sqlalchemy
 from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packages_of
 from plumeria._sql_fence import Dialect, StaleToken, TokenRegressed, UnsafeTransaction
 from plumeria._sql_frameworks import Alchemy, Django
+
+if TYPE_CHECKING:
+    from typing_extensions import deprecated
+else:
+    # The real decorator warns at run time, which fails programs that use `-W error`.
+    def deprecated(message: str) -> Any:
+        return lambda function: function
+
 
 __all__ = [
     "Adapter",
@@ -196,6 +204,10 @@ async def _async_block(
         await database.perform(activity.after_block(dialect, claims, idle))
 
 
+@deprecated(
+    "It can lose updates inside an enclosing transaction, such as that of Django's "
+    "ATOMIC_REQUESTS. Use `with fenced(db, held):` instead."
+)
 def fence(
     connection: object,
     held: Held | Revocation,
@@ -205,10 +217,13 @@ def fence(
 ) -> None:
     """Protects the rest of the current transaction from all other holders of the locks.
 
-    Prefer `fenced`, which checks the following rules. Call this function first in the
-    outermost transaction, and commit inside the lock, also after reads. It protects no
-    values that the program has read without a fence. A commit or rollback ends the
-    protection, also a rollback to an earlier savepoint. Roll back if this call raises.
+    Deprecated: it can lose updates inside an enclosing transaction. Use `fenced`, which
+    checks the following rules.
+
+    Call this function first in the outermost transaction, and commit inside the lock,
+    also after reads. It protects no values that the program has read without a fence.
+    A commit or rollback ends the protection, also a rollback to an earlier savepoint.
+    Roll back if this call raises.
     Under a shared lock, the transaction must not change the data of that lock.
 
     Args:
@@ -244,7 +259,8 @@ def create_table(
     """Creates `plumeria_fences` unless the connection reaches it. The caller commits.
 
     Call it from a migration, or outside a transaction: MySQL commits at each `CREATE`.
-    `connection` and `dialect` are as for `fence`.
+    `connection` is as for `fenced`, but synchronous. For a DB-API connection of another
+    driver, `dialect` names the database.
 
     All holders of a lock must use one table. So PostgreSQL reports an error if the
     table exists in a schema that the connection does not search. For a tenant with
@@ -308,7 +324,7 @@ def _open(connection: Any, dialect: Dialect | None) -> Database:
     name = dialect or known
     if name is None:
         raise TypeError(
-            f"{kind} is from an unknown driver; use SQLAlchemy or an Adapter, or pass "
-            "dialect= to fence() and create_table()"
+            f"{kind} is from an unknown driver; use SQLAlchemy or an Adapter "
+            "(create_table() also accepts dialect=)"
         )
     return DRIVERS.get(name, Database)(connection, dialect_of(name))

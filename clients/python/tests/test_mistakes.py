@@ -1,17 +1,28 @@
 """Uses that look right, and that the library reports."""
 
 import asyncio
+import sqlite3
 
 import pytest
 
 import plumeria
-from plumeria import _mistakes
+from plumeria import _mistakes, sql
+from plumeria.testing import FakeHeld
 
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
     monkeypatch.setattr(_mistakes, "_warned", set())
     return lambda text: [line for line in caplog.messages if text in line]
+
+
+def test_the_deprecated_fence_does_not_warn_at_run_time(recwarn):
+    db = sqlite3.connect(":memory:")
+    sql.create_table(db)
+    sql.fence(db, FakeHeld("a", token=7))
+    assert db.execute("SELECT seen FROM plumeria_fences").fetchall() == [(7,)]
+    db.close()
+    assert not [it for it in recwarn if it.category is not ResourceWarning]
 
 
 def test_a_blocking_block_on_an_event_loop_warns_and_does_not_hang(client, warnings):
