@@ -14,7 +14,7 @@
 //
 // A lock is a lease that the client renews in the background. If it cannot, the guard's context ends
 // before another client gets the lock. A paused program can still act late, so a resource for which
-// that would do damage needs a fence. See [Guard.Fence].
+// that would do damage needs a fence. See [Database.Fenced].
 //
 // After its use, a lock can stay cached. See [Caching].
 //

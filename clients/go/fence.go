@@ -45,7 +45,7 @@ func (e *FenceError) Error() string {
 	return fmt.Sprintf("the fence has token %d, and this holder has token %d", e.Greatest, e.Token)
 }
 
-// Fence keeps earlier holders out of a transaction that the program manages. Prefer [Database.Fenced].
+// Fence keeps earlier holders out of a transaction that the program manages.
 // Call Fence before any read, and commit before the release, also if the transaction only reads.
 // The guard of a lock set passes the fence of each of its locks.
 //
@@ -56,6 +56,9 @@ func (e *FenceError) Error() string {
 //   - [ErrTokenRegressed]: the fence has a greater token although the guard is valid.
 //   - [ErrUnsafeTransaction]: the transaction has read before the call, or the table is wrong.
 //   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
+//
+// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release.
+// Use [Database.Fenced], and call Fence only inside its work, for a further guard or permit.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	claims, err := h.claims()
 	if err == nil {
@@ -69,6 +72,9 @@ func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 }
 
 // Fence is like [Guard.Fence] for the writes of a revoke hook.
+//
+// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release.
+// Pass the revocation to [Database.Fenced] instead.
 func (r *Revocation) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	return r.hold.Fence(ctx, tx, dialect)
 }

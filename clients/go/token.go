@@ -8,7 +8,7 @@ type grantUse struct {
 }
 
 // Token returns the fencing token. A later grant has a greater one. Present it to the resource before
-// the first read, as [Guard.Fence] does.
+// the first read, as [Database.Fenced] does.
 //
 // By default, an exclusive use never shares its token with a later use. Call Token before the release: if the
 // first call comes after a later use has had the same grant, Token returns 0, which each fence refuses.

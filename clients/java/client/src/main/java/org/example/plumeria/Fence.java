@@ -308,9 +308,9 @@ public final class Fence {
     }
 
     /**
-     * Protects the rest of a transaction that the program manages. Prefer {@link #run(Connection, Hold, Action)}. Call
-     * this before any read, and commit before the release, also if the transaction only reads. Roll back if it throws.
-     * Call {@link Hold#confirm} only outside the transaction, because its wait would block the next holder.
+     * Protects the rest of a transaction that the program manages. Call this before any read, and commit before the
+     * release, also if the transaction only reads. Roll back if it throws. Call {@link Hold#confirm} only outside the
+     * transaction, because its wait would block the next holder.
      *
      * @param connection a connection without auto-commit, in a writable transaction
      * @param hold a guard, a permit, or the argument of a revoke hook
@@ -319,7 +319,10 @@ public final class Fence {
      * @throws UnavailableException if a lock is suspended
      * @throws FenceException if a fence would not protect this transaction, or has a greater token than a valid lock
      * @throws SQLException if the database fails
+     * @deprecated It can lose updates inside an enclosing transaction, which may commit after the release. Use
+     *     {@link #run(Connection, Hold, Action)}, and call this method only inside its work, for a further hold.
      */
+    @Deprecated
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {
         FenceConnection db = inTransaction(connection, hold);
         new FenceRows(hold, others).present(db);

@@ -64,12 +64,14 @@ class FenceTest {
         }
     }
 
+    @SuppressWarnings("deprecation") // It tests Fence.enter.
     private static void increment(Connection db, Hold hold) throws SQLException {
         Fence.enter(db, hold);
         execute(db, "UPDATE counter SET n = " + (read(db) + 1));
         db.commit();
     }
 
+    @SuppressWarnings("deprecation") // It tests Fence.enter.
     private static String refusalAfterAPause(
             Connection first, Connection second, Plumeria old, Plumeria next, boolean commits) throws Exception {
         Guard late = old.acquire("late");
@@ -120,6 +122,7 @@ class FenceTest {
 
     @ParameterizedTest
     @MethodSource("databases")
+    @SuppressWarnings("deprecation") // It tests Fence.enter.
     void aFenceKeepsEachUpdateAndNamesWhatItCannotProtect(String url, Plumeria old, Plumeria next) throws Exception {
         try (Connection first = open(url);
                 Connection second = open(url)) {
