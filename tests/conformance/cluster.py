@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import shutil
-import signal
 import subprocess
-import time
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from launcher import Members, until
 
 # Longest wait for something that must happen, in seconds.
 DEADLINE = 30.0
@@ -21,7 +21,7 @@ PORT = 9101
 
 def program(name: str) -> str:
     folder = os.environ.get("LOCK_BIN")
-    return str(Path(folder, name)) if folder else name
+    return str(Path(folder, name).absolute()) if folder else name
 
 
 def environment() -> dict[str, str]:
@@ -29,52 +29,22 @@ def environment() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
 
 
-def wait_until(what: str, is_true: Callable[[], object]) -> None:
-    if not becomes_true(is_true, DEADLINE):
-        raise AssertionError(f"not in time: {what}")
+def wait_until(
+    what: str, is_true: Callable[[], object], seconds: float = DEADLINE
+) -> None:
+    until(is_true, what, 0.03, seconds)
 
 
-def becomes_true(is_true: Callable[[], object], seconds: float) -> bool:
-    deadline = time.monotonic() + seconds
-    while not is_true():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.03)
-    return True
-
-
-class Cluster:
-    """It keeps its address and its data between starts."""
-
+class Cluster(Members):
     def __init__(self, folder: Path) -> None:
-        host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
-        self.address = f"{host}:{PORT}"
-        self.data = folder / f"data-{host}"
-        self.log = folder / f"member-{host}.log"
-        self.process: subprocess.Popen[bytes] | None = None
+        super().__init__(Path(tempfile.mkdtemp(dir=folder)), [PORT])
+        self.address = self.addresses[1]
 
     def start(self, tokens: str = "clock") -> Cluster:
-        flags = ["--id=1", f"--cluster=1={self.address}", f"--data-dir={self.data}"]
-        flags += ["--allow-volatile", "--log-mib=4"]
-        with self.log.open("ab") as log:
-            command = [program("lock-server"), *flags]
-            variables = environment() | {"LOCK_SERVER_TOKENS": tokens}
-            self.process = subprocess.Popen(command, stderr=log, env=variables)
+        variables = environment() | {"LOCK_SERVER_TOKENS": tokens}
+        self.launch(1, program("lock-server"), variables, "--log-mib=4")
         wait_until("the member serves", lambda: self._run("locks").returncode == 0)
         return self
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-
-    def pause(self) -> None:
-        assert self.process
-        self.process.send_signal(signal.SIGSTOP)
-
-    def resume(self) -> None:
-        assert self.process
-        self.process.send_signal(signal.SIGCONT)
 
     def force(self, name: str, token: int, is_now: bool = True) -> None:
         flags = ["--now"] if is_now else []
@@ -96,7 +66,7 @@ class Cluster:
     def replace(self, tokens: str = "clock") -> None:
         """Starts another cluster at the same address."""
         self.kill()
-        shutil.rmtree(self.data)
+        shutil.rmtree(self.data(1))
         self.start(tokens)
 
     def holders(self, name: str) -> list[Any]:

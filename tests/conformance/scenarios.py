@@ -6,7 +6,7 @@ import signal
 import time
 from collections.abc import Callable
 
-from cluster import DEADLINE, becomes_true, wait_until
+from cluster import DEADLINE, wait_until
 from driver import Driver, kinds
 from relay import FETCH_NOTICES, LIST_WAITS, RENEW_WAITS, SUBMIT, Relay
 from stage import SHORT_LEASE_MS, Stage
@@ -369,7 +369,7 @@ def c9_a_closed_client_leaves_no_socket_and_no_signal_handler(stage: Stage) -> N
     assert client.sockets()
     client.expect(client.send("close"), "closed")
     assert kinds(client.ask(*WAITS["lock"](1000))) == {"closed"}
-    assert becomes_true(lambda: not client.sockets(), 10), client.sockets()
+    wait_until(f"{client.sockets()} are closed", lambda: not client.sockets(), 10)
     client.process.terminate()
     # A JVM has a handler of its own, which exits with the status that a shell would report.
     assert client.process.wait(DEADLINE) in (-signal.SIGTERM, 128 + signal.SIGTERM)

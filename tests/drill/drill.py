@@ -1,7 +1,7 @@
 """Makes the mistakes of a new operator. Each must be refused, be harmless, or fire an alert that names its subject.
 
-Usage: python3 tests/drill/drill.py. It needs `prometheus` and `cc` on the PATH, and the programs in LOCK_BIN or
-target/debug.
+Usage: PYTHONPATH=tests/support python3 tests/drill/drill.py. It needs `prometheus` and `cc` on the PATH, and the
+programs in LOCK_BIN or target/debug.
 """
 
 import json

@@ -7,13 +7,14 @@ import shlex
 import socket
 import struct
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
+
+import launcher
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ.get("LOCK_BIN", ROOT / "target/debug")).resolve()
@@ -53,13 +54,13 @@ def shortened(alert: str) -> str:
 
 def until(what: str, holds: Callable[[], object]) -> None:
     """Waits for a condition. A failed HTTP request means that it does not hold yet."""
-    deadline = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline:
+
+    def is_true() -> object:
         with suppress(OSError):
-            if holds():
-                return
-        time.sleep(0.5)
-    raise AssertionError(f"never came true: {what}")
+            return holds()
+        return False
+
+    launcher.until(is_true, what, 0.5, PATIENCE_S)
 
 
 def get(address: str, path: str) -> str:
@@ -101,9 +102,7 @@ class Setting:
         assert self.spawn("certs", [f"{PROGRAMS}/lock-server", "certs", *line.split()]).wait() == 0
 
     def spawn(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.stack.enter_context(process)
+        process = self.stack.enter_context(launcher.spawn(command, self.folder / f"{name}.log"))
         self.stack.callback(process.kill)
         return process
 

@@ -96,14 +96,12 @@ class Operator:
         """Runs an earlier version until it refuses or serves, and then upgrades."""
         self.work()
         self.locks.kill(*members)
-        for member in members:
-            command = [str(programs / "lock-server"), *self.locks.flags(member)]
-            self.locks.running[member] = servers._start(command, self.log(member))
+        self.locks.start(*members, program=str(programs / "lock-server"))
         servers.until(
-            lambda: self.ended() >= set(members) or self._is_in_sync(),
+            lambda: self.locks.ended() >= set(members) or self._is_in_sync(),
             "the earlier version to refuse or serve",
         )
-        if not self.ended():
+        if not self.locks.ended():
             self.work()
         self.locks.kill(*members)
         self.locks.start(*members)
@@ -114,8 +112,8 @@ class Operator:
             self.locks.start(member)
 
         def is_repaired() -> bool:
-            for member in self.ended():
-                print(self.log(member).read_text().splitlines()[-1], flush=True)
+            for member in self.locks.ended():
+                print(self.locks.log(member).read_text().splitlines()[-1], flush=True)
                 shutil.rmtree(self.locks.data(member))
                 self.locks.start(member)
             return self._is_in_sync()
@@ -131,12 +129,6 @@ class Operator:
 
     def wait_until_in_sync(self) -> None:
         servers.until(self._is_in_sync, "three members in sync")
-
-    def ended(self) -> set[int]:
-        return {n for n, it in self.locks.running.items() if it.poll() is not None}
-
-    def log(self, member: int) -> Path:
-        return self.locks.folder / f"member-{member}.log"
 
     def _is_in_sync(self) -> bool:
         return "3 of 3 members in sync" in self.locks.lockctl("status").stdout

@@ -6,33 +6,22 @@ import contextlib
 import glob
 import json
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-# Longest wait for something that must happen, in seconds.
-PATIENCE = 120
+from launcher import PATIENCE as PATIENCE
+from launcher import Members, free_ports, spawn, until
 
 
 class Missing(Exception):
     """A program is not installed."""
-
-
-def until(condition: Callable[[], object], what: str, interval: float = 0.1) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {PATIENCE} s for {what}")
-        time.sleep(interval)
 
 
 def find(*names: str, folders: tuple[str, ...] = ("/usr/sbin",)) -> str:
@@ -49,15 +38,6 @@ def clean_environment(**variables: str) -> dict[str, str]:
     return {key: os.environ[key] for key in kept if key in os.environ} | variables
 
 
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        address = ("127.0.0.1", 0)
-        bound = [
-            stack.enter_context(socket.create_server(address)) for _ in range(count)
-        ]
-        return [listener.getsockname()[1] for listener in bound]
-
-
 @contextlib.contextmanager
 def _folder(name: str) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix=f"plumeria-{name}-") as folder:
@@ -65,16 +45,7 @@ def _folder(name: str) -> Iterator[Path]:
 
 
 def _start(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:
-    with log.open("ab") as output:
-        return subprocess.Popen(
-            command,
-            cwd=log.parent,
-            env=clean_environment(HOME=str(log.parent)),
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            **options,
-        )
+    return spawn(command, log, env=clean_environment(HOME=str(log.parent)), **options)
 
 
 def _prepare(command: list[str], log: Path, **options: Any) -> None:
@@ -256,42 +227,16 @@ def seaweedfs() -> Iterator[dict[str, str]]:
                 Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
 
 
-class LockCluster:
+class LockCluster(Members):
     """Members that can lose their data and return at the same addresses."""
 
-    def __init__(self, folder: Path, size: int) -> None:
-        # Outgoing connections use 127.0.0.1, so none takes the port of a dead member.
-        host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
-        ports = enumerate(free_ports(size), 1)
-        self.addresses = {member: f"{host}:{port}" for member, port in ports}
-        self.endpoints = ",".join(self.addresses.values())
-        self.list = ",".join(f"{n}={address}" for n, address in self.addresses.items())
-        self.folder = folder
-        self.running: dict[int, subprocess.Popen[bytes]] = {}
-
-    def data(self, member: int) -> Path:
-        return self.folder / f"data-{member}"
-
-    def flags(self, member: int) -> list[str]:
-        place = [f"--cluster={self.list}", f"--data-dir={self.data(member)}"]
-        return [f"--id={member}", *place, "--allow-volatile"]
-
-    def start(self, *members: int) -> None:
+    def start(self, *members: int, program: str = "lock-server") -> None:
         for member in members or self.addresses:
-            log = self.folder / f"member-{member}.log"
-            self.running[member] = _start(["lock-server", *self.flags(member)], log)
-
-    def kill(self, *members: int) -> None:
-        for member in members or list(self.running):
-            process = self.running.pop(member)
-            process.kill()
-            process.wait()
+            self.launch(member, program, clean_environment(HOME=str(self.folder)))
 
     def terminate(self, member: int) -> None:
         """Stops a member cleanly, so that its disk has all its entries."""
-        process = self.running.pop(member)
-        process.terminate()
-        process.wait()
+        self.stop([member], signal.SIGTERM)
 
     def lose_all_data(self) -> None:
         self.kill()
@@ -331,7 +276,7 @@ class LockCluster:
 @contextlib.contextmanager
 def lock_cluster(size: int) -> Iterator[LockCluster]:
     with _folder("locks") as folder:
-        cluster = LockCluster(folder, size)
+        cluster = LockCluster(folder, free_ports(size))
         try:
             cluster.start()
             cluster.wait_until_ready()

@@ -153,10 +153,10 @@ def test_an_old_copy_of_one_member_lowers_no_token_and_the_old_primary_reports_i
     if pause:
         locks.running[primary].send_signal(signal.SIGCONT)
         assert locks.running[primary].wait(servers.PATIENCE) == 1
-        assert report in operator.log(primary).read_text()
+        assert report in locks.log(primary).read_text()
     else:
         locks.start(primary)
-        servers.until(lambda: report in operator.log(primary).read_text(), report)
+        servers.until(lambda: report in locks.log(primary).read_text(), report)
         servers.until(
             lambda: report in locks.lockctl("status", "--json").stdout, report
         )

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 import socket
 import subprocess
 import threading
@@ -187,11 +186,9 @@ def no_majority(cluster: LockCluster) -> Iterator[None]:
 
 @contextlib.contextmanager
 def all_paused(cluster: LockCluster) -> Iterator[None]:
-    for member in cluster.running.values():
-        member.send_signal(signal.SIGSTOP)
+    cluster.pause()
     yield
-    for member in cluster.running.values():
-        member.send_signal(signal.SIGCONT)
+    cluster.resume()
 
 
 @pytest.mark.parametrize("seconds", TIMES.outages)

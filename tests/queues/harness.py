@@ -11,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import launcher
+
 HERE = Path(__file__).parent
 PATIENCE_SECONDS = 300
 
@@ -42,10 +44,7 @@ def events(kind: str) -> list[Event]:
 
 
 def until(what: str, holds: Callable[[], object], pause: float = 0.1) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not holds():
-        assert time.monotonic() < deadline, f"never came true: {what}"
-        time.sleep(pause)
+    launcher.until(holds, what, pause, PATIENCE_SECONDS)
 
 
 def celery_worker(module: str, level: str) -> list[str]:

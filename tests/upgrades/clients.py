@@ -7,7 +7,9 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from members import DEADLINE_SECONDS, Cluster, Version, until
+from launcher import PATIENCE, until
+
+from members import Cluster, Version
 
 # Exit statuses of lockctl.
 UNAVAILABLE, IN_USE, LOST = 69, 75, 76
@@ -18,8 +20,8 @@ class Holder:
 
     def __init__(self, cluster: Cluster, version: Version, name: str, flags: tuple[str, ...]) -> None:
         self.name, self.flags = name, flags
-        command = [version.lockctl, f"--connect-timeout={DEADLINE_SECONDS}s", "run", "--lease=5m"]
-        command += [f"--wait={DEADLINE_SECONDS}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
+        command = [version.lockctl, f"--connect-timeout={PATIENCE}s", "run", "--lease=5m"]
+        command += [f"--wait={PATIENCE}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
         self.process = subprocess.Popen(command, env=cluster.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.process.stdout
         line = self.process.stdout.readline()
@@ -27,7 +29,7 @@ class Holder:
         self.token = int(line)
 
     def release(self) -> None:
-        self.process.communicate(timeout=DEADLINE_SECONDS)
+        self.process.communicate(timeout=PATIENCE)
         assert self.process.returncode == 0, f"the holder of {self.name} ended with {self.process.returncode}"
 
 

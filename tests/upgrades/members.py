@@ -6,25 +6,15 @@ import contextlib
 import http.client
 import json
 import os
-import random
 import re
-import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from launcher import PATIENCE, Members, until
+
 ALL = (1, 2, 3)
-# Longest wait for something that must happen.
-DEADLINE_SECONDS = 120
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {DEADLINE_SECONDS} s for {what}"
-        time.sleep(0.1)
 
 
 class Version:
@@ -43,45 +33,23 @@ class Version:
         return self.has("--transfer")
 
 
-class Cluster:
+class Cluster(Members):
     def __init__(self, folder: Path, operator: Version, witness: int | None) -> None:
-        # Each cluster has a random loopback address, so no other program uses its ports.
-        host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
-        self.addresses = {member: f"{host}:{9100 + member}" for member in ALL}
-        self.metrics = {member: f"{host}:{9110 + member}" for member in ALL}
-        self.folder, self.operator, self.witness = folder, operator, witness
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(folder, [9100 + member for member in ALL], witness)
+        self.metrics = {member: f"{self.host}:{9110 + member}" for member in ALL}
+        self.operator = operator
         # No setting of the user may lead a client to another cluster.
-        self.variables = {
-            "PATH": os.environ["PATH"],
-            "LOCK_CONFIG": os.devnull,
-            "LOCK_ENDPOINTS": ",".join(self.addresses.values()),
-        }
-
-    def data(self, member: int) -> Path:
-        return self.folder / f"data-{member}"
-
-    def log(self, member: int) -> Path:
-        """The output of the member since its last start."""
-        return self.folder / f"member-{member}.log"
+        self.variables = {"PATH": os.environ["PATH"], "LOCK_CONFIG": os.devnull, "LOCK_ENDPOINTS": self.endpoints}
 
     def start(self, members: Iterable[int], version: Version, *flags: str) -> None:
-        listed = ",".join(f"{n}={it}{'/witness' if n == self.witness else ''}" for n, it in self.addresses.items())
         for member in members:
-            command = [version.server, f"--id={member}", f"--cluster={listed}", f"--data-dir={self.data(member)}"]
-            command += ["--allow-volatile", "--log-mib=4", f"--metrics-listen={self.metrics[member]}", *flags]
-            with self.log(member).open("wb") as log:
-                self.processes[member] = subprocess.Popen(command, env={"RUST_LOG": "info"}, stdout=log, stderr=log)
+            # The scenarios search only the output since the last start.
+            self.log(member).write_bytes(b"")
+            metrics = f"--metrics-listen={self.metrics[member]}"
+            self.launch(member, version.server, {"RUST_LOG": "info"}, "--log-mib=4", metrics, *flags)
 
-    def stop(self, members: Iterable[int], how: signal.Signals = signal.SIGKILL) -> None:
-        processes = [self.processes[member] for member in members]
-        for process in processes:
-            process.send_signal(how)
-        for process in processes:
-            process.wait(DEADLINE_SECONDS)
-
-    def running(self) -> set[int]:
-        return {member for member, process in self.processes.items() if process.poll() is None}
+    def alive(self) -> set[int]:
+        return self.running.keys() - self.ended()
 
     def lockctl(self, *words: str, version: Version | None = None) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
@@ -91,12 +59,12 @@ class Cluster:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=DEADLINE_SECONDS,
+            timeout=PATIENCE,
         )
 
     def ask(self, *words: str, version: Version | None = None) -> str:
         """Returns the output of a command that must succeed."""
-        result = self.lockctl(f"--connect-timeout={DEADLINE_SECONDS}s", *words, version=version)
+        result = self.lockctl(f"--connect-timeout={PATIENCE}s", *words, version=version)
         assert result.returncode == 0, result
         return result.stdout
 
@@ -112,7 +80,7 @@ class Cluster:
 
     def snapshots(self, member: int) -> int:
         """The number of snapshots that the member has made durable since its start."""
-        with contextlib.closing(http.client.HTTPConnection(self.metrics[member], timeout=DEADLINE_SECONDS)) as port:
+        with contextlib.closing(http.client.HTTPConnection(self.metrics[member], timeout=PATIENCE)) as port:
             port.request("GET", "/metrics")
             (count,) = re.findall(rb"\nplumeria_snapshots_total (\d+)", port.getresponse().read())
         return int(count)
@@ -123,7 +91,7 @@ class Cluster:
 
         def is_settled() -> bool:
             nonlocal last_op
-            if len(running := self.running() - {ignored}) < 2:
+            if len(running := self.alive() - {ignored}) < 2:
                 return True
             if not (status := self.status()):
                 return False

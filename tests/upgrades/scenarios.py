@@ -17,8 +17,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from launcher import until
+
 from clients import Holdings, Load
-from members import ALL, Cluster, Version, until
+from members import ALL, Cluster, Version
 
 # The members that are rolled back together. All three come first, so that no restart of the new version has touched
 # their stores. Member 3 is the witness, if there is one.
@@ -46,11 +48,11 @@ class Upgrade:
         The member `outdated` runs, but need not count for a majority.
         """
         self.cluster.settle(outdated)
-        if len(self.cluster.running() - {outdated}) >= 2:
+        if len(self.cluster.alive() - {outdated}) >= 2:
             self.holdings.check()
             self.load.check()
-        until(lambda: self.cluster.running().isdisjoint(refusing), f"the members {refusing} to refuse")
-        ended = {member: it.returncode for member, it in self.cluster.processes.items() if it.poll() is not None}
+        until(lambda: self.cluster.alive().isdisjoint(refusing), f"the members {refusing} to refuse")
+        ended = {member: self.cluster.running[member].returncode for member in self.cluster.ended()}
         assert ended == dict.fromkeys(refusing, 2), f"members ended with these statuses: {ended}"
         for member in refusing:
             assert re.search(
@@ -102,7 +104,7 @@ def under_load(old: Version, new: Version, creator: Version, witness: int | None
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="plumeria-upgrade-")))
         cluster = Cluster(folder, new, witness)
         holdings = Holdings(cluster)
-        stack.callback(cluster.stop, cluster.processes)
+        stack.callback(cluster.stop, cluster.running)
         stack.callback(holdings.kill)
         try:
             cluster.start(ALL, creator)
@@ -113,8 +115,8 @@ def under_load(old: Version, new: Version, creator: Version, witness: int | None
             yield Upgrade(old, new, cluster, holdings, load)
             holdings.hand_over()
         except Exception:
-            for member in cluster.processes:
-                print(f"== member {member}", *cluster.log(member).read_text().splitlines()[-20:], sep="\n")
+            for log in sorted(folder.glob("member-*.log")):
+                print(f"== {log.name}", *log.read_text().splitlines()[-20:], sep="\n")
             raise
 
 

@@ -1,0 +1,88 @@
+"""Starts and stops real members for the suites in Python. Their `run` scripts put this module on the path."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+# Longest wait for something that must happen, in seconds.
+PATIENCE = 120
+
+
+def until(condition: Callable[[], object], what: str, interval: float = 0.1, seconds: float = PATIENCE) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise AssertionError(f"waited {seconds} s for: {what}")
+        time.sleep(interval)
+
+
+def free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        bound = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in bound]
+
+
+def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:  # noqa: ANN401
+    """Starts a process in the folder of `log`, and appends its output to that file."""
+    with log.open("ab") as out:
+        return subprocess.Popen(command, cwd=log.parent, stdin=subprocess.DEVNULL, stdout=out, stderr=out, **options)
+
+
+class Members:
+    """Members 1, 2, ... with one port each. They keep their addresses and their data between starts."""
+
+    def __init__(self, folder: Path, ports: Iterable[int], witness: int | None = None) -> None:
+        # No other program uses a random loopback address, so none takes the port of a dead member.
+        self.host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
+        self.addresses = {member: f"{self.host}:{port}" for member, port in enumerate(ports, 1)}
+        self.endpoints = ",".join(self.addresses.values())
+        self.list = ",".join(f"{n}={it}{'/witness' if n == witness else ''}" for n, it in self.addresses.items())
+        self.folder, self.witness = folder, witness
+        # A member that ends by itself stays here until `stop` or its next start.
+        self.running: dict[int, subprocess.Popen[bytes]] = {}
+
+    def data(self, member: int) -> Path:
+        return self.folder / f"data-{member}"
+
+    def log(self, member: int) -> Path:
+        return self.folder / f"member-{member}.log"
+
+    def flags(self, member: int) -> list[str]:
+        return [f"--id={member}", f"--cluster={self.list}", f"--data-dir={self.data(member)}", "--allow-volatile"]
+
+    def launch(self, member: int, program: str, variables: dict[str, str], *flags: str) -> None:
+        self.running[member] = spawn([program, *self.flags(member), *flags], self.log(member), env=variables)
+
+    def stop(self, members: Iterable[int], how: signal.Signals = signal.SIGKILL) -> None:
+        """Signals all these members before it waits for their ends."""
+        processes = {member: self.running[member] for member in members}
+        for process in processes.values():
+            process.send_signal(how)
+        for member, process in processes.items():
+            process.wait(PATIENCE)
+            self.running.pop(member, None)
+
+    def kill(self, *members: int) -> None:
+        """Kills these members, or all, one after the other."""
+        for member in members or list(self.running):
+            self.stop([member])
+
+    def pause(self) -> None:
+        for process in self.running.values():
+            process.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        for process in self.running.values():
+            process.send_signal(signal.SIGCONT)
+
+    def ended(self) -> set[int]:
+        """The members that have ended by themselves."""
+        return {member for member, process in self.running.items() if process.poll() is not None}
