@@ -14,6 +14,8 @@ pub use wire::route::Tried;
 pub const DATA_LOST: &str = "the cluster has lost data";
 /// Begins the answer of a server that has closed the connection without a message of TLS.
 const BROKEN_HANDSHAKE: &str = "the connection ended within the TLS handshake";
+/// Begins the answer of a member that is not the primary. The address of the primary can follow.
+const NOT_PRIMARY: &str = "not the primary";
 
 /// Names each distinct answer once, after the servers that gave it.
 fn list(tried: &[Tried]) -> String {
@@ -78,9 +80,12 @@ impl ConnectError {
     /// Whether the cause can be an outage, so that a later search may succeed. It is false if a server has
     /// refused the request or a certificate, if only one side speaks TLS, and if the cluster has lost data.
     pub fn is_outage(&self) -> bool {
-        // A handshake also ends when its member stops, or behind a load balancer without members.
+        // A handshake also ends when its member stops, or behind a load balancer without members. The address of
+        // the primary can contain any word.
         let is_of_tls = |answer: &str| {
-            (answer.contains("TLS") || answer.contains("certificate")) && !answer.starts_with(BROKEN_HANDSHAKE)
+            (answer.contains("TLS") || answer.contains("certificate"))
+                && !answer.starts_with(BROKEN_HANDSHAKE)
+                && !answer.starts_with(NOT_PRIMARY)
         };
         let stays = |Tried { answer, .. }: &Tried| is_of_tls(answer) || answer.starts_with(DATA_LOST);
         matches!(self, ConnectError::NoPrimary { tried, .. } if !tried.iter().any(stays))

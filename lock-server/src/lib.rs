@@ -34,6 +34,8 @@
 #![forbid(unsafe_code)]
 
 mod core;
+#[cfg(test)]
+mod error_spec;
 #[doc(hidden)]
 pub mod mutant;
 mod shell;

@@ -155,6 +155,8 @@ mod mark;
 mod members;
 mod notice;
 mod permit;
+#[doc(hidden)]
+pub mod phrases;
 mod query;
 mod recovery;
 mod service;

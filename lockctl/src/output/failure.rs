@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use lock_client::cores::phrases;
 use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError};
 
 use crate::output::text::one_line;
@@ -76,7 +77,7 @@ impl From<ConnectError> for Failure {
             ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
             ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
             // Programs match this enum exhaustively, so a denial has no variant of its own.
-            ConnectError::Refused(tried) if tried.answer.starts_with("no access rule allows") => {
+            ConnectError::Refused(tried) if tried.answer.starts_with(phrases::NO_RULE) => {
                 Failure::new(exit::DENIED, tried)
             }
             ConnectError::Refused(tried) => Failure::new(exit::UNAVAILABLE, tried),
@@ -175,5 +176,17 @@ mod tests {
         let unreachable = ConnectError::NoPrimary { waited: Duration::from_secs(5), tried: vec![] };
         assert_eq!(Failure::from(unreachable).exit, 69);
         assert_eq!(Failure::signal(15).exit, 143);
+    }
+
+    #[test]
+    fn a_refused_open_has_the_exit_status_of_its_specified_class() {
+        let rows = include_str!("../../../spec/errors.txt").lines().map(|line| line.splitn(3, ' ').collect::<Vec<_>>());
+        let refusals: Vec<_> = rows.filter(|row| matches!(row[..], [_, "Invalid" | "Denied", _])).collect();
+        assert!(refusals.iter().any(|row| row[0] == "no-rule"));
+        for row in refusals {
+            let endpoint = "localhost:1".parse().expect("an address");
+            let error = ConnectError::Refused(lock_client::Tried { endpoint, answer: row[2].into() });
+            assert_eq!(Failure::from(error).exit, if row[0] == "no-rule" { 77 } else { 69 }, "{row:?}");
+        }
     }
 }

@@ -58,6 +58,7 @@ type Refusal struct {
 }
 
 // IsLimit reports whether a quota or a limit on connections, sessions or watches is the cause.
+// spec/errors.txt has the phrases.
 func (r *Refusal) IsLimit() bool {
 	begins := func(text string) bool { return strings.HasPrefix(r.Text, text) }
 	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ") ||

@@ -3,14 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use lock_client::cores::phrases;
 use lock_client::{
     AcquireError, ClaimError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError, Ticket,
     TransferError,
 };
-
-/// Members report most limits as the text of a general refusal. Each such text has one of these phrases.
-const LIMITS: [&str; 5] =
-    ["is limited to ", "the quota ", "has reached its limit", "busy: at most ", "busy: clients watch "];
 
 const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
 
@@ -219,9 +216,8 @@ impl Error {
         Error { message: format!("'{first}'{others}: {self}"), name: Some(first.clone()), ..self }
     }
 
-    /// Changes the kind of a refusal that names a limit.
-    fn or_limit(self) -> Self {
-        let is_limit = self.kind != ErrorKind::Invalid && LIMITS.iter().any(|phrase| self.message.contains(phrase));
+    /// Changes the kind if the cause is a limit. Members report most limits as the text of a general refusal.
+    fn or_limit(self, is_limit: bool) -> Self {
         if is_limit { Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), ..self } } else { self }
     }
 
@@ -246,7 +242,12 @@ impl From<ConnectError> for Error {
             ConnectError::Refused(_) => ErrorKind::Denied,
             ConnectError::Thread(_) | ConnectError::ThreadEnded => ErrorKind::Other,
         };
-        let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit());
+        let is_limit = match &error {
+            ConnectError::NoPrimary { tried, .. } => tried.iter().any(|it| phrases::is_limit(&it.answer)),
+            ConnectError::Refused(tried) => phrases::is_limit(&tried.answer),
+            _ => false,
+        };
+        let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit(is_limit));
         Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, ..error }
     }
 }
@@ -270,11 +271,15 @@ impl From<QueryError> for Error {
         let kind = match error {
             QueryError::NoPrimary { .. } => ErrorKind::Unavailable,
             QueryError::Refused(_) => ErrorKind::Other,
-            QueryError::Denied(_) => return Error::new(ErrorKind::Denied, error),
+            QueryError::Denied(_) => ErrorKind::Denied,
             QueryError::Name(_) => ErrorKind::Invalid,
             QueryError::Closed => ErrorKind::Closed,
         };
-        Error::new(kind, error).or_limit()
+        let is_limit = match &error {
+            QueryError::NoPrimary { last: Some(answer), .. } | QueryError::Refused(answer) => phrases::is_limit(answer),
+            _ => false,
+        };
+        Error::new(kind, error).or_limit(is_limit)
     }
 }
 
@@ -337,5 +342,42 @@ impl From<CloseError> for Error {
             CloseError::Unconfirmed(_) => ErrorKind::Unavailable,
         };
         Error::new(kind, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::{Refusal, Tried};
+
+    use super::*;
+
+    #[test]
+    fn each_refusal_has_its_specified_class() {
+        let lines = include_str!("../../../../spec/errors.txt").lines();
+        let examples: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert!(!examples.is_empty());
+        for line in examples {
+            let [class, variant, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            let tried = |answer| Tried { endpoint: "localhost:1".parse().expect("an address"), answer };
+            let refused = || ConnectError::Refused(tried(text.into()));
+            let repeated = |refusal: Refusal| {
+                let (waited, answer) = (Duration::ZERO, refusal.to_string());
+                let open = ConnectError::NoPrimary { waited, tried: vec![tried(answer.clone())] };
+                (open, QueryError::NoPrimary { waited, last: Some(answer) })
+            };
+            let ((open, query), kinds) = match variant {
+                "Invalid" => ((refused(), QueryError::Refused(text.into())), [ErrorKind::Denied, ErrorKind::Other]),
+                "Denied" => ((refused(), QueryError::Denied(text.into())), [ErrorKind::Denied; 2]),
+                "Busy" => (repeated(Refusal::Busy(text.into())), [ErrorKind::Unavailable; 2]),
+                "NotPrimary" => {
+                    (repeated(Refusal::NotPrimary { hint: Some(text.into()) }), [ErrorKind::Unavailable; 2])
+                }
+                _ => panic!("{line}"),
+            };
+            let kinds = if class == "limit" { [ErrorKind::Limit; 2] } else { kinds };
+            let (open, query) = (Error::from(open), Error::from(query));
+            assert_eq!([open.kind, query.kind], kinds, "{line}");
+            assert_eq!(open.may_pass, open.kind == ErrorKind::Unavailable, "{line}");
+        }
     }
 }

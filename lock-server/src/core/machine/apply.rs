@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use lock_protocol::phrases::AT_MOST;
 use lock_protocol::{LEASE_MAX, LockName, Open, Opened, RequestNumber, SessionId, SessionOptions};
 use rsm::{RunningHash, SnapshotPart, StateMachine};
 
@@ -218,7 +219,7 @@ impl Machine {
             return Reply::Refused(quota_reached("sessions", most, owner));
         }
         if !self.has_place(self.session_count() as u64, self.limits.sessions, &options) {
-            return Reply::Busy(format!("at most {} sessions", self.limits.sessions));
+            return Reply::Busy(format!("{AT_MOST}{} sessions", self.limits.sessions));
         }
         self.statistics.opened += 1;
         let lease = self.sessions.open(self.applied, self.time, open, options, owner).lease;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use lock_protocol::phrases::QUOTA;
 use lock_protocol::{
     Amounts, CLOCK_REVISION, Command, LockName, Mode, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION,
 };
@@ -20,9 +21,6 @@ use crate::mutant::{self, Mutant};
 
 /// A client identity. Empty if the op named none.
 pub(super) type Owner = Arc<str>;
-
-/// Beginning of each refusal by a quota.
-pub(crate) const QUOTA_REFUSAL: &str = "the quota ";
 
 /// The use of all owners that use something. Watches are not part of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,8 +51,8 @@ impl Owners {
 /// The text of a refusal. `key` names the quota as the access rules do.
 pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
     match owner {
-        "" => format!("{QUOTA_REFUSAL}{key} = {most} of this client is used up"),
-        _ => format!("{QUOTA_REFUSAL}{key} = {most} of the client {owner} is used up"),
+        "" => format!("{QUOTA}{key} = {most} of this client is used up"),
+        _ => format!("{QUOTA}{key} = {most} of the client {owner} is used up"),
     }
 }
 

@@ -8,6 +8,7 @@ use rsm::StateMachine;
 use super::{Primary, S, X, ms, name, token};
 use crate::core::machine::{FORCED_MAX, Machine, Op, Reply};
 use crate::core::primary::{RawTime, answers};
+use crate::error_spec::assert_listed;
 
 fn forced(text: &str, token: FencingToken) -> Notice {
     Notice::Forced { name: name(text), token }
@@ -196,8 +197,7 @@ fn a_session_with_very_many_forced_grants_is_told_all_and_further_force_is_refus
     // All releases must give the same reply, and people see a clearer text.
     let in_reply = format!("at most {FORCED_MAX} tenures of a session are ended by force and not confirmed");
     assert_eq!(reply, Reply::Busy(in_reply));
-    let shown = format!("at most {FORCED_MAX} forced releases of a session can wait for its confirmation");
-    assert_eq!(answers::forced(&reply.encode()), Err(Refusal::Busy(shown)));
+    assert_listed("limit", answers::forced(&reply.encode()));
     assert_eq!(primary.holders(&format!("{FORCED_MAX:03}")), [session]);
     let (notices, more) = primary.machine.revokes_of(session, lock_protocol::NOTICES_MAX);
     assert_eq!((notices.len(), more), (FORCED_MAX, false));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use lock_protocol::phrases::PREFIXES;
 use lock_protocol::{
     FetchChanges, Listed, Listing, LockEvent, LocksPage, PermitEvent, ReadLocks, Refusal, WATCH_WAIT_MAX_MS,
     WatchPosition,
@@ -176,7 +177,7 @@ impl<E: Collected> Watchers<E> {
         self.forget_ended(machine);
         let position = self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
         let position =
-            position.ok_or_else(|| Refusal::Busy(format!("clients watch {PREFIXES_MAX} prefixes at the same time")))?;
+            position.ok_or_else(|| Refusal::Busy(format!("{PREFIXES}{PREFIXES_MAX} prefixes at the same time")))?;
         E::WATCH(machine, prefix);
         Ok(position)
     }
@@ -210,5 +211,21 @@ impl<E: Collected> Watchers<E> {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error_spec::assert_listed;
+
+    #[test]
+    fn the_limit_on_prefixes_has_the_specified_text() {
+        let watchers = Watchers::<LockEvent>::default();
+        watchers.begin();
+        for number in 0..PREFIXES_MAX {
+            watchers.log.lock().watch(&number.to_string(), Duration::MAX, Arc::default).expect("there is room");
+        }
+        assert_listed("limit", watchers.begin_watch(&mut Machine::default(), "a"));
     }
 }

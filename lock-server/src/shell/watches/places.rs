@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::Refusal;
+use lock_protocol::phrases::{CONNECTION_WATCHES, WATCHES};
 
 use crate::core::machine::quota_reached;
 use crate::core::primary::PREFIXES_MAX;
@@ -185,7 +186,7 @@ impl Places {
             let reason = match quota {
                 Some(most) if identity.watches as u64 >= most => quota_reached("watches", most, &connection.identity),
                 _ if connection.places.len() < CONNECTION_WATCHES_MAX => return Ok(()),
-                _ => format!("this connection has reached its limit of {CONNECTION_WATCHES_MAX} watches"),
+                _ => format!("{CONNECTION_WATCHES}of {CONNECTION_WATCHES_MAX} watches"),
             };
             if now < identity.next_search {
                 let is_unsettled = identity.called < identity.watches && now <= identity.unsettled_until;
@@ -201,7 +202,7 @@ impl Places {
     fn make_room(&mut self, topic: &Topic, now: Duration) -> Result<(), Refusal> {
         while self.watches >= WATCHES_MAX || (self.topics.len() >= PREFIXES_MAX && !self.topics.contains_key(topic)) {
             if now < self.next_search {
-                let limits = format!("the primary is limited to {WATCHES_MAX} watches of {PREFIXES_MAX} prefixes");
+                let limits = format!("{WATCHES}{WATCHES_MAX} watches of {PREFIXES_MAX} prefixes");
                 return Err(Refusal::Busy(limits));
             }
             self.next_search = now + SEARCH_PAUSE;
@@ -237,6 +238,7 @@ impl Places {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error_spec::assert_listed;
 
     fn topic(number: usize) -> Topic {
         (Kind::Locks, number.to_string().into())
@@ -260,7 +262,7 @@ mod tests {
         let places = &mut Places::default();
         read(places, 1, 0..10_000);
         call(places, 1, None, 0, 0).expect("it has its place");
-        assert!(matches!(call(places, 1, None, 10_000, 0), Err(Refusal::Busy(text)) if text.contains("10000 watches")));
+        assert_listed("other", call(places, 1, None, 10_000, 0));
         call(places, 2, None, 20_000, 0).expect("another connection");
         call(places, 1, None, 10_000, 2).expect("the others were given up");
         assert_eq!((places.watches, places.ended.len()), (3, 9_999));
@@ -285,11 +287,19 @@ mod tests {
     fn a_quota_covers_all_connections_and_a_cancelled_watch_frees_its_part() {
         let places = &mut Places::default();
         (1..=2).for_each(|id| call(places, id, Some(2), 0, 0).expect("within the quota"));
-        let refusal = Refusal::Invalid("the quota watches = 2 of the client shop is used up".into());
-        assert_eq!(call(places, 3, Some(2), 1, 0), Err(refusal));
+        assert_listed("limit", call(places, 3, Some(2), 1, 0));
         places.end_call(1, &topic(0), false, Duration::from_secs(5));
-        assert!(matches!(call(places, 3, Some(2), 1, 5), Err(Refusal::Busy(_))));
+        assert_listed("other", call(places, 3, Some(2), 1, 5));
         assert_eq!(call(places, 3, Some(2), 1, 7), Ok(()));
+    }
+
+    #[test]
+    fn the_limits_on_watches_have_the_specified_texts() {
+        let places = &mut Places::default();
+        (0..CONNECTION_WATCHES_MAX).for_each(|number| call(places, 1, None, number, 0).expect("there is room"));
+        assert_listed("limit", call(places, 1, None, CONNECTION_WATCHES_MAX, 0));
+        places.watches = WATCHES_MAX;
+        assert_listed("limit", call(places, 2, None, 0, 0));
     }
 
     #[test]

@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use lock_protocol::phrases::NO_RULE;
 use lock_protocol::{Command, LockName, MemberChange, Outcome, Query, Quota, Refusal, Request};
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
@@ -240,7 +241,7 @@ impl Caller {
     pub(crate) fn may_anything(&self, action: &str) -> Result<(), Refusal> {
         match self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
             true => Ok(()),
-            false => Err(Refusal::Denied(format!("no access rule allows {self} to {action}"))),
+            false => Err(Refusal::Denied(format!("{NO_RULE} {self} to {action}"))),
         }
     }
 
@@ -277,7 +278,7 @@ impl Caller {
         let Some(access) = &self.access else { return Ok(()) };
         match access.0.rules.read().allow(self.names(), action, target) {
             true => Ok(()),
-            false => Err(format!("no access rule allows {self} to {}", action.on(target))),
+            false => Err(format!("{NO_RULE} {self} to {}", action.on(target))),
         }
     }
 }

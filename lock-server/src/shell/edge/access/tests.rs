@@ -1,6 +1,7 @@
 use lock_protocol::{FencingToken, LockName, Mode, RequestNumber};
 
 use super::*;
+use crate::error_spec::assert_listed;
 
 const RULES: &str = r#"
     [[rule]]
@@ -62,6 +63,15 @@ fn each_action_is_allowed_by_a_rule_and_refused_without_one() {
     unnamed.may(Action::List, "public/").expect("every client may");
     let line = unnamed.may(Action::List, "").expect_err("refused").to_string();
     assert!(line.contains("without a DNS name or URI in its certificate"), "{line}");
+}
+
+#[test]
+fn the_refusals_have_the_specified_texts() {
+    let (_dir, access) = access("[[rule]]\nclient = \"operator\"\nmay = [\"list\"]");
+    let shop = caller("shop", &access.expect("right"));
+    assert_listed("no-rule", shop.may_anything("open a session"));
+    assert_listed("no-rule", shop.may(Action::List, "the quota has reached its limit"));
+    assert_listed("other", shop.may(Action::List, &"a".repeat(256)));
 }
 
 #[test]

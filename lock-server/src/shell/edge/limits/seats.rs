@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use lock_protocol::Refusal;
+use lock_protocol::phrases::CONNECTIONS;
 use parking_lot::Mutex;
 
 /// Time for which a new primary keeps seats free for the sessions that existed before.
@@ -95,8 +96,8 @@ impl Seat {
         }
         if self.seats.is_full() {
             return Err(Refusal::Invalid(format!(
-                "the primary has reached its limit of {most} client connections; share connections, or raise \
-                 max-connections and the limit on open files"
+                "{CONNECTIONS}of {most} client connections; share connections, or raise max-connections and the \
+                 limit on open files"
             )));
         }
         if taken.load(Relaxed) + earlier.saturating_sub(attached.load(Relaxed)) >= *most {
@@ -134,13 +135,14 @@ impl Drop for Seat {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error_spec::assert_listed;
 
     #[test]
     fn at_the_limit_only_new_connections_with_new_sessions_are_refused() {
         let seats = Seats::new(Some(2), 1000);
         let [first, second, third] = [(); 3].map(|()| seats.seat());
         assert_eq!((first.take_for_open(0), second.take_for_open(0)), (Ok(()), Ok(())));
-        assert!(matches!(third.take_for_open(0), Err(Refusal::Invalid(text)) if text.contains("limit of 2 ")));
+        assert_listed("limit", third.take_for_open(0));
         assert_eq!(first.take_for_open(0), Ok(()), "a further session on a connection");
         third.take_for(1);
         drop((first, second));
@@ -151,7 +153,7 @@ mod tests {
     fn a_new_primary_keeps_seats_for_the_sessions_that_have_not_come_back() {
         let seats = Seats::new(Some(3), 1000);
         let (shared, new) = (seats.seat(), seats.seat());
-        assert!(matches!(new.take_for_open(10), Err(Refusal::Busy(_))));
+        assert_listed("other", new.take_for_open(10));
         shared.take_for(9);
         assert_eq!(new.take_for_open(10), Ok(()));
         assert!(matches!(seats.seat().take_for_open(10), Err(Refusal::Busy(_))), "the last seat is kept");

@@ -6,6 +6,8 @@ use rsm::StateMachine;
 use super::{S, Script, X, name, token};
 use crate::core::machine::limits::ENTRY_MAX_BYTES;
 use crate::core::machine::{Limits, Op, Reply};
+use crate::core::primary::answers;
+use crate::error_spec::assert_listed;
 
 #[test]
 fn a_repeated_acquire_whose_grant_notice_was_lost_is_answered_with_the_grant() {
@@ -157,7 +159,7 @@ fn a_session_at_its_limits_is_refused_while_others_are_served() {
     let limits = Limits { locks_per_session: 3, waiters_per_session: 1, sessions: 2, ..Limits::default() };
     let mut script = Script::with(limits);
     let [first, second] = [script.open(1, 60_000), script.open(2, 60_000)];
-    assert!(matches!(script.try_open(3, 500), Reply::Busy(_)));
+    assert_listed("limit", answers::opened(&script.try_open(3, 500).encode()));
     for text in ["a", "b", "c"] {
         token(&script.acquire(first, text, X));
     }

@@ -6,6 +6,8 @@ use lock_protocol::{
 
 use super::*;
 use crate::core::machine::{AddedOp, SWEEP_MAX_STEPS};
+use crate::core::primary::answers;
+use crate::error_spec::assert_listed;
 
 impl Script {
     /// Without clock tokens, the machine has to choose sessions as version 0.1.3 does.
@@ -68,6 +70,7 @@ fn l37_a_quota_of_sessions_refuses_only_new_sessions_of_its_owner() {
         script.try_open_as(2, "a", 60_000, 0),
         Reply::Refused("the quota sessions = 2 of the client a is used up".into())
     );
+    assert_listed("limit", answers::opened(&script.try_open_as(2, "a", 60_000, 0).encode()));
     assert_eq!(script.try_open_as(1, "a", 60_000, 0), first);
     script.open_as("b", 60_000);
     script.apply(&Op::Close { session: second });

@@ -43,7 +43,7 @@ public final class Refusal extends IOException {
         return kind == Kind.INVALID || kind == Kind.DENIED;
     }
 
-    /** Whether a quota or a limit on connections, sessions or watches is the cause. */
+    /** Whether a quota or a limit on connections, sessions or watches is the cause. See spec/errors.txt. */
     public boolean isLimit() {
         return kind == Kind.INVALID
                 ? text.startsWith("the quota ")
