@@ -184,7 +184,7 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 // reads the latest row, so the two then disagree about the number of uses.
 func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
-		Reason: "it has read before the fence, and does not see the writes of the last holder; call Fence first"}
+		Reason: "it has read before the fence, and does not see the writes of the last holder; use Database.Fenced"}
 	var uses int64
 	var isInnoDB bool
 	err = tx.Query(ctx, mysqlRead, []any{claim.name, claim.slot},

@@ -85,7 +85,7 @@ ABORTED = (
 )
 _OLD_SNAPSHOT = (
     "this transaction has read before the fence, and its snapshot lacks a later "
-    "transaction under the lock; roll back, and call fence() first in a new transaction"
+    "transaction under the lock; roll back, and begin a new one with fenced()"
 )
 _CREATE_IT = "create it once, with plumeria.sql.create_table() or in a migration"
 _WRONG_TABLE = (

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use lock_client::{Builder, LockClient};
@@ -98,8 +98,12 @@ impl Setup {
         paths
     }
 
-    pub(crate) fn wait_until(&self, what: &str, is_true: impl FnMut() -> bool) {
-        self.run(test_cluster::wait::until(what, is_true));
+    pub(crate) fn wait_until(&self, what: &str, mut is_true: impl FnMut() -> bool) {
+        let started = Instant::now();
+        while !is_true() {
+            assert!(started.elapsed() < DEADLINE, "not in time: {what}");
+            self.run(async { tokio::time::sleep(Duration::from_millis(20)).await });
+        }
     }
 }
 

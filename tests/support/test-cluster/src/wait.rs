@@ -12,18 +12,18 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Like [`until`], for a condition that makes calls.
+/// Like [`found`], for a condition that makes calls.
 pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     found(what, async || holds().await.then_some(())).await;
 }
 
-/// Repeats the search until it finds a value, at most for [`DEADLINE`].
+/// Repeats the search until it finds a value. Its calls can meet a failover, so it has twice the [`DEADLINE`].
 pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
         match search().await {
             Some(found) => return found,
-            None => tokio::time::sleep(pause(began, DEADLINE, what)).await,
+            None => tokio::time::sleep(pause(began, 2 * DEADLINE, what)).await,
         }
     }
 }

@@ -17,7 +17,7 @@ final class FenceRows {
     private static final int NO_SLOT = -1;
 
     private static final String OLD_SNAPSHOT =
-            "this transaction has read before the fence, and its snapshot lacks a later transaction under the lock; roll back, and call Fence.enter first";
+            "this transaction has read before the fence, and its snapshot lacks a later transaction under the lock; roll back, and use Fence.run";
     private static final String WRONG_TABLE =
             "the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use InnoDB; Fence.createTable has the right definition";
 
