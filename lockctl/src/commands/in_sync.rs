@@ -1,5 +1,6 @@
 //! `lockctl members wait`. It needs only the members' status, which all versions report.
 
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use lock_client::Role;
@@ -11,17 +12,20 @@ use crate::options::arguments::Common;
 use crate::options::deployment::Wait;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::text::one_line;
-use crate::output::{print, print_json};
+use crate::output::{print, print_json, say};
 
 /// Pause between two looks at the members.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Time after which a command says what it waits for.
+const QUIET: Duration = Duration::from_secs(3);
 
 /// Waits until the member, or each member, is in sync. Then prints the cluster's summary.
 pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure> {
     let (begun, mut needed_op) = (Instant::now(), None);
     loop {
         let cluster = gather(common).await;
-        let verdict = cluster.verdict();
+        let verdict = cluster.verdict_on_all();
         let mut missing = verdict.lines.clone();
         if verdict.serves {
             // A fixed op, because a backup of a busy cluster is always a little behind.
@@ -44,6 +48,7 @@ pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure>
 }
 
 /// Fails with the lines of `missing` if the time is over, and at once if this client needs a certificate.
+/// Prints these lines once during a long wait.
 pub(super) async fn check_time(
     cluster: &Cluster,
     missing: &[String],
@@ -51,14 +56,18 @@ pub(super) async fn check_time(
     timeout: Duration,
     common: &Common,
 ) -> Result<(), Failure> {
+    static SAID: Once = Once::new();
     let is_over = begun.elapsed() >= timeout;
     if !cluster.is_answered() && (is_over || (common.tls.is_none() && lacks_certificate(common).await)) {
         return Err(no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await);
     }
-    match is_over {
-        true => Err(Failure::new(exit::UNAVAILABLE, format!("after {}: {}", seconds(timeout), missing.join("; ")))),
-        false => Ok(()),
+    if is_over {
+        return Err(Failure::new(exit::UNAVAILABLE, format!("after {}: {}", seconds(timeout), missing.join("; "))));
     }
+    if begun.elapsed() >= QUIET {
+        SAID.call_once(|| say(&format!("waiting for at most {}: {}", seconds(timeout), missing.join("; "))));
+    }
+    Ok(())
 }
 
 fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String> {

@@ -39,12 +39,13 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         let more = if has_more { "and more dead sessions\n" } else { "" };
         let level = cluster.status.level.as_ref().map(|level| layout.wrap(&level.to_string()));
         let bootstrap = bootstrap::line(&cluster.status.may_bootstrap).map(|line| layout.wrap(&line));
-        let verdict = level.unwrap_or_default() + &bootstrap.unwrap_or_default() + &cluster.verdict().render(layout);
+        let verdict =
+            level.unwrap_or_default() + &bootstrap.unwrap_or_default() + &cluster.verdict_on_all().render(layout);
         print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
         cluster.warnings().iter().for_each(|warning| say(warning));
     }
     check_answered(&cluster, begun.elapsed(), common).await?;
-    let verdict = cluster.verdict();
+    let verdict = cluster.verdict_on_all();
     match (verdict.serves, common.json) {
         (true, _) => Ok(exit::OK),
         (false, true) => Err(Failure::new(exit::UNAVAILABLE, &verdict.lines[0])),
@@ -138,7 +139,7 @@ fn text(
     options: &Status,
 ) -> String {
     let layout = layout(options.wide);
-    let mut text = format!("{}\n{}\n", cluster.verdict().render(layout), table(cluster, options, layout));
+    let mut text = format!("{}\n{}\n", cluster.verdict_on_all().render(layout), table(cluster, options, layout));
     if let Some(Activity { sessions, locks, waiters, expired, .. }) = activity {
         text += &format!("locks {locks}   waiters {waiters}   sessions {sessions}   expired {expired}\n");
     }

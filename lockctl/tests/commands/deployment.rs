@@ -101,6 +101,7 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     (1..=2).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
     deployment.expect("init bootstrap-code --timeout 1s", 69, "repeat this command");
+    deployment.expect("init bootstrap-code --timeout 8s", 69, "waiting for at most 8");
     deployment.start(3);
     fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
     deployment.expect("init other", 2, "another bootstrap-code");

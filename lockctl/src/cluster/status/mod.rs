@@ -242,6 +242,17 @@ impl Cluster {
         Verdict { serves: false, lines }
     }
 
+    /// The verdict for an operator. A summary of two serving clusters would count the members of both.
+    pub(crate) fn verdict_on_all(&self) -> Verdict {
+        let serving = statuses(&self.reports).filter(|status| status.serving);
+        match serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len() {
+            0 | 1 => self.verdict(),
+            count => {
+                Verdict { serves: false, lines: vec![format!("unsafe: {count} clusters serve at these endpoints")] }
+            }
+        }
+    }
+
     /// What members report although they serve, such as lost entries, or the primary's wait after a restore.
     fn restrictions(&self) -> Vec<String> {
         let primary = self.status.view.as_ref().map(|view| view.primary);

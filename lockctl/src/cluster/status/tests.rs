@@ -31,6 +31,19 @@ fn silent(id: u64) -> Report {
 }
 
 #[test]
+fn a_second_cluster_makes_the_verdict_a_failure_only_if_it_serves() {
+    let verdict = |role| {
+        let (address, other) = report(3, role, Some(view(1, 3)));
+        let other = (address, other.map(|status| MemberStatus { cluster: 8, ..status }));
+        let own = [report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
+        Cluster::new([own.to_vec(), vec![other]].concat()).verdict_on_all()
+    };
+    assert!(verdict(Role::Backup).serves);
+    let lines = vec!["unsafe: 2 clusters serve at these endpoints".to_owned()];
+    assert_eq!(verdict(Role::Primary), Verdict { serves: false, lines });
+}
+
+#[test]
 fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
     let reports =
         vec![report(1, Role::Primary, Some(view(3, 1))), report(2, Role::Primary, Some(view(4, 2))), silent(3)];
