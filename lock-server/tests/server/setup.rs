@@ -29,7 +29,7 @@ fn check(folder: &Path) -> String {
 fn each_folder_is_valid_and_private_and_a_later_member_never_creates_a_cluster() {
     let parent = directory();
     let dir = parent.path().join("locks");
-    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name orders"));
+    let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name orders --client nightly"));
     assert!(is_ok && text.contains("lockctl init"), "{text}");
     for (id, metrics) in [(1, "10.0.0.1:7111"), (2, "db2.example:7111"), (3, "[fd00::3]:7111")] {
         let text = check(&dir.join(format!("member-{id}")));

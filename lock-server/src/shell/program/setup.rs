@@ -25,6 +25,8 @@ const AUTHORITY_DIR: &str = "ca";
 /// File in that folder with the name of the cluster. All other folders are deleted for a renewal.
 const NAME_FILE: &str = "cluster-name";
 const CODE_FILE: &str = "bootstrap-code";
+/// The client that runs `lockctl init`.
+const OPERATOR: &str = "operator";
 /// Distance between a member's port and the port of its metrics.
 const METRICS_PORT_OFFSET: u16 = 10;
 
@@ -37,8 +39,9 @@ pub(crate) struct SetupFlags {
     /// a witness.
     #[arg(long, value_name = "LIST")]
     cluster: MemberList,
-    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client.
-    #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = "operator")]
+    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client. The first
+    /// call always creates the client operator.
+    #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = OPERATOR)]
     clients: Vec<String>,
     /// Name of the cluster, by default plumeria. Later calls for the directory keep the first name.
     #[arg(long)]
@@ -92,7 +95,8 @@ impl SetupFlags {
             let what = format!("copy it to {}, and run its script 'install' there as root", split(endpoint)?.0);
             folders.push((self.dir.join(holder.file_stem()), what, content));
         }
-        for holder in self.clients.iter().cloned().map(Holder::Client) {
+        let operator = (is_new && !self.clients.iter().any(|name| name == OPERATOR)).then(|| OPERATOR.to_owned());
+        for holder in operator.into_iter().chain(self.clients.iter().cloned()).map(Holder::Client) {
             let what = "for a client; set LOCK_CONFIG to its lockctl.toml".into();
             folders.push((self.dir.join(holder.file_stem()), what, self.client_files(&name, &authority, &holder)?));
         }

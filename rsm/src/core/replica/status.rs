@@ -80,7 +80,7 @@ impl<M: StateMachine> Replica<M> {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),
             Role::Outsider { refused, .. } => Some(match refused {
                 Some(reason) => format!("was refused as a member: {reason}"),
-                None => "the store is new: waits until the primary lists it as a member".into(),
+                None => "the store is new: waits until the primary lists it as a member. If a majority has lost its data, restore the cluster".into(),
             }),
             Role::Leaving(leaving) => Some(leaving.waits_for(self.view().map_or(1, View::majority))),
             Role::Retired { .. } => {
