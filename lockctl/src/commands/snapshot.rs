@@ -219,7 +219,7 @@ async fn primary(common: &Common) -> Result<String, Failure> {
     let begun = Instant::now();
     loop {
         let cluster = gather(common).await;
-        let verdict = cluster.verdict();
+        let verdict = cluster.verdict_on_all();
         if let Some(primary) = cluster.primary().filter(|_| verdict.serves) {
             return Ok(primary.to_owned());
         }

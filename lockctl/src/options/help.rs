@@ -177,7 +177,7 @@ after a loss of all data. With --json, they are in 'may_bootstrap'.
 
 Exit status:
   0   the cluster serves
-  69  it does not: no majority answers, it has no primary, or no member answers
+  69  no majority answers, the cluster has no primary, or two clusters serve
 
 Examples:
   lockctl status

@@ -247,9 +247,10 @@ impl Cluster {
         let serving = statuses(&self.reports).filter(|status| status.serving);
         match serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len() {
             0 | 1 => self.verdict(),
-            count => {
-                Verdict { serves: false, lines: vec![format!("unsafe: {count} clusters serve at these endpoints")] }
-            }
+            count => Verdict {
+                serves: false,
+                lines: vec![format!("unsafe: {count} clusters serve, and can grant the same lock: stop all but one")],
+            },
         }
     }
 

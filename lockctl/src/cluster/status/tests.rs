@@ -39,7 +39,7 @@ fn a_second_cluster_makes_the_verdict_a_failure_only_if_it_serves() {
         Cluster::new([own.to_vec(), vec![other]].concat()).verdict_on_all()
     };
     assert!(verdict(Role::Backup).serves);
-    let lines = vec!["unsafe: 2 clusters serve at these endpoints".to_owned()];
+    let lines = vec!["unsafe: 2 clusters serve, and can grant the same lock: stop all but one".to_owned()];
     assert_eq!(verdict(Role::Primary), Verdict { serves: false, lines });
 }
 
