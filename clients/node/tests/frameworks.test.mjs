@@ -147,6 +147,7 @@ test("OpenTelemetry gets a wait in the caller's trace and in the metrics, also i
   const text = `import assert from 'node:assert/strict';
     import * as sdk from '@opentelemetry/sdk-metrics';
     import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
+    import { connect } from 'plumeria';
     ${example(GUIDE, 'otelListener')}
     const [spans, exporter] = [new InMemorySpanExporter(), new sdk.InMemoryMetricExporter(sdk.AggregationTemporality.CUMULATIVE)];
     new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }).register();
