@@ -80,7 +80,9 @@ impl<M: StateMachine> Replica<M> {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),
             Role::Outsider { refused, .. } => Some(match refused {
                 Some(reason) => format!("was refused as a member: {reason}"),
-                None => "the store is new: waits until the primary lists it as a member. If a majority has lost its data, restore the cluster".into(),
+                None => "the store is new: waits until the primary lists it as a member. If half of the members or \
+                         more have lost their data, restore the cluster"
+                    .into(),
             }),
             Role::Leaving(leaving) => Some(leaving.waits_for(self.view().map_or(1, View::majority))),
             Role::Retired { .. } => {
