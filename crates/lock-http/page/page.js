@@ -73,6 +73,15 @@ function draw(id, value) {
   chart.replaceChildren(path('area', `${line}V50H${CHART - values.length + 1}Z`), path('line', line));
 }
 
+function isUnsafe(status) {
+  return status.summary[0]?.startsWith('unsafe:') ?? false;
+}
+
+function condition(status) {
+  if (isUnsafe(status)) return 'More than one cluster serves';
+  return status.serving ? 'The cluster serves' : 'The cluster does not serve';
+}
+
 function reportChanges(status) {
   if (before === null) return;
   if (status.primary !== before.primary && status.primary !== null) {
@@ -83,15 +92,16 @@ function reportChanges(status) {
     const [was, is] = [old?.role === 'unreachable', member.role === 'unreachable'];
     if (old && was !== is) report(`Member ${member.id} ${is ? 'does not answer' : 'answers again'}`);
   }
-  if (status.serving !== before.serving) report(status.serving ? 'The cluster serves' : 'The cluster does not serve');
+  if (condition(status) !== condition(before)) report(condition(status));
 }
 
 async function updateStatus() {
   try {
     const status = await ask('v1/status');
-    markOld('status', !status.serving);
+    markOld('status', !status.serving && !isUnsafe(status));
     const isWhole = status.members.every((member) => member.in_sync || member.role === 'witness');
-    setHealth(...(!status.serving ? ['bad', 'Not serving'] : !isWhole ? ['warn', 'Some members are missing']
+    setHealth(...(!status.serving ? ['bad', isUnsafe(status) ? 'Unsafe' : 'Not serving']
+      : !isWhole ? ['warn', 'Some members are missing']
       : status.summary.length > 1 || status.warnings.length > 0 ? ['warn', 'Needs attention'] : ['good', 'Healthy']));
     showNotices([...(status.serving ? status.summary.slice(1) : status.summary), ...status.warnings], status.serving ? '' : 'bad');
     write($('view'), [status.view !== null && `View ${status.view}`, `lockctl ${status.service_version}`].filter(Boolean).join(' · '));

@@ -219,3 +219,22 @@ fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
         assert!(exit == status && (stdout.contains(text) || stderr.contains(text)), "{exit}: {stdout}{stderr}");
     }
 }
+
+#[test]
+fn two_clusters_at_the_endpoints_are_loud() {
+    let [(first, _), (second, _)] = [Server::serving(), Server::serving()];
+    let both = format!("{},{}", first.endpoint, second.endpoint);
+    let file = first.cluster.dir.path().join("backup");
+    let save = vec!["snapshot", "save", file.to_str().expect("text"), "--connect-timeout", "2s"];
+    for arguments in [words("status"), words("members wait --timeout 2s"), save] {
+        let (exit, stdout, stderr) = output(&both, &arguments);
+        let text = stdout + &stderr;
+        assert!(exit == 69 && text.contains("unsafe: 2 clusters serve"), "{arguments:?}: {exit}: {text}");
+    }
+    assert!(!file.exists());
+    let (exit, _, stderr) = output(&both, &["members"]);
+    assert_eq!(exit, 0);
+    for server in [first, second] {
+        assert!(stderr.contains(&format!("member 1 at {}", server.endpoint)), "{stderr}");
+    }
+}

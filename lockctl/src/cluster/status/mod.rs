@@ -243,6 +243,7 @@ impl Cluster {
     }
 
     /// The verdict for an operator. A summary of two serving clusters would count the members of both.
+    /// The web page recognizes that case by the word "unsafe".
     pub(crate) fn verdict_on_all(&self) -> Verdict {
         let serving = statuses(&self.reports).filter(|status| status.serving);
         match serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len() {
@@ -316,8 +317,10 @@ impl Cluster {
             warnings.push(format!("the members' states differ at op {op}: {}", members.join(", ")));
         }
         let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
-        for status in statuses(&self.reports).filter(|status| status.cluster != 0) {
-            clusters.entry(status.cluster).or_default().push(format!("member {}", status.id));
+        for (address, report) in &self.reports {
+            if let Some(status) = report.as_ref().ok().filter(|status| status.cluster != 0) {
+                clusters.entry(status.cluster).or_default().push(format!("member {} at {address}", status.id));
+            }
         }
         if clusters.len() > 1 {
             let groups: Vec<_> = clusters.values().map(|members| members.join(" and ")).collect();

@@ -31,7 +31,7 @@ fn silent(id: u64) -> Report {
 }
 
 #[test]
-fn a_second_cluster_makes_the_verdict_a_failure_only_if_it_serves() {
+fn a_second_cluster_is_unsafe_only_if_it_serves() {
     let verdict = |role| {
         let (address, other) = report(3, role, Some(view(1, 3)));
         let other = (address, other.map(|status| MemberStatus { cluster: 8, ..status }));

@@ -45,6 +45,18 @@ fn the_page_shows_a_silent_cluster() {
 }
 
 #[test]
+fn the_page_tells_two_clusters_from_an_outage() {
+    let [(first, _), (mut second, _)] = [Server::serving(), Server::serving()];
+    let service = Service::start(&format!("{},{}", first.endpoint, second.endpoint));
+    let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
+    page.wait(&format!("{HEALTH} === 'Unsafe'"));
+    page.shows("#notices", "2 clusters serve");
+    page.wait("document.getElementById('list-old').textContent === ''");
+    second.kill(0);
+    page.shows("#events", "The cluster serves");
+}
+
+#[test]
 fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
     let server = Server::start();
     let client = server.connect();
