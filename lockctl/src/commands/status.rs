@@ -74,8 +74,8 @@ pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
         print_json(&listed.collect::<Vec<_>>())?;
     } else if cluster.is_answered() {
         print(&cluster.table(&["APPLIED-OP", "STATE-HASH"]).render(layout(false)))?;
-        cluster.warnings().iter().for_each(|warning| say(warning));
     }
+    cluster.warnings().iter().for_each(|warning| say(warning));
     check_answered(&cluster, begun.elapsed(), common).await.map(|()| exit::OK)
 }
 

@@ -309,7 +309,8 @@ impl Cluster {
         let mut warnings = [self.setup_warnings.clone(), self.strays()].concat();
         warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
-        for status in statuses(&self.reports) {
+        // A witness has no state.
+        for status in statuses(&self.reports).filter(|status| status.role != Role::Witness) {
             hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);
         }
         for (op, hashes) in hashes.iter().filter(|(_, hashes)| hashes.len() > 1) {

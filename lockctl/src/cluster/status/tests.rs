@@ -161,6 +161,13 @@ fn the_table_fits_into_80_columns() {
 }
 
 #[test]
+fn the_hash_of_a_witness_causes_no_warning() {
+    let (address, witness) = report(3, Role::Witness, Some(view(4, 1)));
+    let witness = (address, witness.map(|status| MemberStatus { state_hash: "0".into(), ..status }));
+    assert_eq!(Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), witness]).warnings(), [""; 0]);
+}
+
+#[test]
 fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
     let mut other = report(2, Role::Backup, Some(view(4, 1)));
     if let Ok(status) = &mut other.1 {
