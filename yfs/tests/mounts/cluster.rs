@@ -197,11 +197,11 @@ impl Cluster {
         self.extents(1).iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Names and sizes of the extents of a member.
+    /// Names and sizes of the extents of a member, without the files that it still writes.
     pub(crate) fn extents(&self, member: u32) -> BTreeSet<(OsString, u64)> {
         // A member whose disk was lost makes the directory when it has started.
         let files = std::fs::read_dir(self.dir().join(format!("store-{member}/extents"))).into_iter().flatten();
-        let files = files.flatten().filter(|file| file.file_name() != "id");
+        let files = files.flatten().filter(|file| file.file_name() != "id" && file.path().extension().is_none());
         files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect()
     }
 }
