@@ -58,9 +58,6 @@ class Adapter:
             host=PARTS.hostname, port=PARTS.port, user=PARTS.username, database="bank"
         )
 
-    def close(self) -> Any:
-        return self.db.close()
-
     async def isolate(self, level: str) -> None:
         if PARTS.scheme == "mysql":
             await self.sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
@@ -239,10 +236,6 @@ class Tortoise(Adapter):
         self.connections = tortoise.connections
         return self.connections.get("default")
 
-    async def close(self) -> None:
-        # After a failed BEGIN, Tortoise never returns the connection to its pool.
-        self.db._pool.terminate() if PARTS.port else await self.db.close()
-
     async def isolate(self, level: str) -> None:
         if PARTS.scheme == "mysql":
             await self.sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
@@ -302,7 +295,7 @@ class Interpreter:
         match verb:
             case "reset":
                 with contextlib.suppress(Exception):
-                    await done(adapter.close())
+                    await done(adapter.db.close())
                 adapter.db = await done(adapter.connect())
             case "lock":
                 self.held = self.lock.enter_context(self.client.lock(argument))

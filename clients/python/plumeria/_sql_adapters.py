@@ -144,9 +144,32 @@ def async_adapted(connection: Any) -> AsyncAdapted | None:
 def _tortoise(client: Any) -> Adapter:
     """The models of the block join the transaction through a context variable."""
     name, dialect = client.connection_name, client.capabilities.dialect
-    if hasattr(importlib.import_module("tortoise").connections.get(name), "rollback"):
+    connections = importlib.import_module("tortoise").connections
+
+    def is_in_transaction() -> bool:
+        return hasattr(connections.get(name), "rollback")
+
+    if is_in_transaction():
         raise UnsafeTransaction(steps.ENCLOSED + "remove in_transaction() or @atomic")
     in_transaction = importlib.import_module("tortoise.transactions").in_transaction
+
+    @contextlib.asynccontextmanager
+    async def begin() -> AsyncIterator[Any]:
+        manager = in_transaction(name)
+        async with contextlib.AsyncExitStack() as stack:
+            # If the connection dies, Tortoise can leave the task in its transaction.
+            stack.callback(
+                connections.reset, connections.set(name, connections.get(name))
+            )
+            try:
+                transaction = await stack.enter_async_context(manager)
+            except BaseException as error:
+                # After a failed BEGIN, it also keeps the connection from its pool.
+                if is_in_transaction():
+                    with contextlib.suppress(Exception):
+                        await manager.__aexit__(type(error), error, None)
+                raise
+            yield transaction
 
     async def run(transaction: Any, statement: str, values: tuple[object, ...]) -> Any:
         if _is_query(statement):
@@ -155,7 +178,7 @@ def _tortoise(client: Any) -> Adapter:
 
     adapter = Adapter(
         "postgresql" if dialect == "postgres" else dialect,
-        lambda: in_transaction(name),
+        begin,
         run,
         placeholder="${}" if "asyncpg" in type(client).__module__ else None,
     )
