@@ -66,6 +66,9 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	expect(t, err, context.DeadlineExceeded, "")
 	expect(t, err, ErrUnavailable, "")
 	c.signal(0, syscall.SIGCONT)
+	// The answer to a renewal from the pause can give a lease that is almost over (L2).
+	resumed := readClocks().mono
+	until(t, "a fresh lease", client, func(s *session) bool { return s.lease.start.mono > resumed })
 
 	equal(t, use(t, client, "cached"), cached)
 	expect(t, guard.Release(), ErrLost, "the lease ran out")
