@@ -24,6 +24,8 @@ const OTHER_USER: &str =
 const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they run as another user or hang in the kernel; lockctl keeps \
                          the lock while its lease can be renewed";
 const SURVIVORS_LEFT: &str = "the lock is lost while processes of the command still run: another client may hold it";
+const LEFT_RUNNING: &str = "the command has left processes running, and lockctl ends them before the release: to let them \
+                            finish, end your script with 'wait'";
 const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
                            command's input and output";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
@@ -59,6 +61,7 @@ pub(crate) async fn supervise(
         countdown: Countdown::new(schedule),
         survivors: Survivors::default(),
         wants_terminal: false,
+        was_signalled: false,
         due_resume: Some(Resume::Group),
         unrenewed_at: None,
         started: Instant::now(),
@@ -124,6 +127,8 @@ struct Supervisor<'a> {
     survivors: Survivors,
     /// The command is stopped until it has the terminal.
     wants_terminal: bool,
+    /// The caller has asked the command to end.
+    was_signalled: bool,
     /// It waits until the command may run.
     due_resume: Option<Resume>,
     /// Time at which a missing renewal has paused the command or has begun its end.
@@ -261,6 +266,7 @@ impl Supervisor<'_> {
     fn on_request(&mut self, request: Request) {
         match request {
             Request::End(signal) => {
+                self.was_signalled = true;
                 self.command.forward(signal);
                 // A stopped process sees the signal only when it continues.
                 self.resume_soon(Resume::Group);
@@ -322,6 +328,9 @@ impl Supervisor<'_> {
             self.command.terminate();
         } else {
             self.killed_at.get_or_insert_with(Instant::now);
+        }
+        if !self.was_signalled && !self.countdown.has_begun() {
+            say(LEFT_RUNNING);
         }
         let begun = Instant::now();
         while self.command.runs() {

@@ -157,8 +157,12 @@ fn processes_that_the_command_left_end_before_the_lock_is_released() {
     let script = format!("sleep 20 > /dev/null 2>&1 & echo $! > {}; exit 3", file.display());
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
     assert_eq!(exit, 3, "{stderr}");
+    assert!(stderr.contains("has left processes running"), "{stderr}");
     assert!(!runs(pid_in(&file)));
     assert_eq!(cluster.control.holders("l"), 0);
+
+    let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", "sleep 0.1 & wait"]);
+    assert_eq!((exit, stderr.as_str()), (0, ""));
 }
 
 /// A command gets SIGTERM only while its lock is valid. The tests in run/schedule.rs check the exact times.
@@ -538,6 +542,8 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let mut child = command.spawn().expect("it starts");
     let pid = pid_in(&path.join("pid"));
     let said = Lines::of(child.stderr.take());
+    let line = said.next().expect("a line");
+    assert!(line.contains("has left processes running"), "{line}");
     let line = said.next().expect("a line");
     assert!(line.contains("do not end on SIGKILL") && runs(pid), "{line}");
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);
