@@ -422,6 +422,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="PlumeriaClusterReplaced", job="a"}', value: 1}
 
+  - name: after a restore, the old members serve again in one cluster, and only run in another
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_serving{job="a", instance="a2"}', values: 1x9}
+      - {series: 'plumeria_cluster_info{job="a", instance="a1", cluster_id="01"}', values: 1x9}
+      - {series: 'plumeria_cluster_info{job="a", instance="a2", cluster_id="02"}', values: 1x9}
+      - {series: 'plumeria_serving{job="b", instance="b1"}', values: 1x9}
+      - {series: 'plumeria_serving{job="b", instance="b2"}', values: 1x9}
+      - {series: 'plumeria_serving{job="b", instance="b3"}', values: 0x9}
+      - {series: 'plumeria_cluster_info{job="b", instance="b1", cluster_id="03"}', values: 1x9}
+      - {series: 'plumeria_cluster_info{job="b", instance="b2", cluster_id="03"}', values: 1x9}
+      - {series: 'plumeria_cluster_info{job="b", instance="b3", cluster_id="04"}', values: 1x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="PlumeriaTwoClusters", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{job="a"}', value: 1}
+
   - name: a member misses committed entries until its restart
     interval: 1m
     input_series:

@@ -55,6 +55,17 @@ groups:
             Unless you have restored the cluster, it has lost all its data. A lock may have had two holders, and a job
             can run again. See "Lost data" in docs/operate/backup.md.
 
+      - alert: PlumeriaTwoClusters
+        expr: >
+          count by (job) (group by (job, cluster_id) (plumeria_cluster_info and on (job, instance) plumeria_serving == 1)) > 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/backup.md#two-clusters
+          summary: Members of {{ $value }} clusters serve in {{ $labels.job }}.
+          description: Each cluster can grant the same lock. Stopping one of them is not enough, so follow the runbook.
+
       - alert: PlumeriaCommitsLost
         expr: plumeria_lost_commits > 0
         labels:

@@ -14,6 +14,9 @@ use crate::cluster::level::Level;
 use crate::output::table::{Align, BAD, GOOD, Layout, Table, WARNING};
 use crate::output::text::one_line;
 
+/// The remedy has several steps, because the clients of a stopped cluster rely on their locks until their leases end.
+const TWO_CLUSTERS: &str = "follow 'Two clusters' in docs/operate/backup.md";
+
 /// What `status --json` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ClusterStatus {
@@ -250,7 +253,7 @@ impl Cluster {
             0 | 1 => self.verdict(),
             count => Verdict {
                 serves: false,
-                lines: vec![format!("unsafe: {count} clusters serve, and can grant the same lock: stop all but one")],
+                lines: vec![format!("unsafe: {count} clusters serve, and can grant the same lock: {TWO_CLUSTERS}")],
             },
         }
     }
@@ -326,7 +329,7 @@ impl Cluster {
         if clusters.len() > 1 {
             let groups: Vec<_> = clusters.values().map(|members| members.join(" and ")).collect();
             warnings.push(format!(
-                "the endpoints belong to {} different clusters, which can grant the same lock: stop all but one \
+                "the endpoints belong to {} different clusters, which can grant the same lock: {TWO_CLUSTERS} \
                  (one has {})",
                 clusters.len(),
                 groups.join(", another has ")

@@ -39,7 +39,7 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
         Cluster::new([own.to_vec(), vec![other]].concat()).verdict_on_all()
     };
     assert!(verdict(Role::Backup).serves);
-    let lines = vec!["unsafe: 2 clusters serve, and can grant the same lock: stop all but one".to_owned()];
+    let lines = vec![format!("unsafe: 2 clusters serve, and can grant the same lock: {TWO_CLUSTERS}")];
     assert_eq!(verdict(Role::Primary), Verdict { serves: false, lines });
 }
 
