@@ -113,7 +113,13 @@ async fn run_locked(
     environment.extend(request.ticket.map(|_| ("LOCK_CLAIMED", u8::from(held.is_claimed).to_string())));
     environment.push(nesting::variable(&held.client, request, common));
     let mut ending = Ending::default();
-    let mut ended = run_command(options, request, &held, environment, &mut signals, &mut ending).await;
+    let ended = run_command(options, request, &held, environment, &mut signals, &mut ending).await;
+    // A failure is loud already, but a success would hide the work that was cut off.
+    let left_running = matches!(ended, Ok((exit::OK, false, true)));
+    if left_running && !common.json {
+        say("ended the processes that the command had left running: to let them finish, end your script with 'wait'");
+    }
+    let mut ended = ended.map(|(exit, lost, _)| (exit, lost));
     let is_held_too_long = options.max_hold.is_some_and(|most| begun.elapsed() >= most) && !held.valid_for().is_zero();
     if let (Some(once), Some(outcome)) = (once, outcome(&ended, is_held_too_long))
         && let Err(failure) = ending.wait(period_request::end(&held, outcome), &mut signals).await.and_then(|end| end)
@@ -139,7 +145,7 @@ async fn run_locked(
     let (exit, lost) = ended?;
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
-        report(&Report { names: &options.names, tokens, exit, lost, waited_ms, held_ms, slot, once });
+        report(&Report { names: &options.names, tokens, exit, lost, left_running, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
 }
@@ -171,7 +177,17 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
     let (names, exit) = (&options.names, skip.exit(period));
     if common.json {
         let (waited_ms, once) = (ms(waited), Some(OnceReport::new(period, Some(skip))));
-        report(&Report { names, tokens: Vec::new(), exit, lost: false, waited_ms, held_ms: 0, slot: None, once });
+        report(&Report {
+            names,
+            tokens: Vec::new(),
+            exit,
+            lost: false,
+            left_running: false,
+            waited_ms,
+            held_ms: 0,
+            slot: None,
+            once,
+        });
     } else if !(options.once.quiet && skip.has_run_of(period)) {
         names.iter().for_each(|name| say(&once::skipped(name, period, skip)));
     }
@@ -185,7 +201,7 @@ async fn run_command(
     environment: Vec<(&'static str, String)>,
     signals: &mut Signals,
     ending: &mut Ending,
-) -> Result<(u8, bool), Failure> {
+) -> Result<(u8, bool, bool), Failure> {
     // The server may have granted another lease than the one that was asked for.
     let schedule = Schedule::new(held.client.lease(), options.grace).map_err(Failure::usage)?;
     let pauses = platform::HAS_PAUSE && !request.outage_grace.is_zero();
@@ -208,6 +224,9 @@ struct Report<'a> {
     tokens: Vec<u64>,
     exit: u8,
     lost: bool,
+    /// The command has succeeded, but `lockctl` had to end processes of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    left_running: bool,
     waited_ms: u64,
     held_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -24,8 +24,6 @@ const OTHER_USER: &str =
 const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they run as another user or hang in the kernel; lockctl keeps \
                          the lock while its lease can be renewed";
 const SURVIVORS_LEFT: &str = "the lock is lost while processes of the command still run: another client may hold it";
-const LEFT_RUNNING: &str = "the command has left processes running, and lockctl ends them before the release: to let them \
-                            finish, end your script with 'wait'";
 const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
                            command's input and output";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
@@ -38,8 +36,8 @@ const REST_POLL: Duration = Duration::from_millis(10);
 /// Time between two such checks for processes that live on after SIGKILL.
 const SURVIVOR_POLL: Duration = Duration::from_secs(1);
 
-/// Runs the command until all of its processes have ended. Returns the exit status, and whether the
-/// locks were lost.
+/// Runs the command until all of its processes have ended. Returns the exit status, whether the locks were lost,
+/// and whether it has ended processes that the command had left running.
 pub(crate) async fn supervise(
     command: &[OsString],
     environment: Vec<(&'static str, String)>,
@@ -47,7 +45,7 @@ pub(crate) async fn supervise(
     held: &HeldLocks,
     signals: &mut Signals,
     ending: &mut Ending,
-) -> Result<(u8, bool), Failure> {
+) -> Result<(u8, bool, bool), Failure> {
     let children = Children::listen().map_err(|error| Failure::system(format!("no SIGCHLD: {error}")))?;
     let terminal = Terminal::of_this_process();
     if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
@@ -61,7 +59,6 @@ pub(crate) async fn supervise(
         countdown: Countdown::new(schedule),
         survivors: Survivors::default(),
         wants_terminal: false,
-        was_signalled: false,
         due_resume: Some(Resume::Group),
         unrenewed_at: None,
         started: Instant::now(),
@@ -73,7 +70,8 @@ pub(crate) async fn supervise(
     }
     let has_ended = supervisor.until_first_ends(signals, children).await;
     // If the first process cannot be killed, `lockctl` does not wait for the others either.
-    if !matches!(has_ended, Ok(false)) {
+    let left_running = !matches!(has_ended, Ok(false)) && supervisor.command.runs();
+    if left_running {
         supervisor.end_rest(schedule.grace(), signals).await;
     }
     let Supervisor { command, countdown, terminal, reported, unrenewed_at, .. } = supervisor;
@@ -84,7 +82,7 @@ pub(crate) async fn supervise(
     has_ended?;
     // If the locks are suspended, only the cluster knows whether they were held until the end of the command.
     if !countdown.has_begun() && ending.wait(held.confirm(), signals).await == Ok(true) {
-        return Ok((exit.unwrap_or(exit::SYSTEM), false));
+        return Ok((exit.unwrap_or(exit::SYSTEM), false, left_running));
     }
     let reason = match countdown.has_begun() && !reported.other_user {
         _ if countdown.is_held_too_long() && !held.is_lost() => "the command ran longer than --max-hold",
@@ -100,7 +98,7 @@ pub(crate) async fn supervise(
         loss => unrenewed_at.is_some() || loss == Some(Loss::LeaseEnded),
     };
     say(&format!("{reason}{}", if is_outage { OUTAGE_REMEDY } else { "" }));
-    Ok((exit::LOST, true))
+    Ok((exit::LOST, true, left_running))
 }
 
 /// Which reports were written. Each is written only once.
@@ -127,8 +125,6 @@ struct Supervisor<'a> {
     survivors: Survivors,
     /// The command is stopped until it has the terminal.
     wants_terminal: bool,
-    /// The caller has asked the command to end.
-    was_signalled: bool,
     /// It waits until the command may run.
     due_resume: Option<Resume>,
     /// Time at which a missing renewal has paused the command or has begun its end.
@@ -266,7 +262,6 @@ impl Supervisor<'_> {
     fn on_request(&mut self, request: Request) {
         match request {
             Request::End(signal) => {
-                self.was_signalled = true;
                 self.command.forward(signal);
                 // A stopped process sees the signal only when it continues.
                 self.resume_soon(Resume::Group);
@@ -321,16 +316,10 @@ impl Supervisor<'_> {
 
     /// Ends the processes that still run after the command's first process.
     async fn end_rest(&mut self, grace: Duration, signals: &mut Signals) {
-        if !self.command.runs() {
-            return;
-        }
         if self.countdown.may_run(self.held.valid_for()) {
             self.command.terminate();
         } else {
             self.killed_at.get_or_insert_with(Instant::now);
-        }
-        if !self.was_signalled && !self.countdown.has_begun() {
-            say(LEFT_RUNNING);
         }
         let begun = Instant::now();
         while self.command.runs() {

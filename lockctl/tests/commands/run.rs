@@ -157,12 +157,19 @@ fn processes_that_the_command_left_end_before_the_lock_is_released() {
     let script = format!("sleep 20 > /dev/null 2>&1 & echo $! > {}; exit 3", file.display());
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
     assert_eq!(exit, 3, "{stderr}");
-    assert!(stderr.contains("has left processes running"), "{stderr}");
     assert!(!runs(pid_in(&file)));
     assert_eq!(cluster.control.holders("l"), 0);
+}
 
-    let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", "sleep 0.1 & wait"]);
-    assert_eq!((exit, stderr.as_str()), (0, ""));
+#[test]
+fn a_success_that_leaves_processes_running_is_reported() {
+    let cluster = Cluster::start(1);
+    let said = |flag, script| output(&endpoints(&cluster), &["run", flag, "l", "--", "sh", "-c", script]).2;
+    assert!(said("--grace=1s", "sleep 20 &").contains("had left running"));
+    assert_eq!(said("--grace=1s", "sleep 0.1 & wait"), "");
+    assert_eq!(said("--grace=1s", "sleep 20 & kill $$"), "");
+    let report: serde_json::Value = serde_json::from_str(&said("--json", "sleep 20 &")).expect("only JSON");
+    assert!(report["left_running"] == true && report["exit"] == 0, "{report}");
 }
 
 /// A command gets SIGTERM only while its lock is valid. The tests in run/schedule.rs check the exact times.
@@ -542,8 +549,6 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let mut child = command.spawn().expect("it starts");
     let pid = pid_in(&path.join("pid"));
     let said = Lines::of(child.stderr.take());
-    let line = said.next().expect("a line");
-    assert!(line.contains("has left processes running"), "{line}");
     let line = said.next().expect("a line");
     assert!(line.contains("do not end on SIGKILL") && runs(pid), "{line}");
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);
