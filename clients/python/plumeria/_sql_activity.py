@@ -13,8 +13,8 @@ from plumeria._sql_fence import Claim, Dialect, Steps
 _FIRST, _INTERVAL = 100, 101
 _UNUSED = (
     "the fenced block has used no table in its transaction, so the fence has protected "
-    "nothing; run its statements on the connection that you pass to fenced(), but with "
-    "Tortoise or an Adapter on the tx of `fenced(db, held) as tx`"
+    "nothing; run its statements on the connection that you pass to fenced(). With "
+    "Tortoise or an Adapter, use the tx of `fenced(db, held) as tx` instead"
 )
 
 _numbers = itertools.count(1)

@@ -77,7 +77,7 @@ class fenced:
         connection: A connection of psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient,
             sqlite3, Django or Tortoise, a connection or session of SQLAlchemy, or an
             `Adapter`. The block must use this connection, except with Tortoise or an
-            `Adapter`. Those stand for a pool, so use the `tx` of `fenced(db, held) as
+            `Adapter`. Those can be a pool, so use the `tx` of `fenced(db, held) as
             tx`, which Tortoise's models do by themselves. The objects of a session
             expire, so that it reads them again. Those of Django and Tortoise do not,
             so load them in the block.
