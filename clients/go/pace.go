@@ -9,8 +9,8 @@ const (
 	waitingRenewal = 3 * time.Second
 	// Announced spread from which a client keeps a spare connection. It closes that connection below half of this.
 	spareFrom = 500 * time.Millisecond
-	// A client waits for its part of this multiple of the announced spread before it opens a spare connection.
-	spareSpreads = 8
+	// A client opens its spare connection after a random delay of at most this multiple of the announced spread.
+	spareDelayFactor = 8
 	// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
 	welcomeMax = 10 * time.Second
 	// In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long.
@@ -48,7 +48,7 @@ func (p *pace) opensSpare(now time.Duration, lot float64, hasSpare bool) bool {
 		p.missingSince = now
 	}
 	isMissing := p.keepsSpare && !hasSpare
-	opens := isMissing && float64(now-p.missingSince) > lot*spareSpreads*float64(p.announced)
+	opens := isMissing && float64(now-p.missingSince) > lot*spareDelayFactor*float64(p.announced)
 	if opens || !isMissing {
 		p.missingSince = 0
 	}

@@ -18,7 +18,7 @@ const (
 	// Hints that are followed in a row. Otherwise two members that name each other would hide a third.
 	hintsMax = 3
 	// After this many timeouts at a member that another one names as the primary, the client goes on with its list.
-	lateHintsMax = 8
+	hintTimeoutsMax = 8
 	// Most addresses that the client stores in addition to the configured ones.
 	membersMax = 16
 	// A backup holds back its answer while the next primary is being chosen, for less than this time.
@@ -224,7 +224,7 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 		endpoints, hint = c.route.endpointsAfter(left), c.route.onFailure(left.Endpoint, left.Err())
 	}
 	var round census
-	for tried, hints, silences, lateHints := 0, 0, 0, 0; ctx.Err() == nil; {
+	for tried, hints, silences, hintTimeouts := 0, 0, 0, 0; ctx.Err() == nil; {
 		// The successor usually needs only more time, and a dial to a third member would cost a handshake.
 		if hint == "" && tried == 0 {
 			hint = s.dials.spare()
@@ -250,7 +250,7 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 		// A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
 		// An address that is not configured may be unreachable instead.
 		if hints > 0 && s.session == nil && index(c.route.configured, endpoint) >= 0 {
-			timeout = longer(timeout, doubled(c.dialTimeout(len(endpoints), 0), lateHints, slowPrimaryMax))
+			timeout = longer(timeout, doubled(c.dialTimeout(len(endpoints), 0), hintTimeouts, slowPrimaryMax))
 		}
 		conn, err := c.visit(ctx, endpoint, timeout, round, &s)
 		var last final
@@ -266,12 +266,12 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 		case errors.Is(err, context.DeadlineExceeded):
 			err = errSilent
 			if silences++; hints > 0 {
-				lateHints++
+				hintTimeouts++
 			}
 		}
 		hint = c.route.onFailure(endpoint, err)
 		// In a large cluster, the client asks on an open connection whether the slow member is still the primary.
-		if spare := s.dials.spare(); err == errSilent && hints > 0 && spare != "" && lateHints%lateHintsMax != 0 {
+		if spare := s.dials.spare(); err == errSilent && hints > 0 && spare != "" && hintTimeouts%hintTimeoutsMax != 0 {
 			hint, hints = spare, 0
 		}
 		// A session that exists keeps trying, because the operator can still repair these faults.

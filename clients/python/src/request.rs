@@ -121,7 +121,7 @@ impl Drop for Request {
         if *self.is_tested.get_mut() && !*self.is_used.get_mut() {
             let problem = "a lock object is always true, and takes no lock without a with statement or acquire()";
             Python::try_attach(|py| {
-                // An exception can be on its way.
+                // Python can drop the object while an exception propagates. Calls into Python must not see it.
                 let raised = PyErr::take(py);
                 let mistakes = py.import("plumeria._mistakes");
                 drop(mistakes.and_then(|it| it.call_method1("warn_once", (problem, self.name().as_str()))));

@@ -13,8 +13,8 @@ use crate::core::session::nanoseconds;
 const SPREAD_PART: u32 = 5;
 /// Announced spread from which a client keeps a spare connection. It closes that connection below half of this.
 const SPARE_FROM: Duration = Duration::from_millis(500);
-/// A client waits for its part of this multiple of the announced spread before it opens a spare connection.
-const SPARE_SPREADS: f64 = 8.0;
+/// A client opens its spare connection after a random delay of at most this multiple of the announced spread.
+const SPARE_DELAY_FACTOR: f64 = 8.0;
 /// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
 pub(crate) const WELCOME_MAX: Duration = Duration::from_secs(10);
 /// In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long.
@@ -66,7 +66,7 @@ impl Crowd {
             return false;
         }
         let waited_ns = now_ns.saturating_sub(*self.missing_since_ns.get_or_insert(now_ns));
-        let wait_ns = nanoseconds(self.announced.mul_f64(SPARE_SPREADS * self.lot));
+        let wait_ns = nanoseconds(self.announced.mul_f64(SPARE_DELAY_FACTOR * self.lot));
         self.missing_since_ns.take_if(|_| waited_ns > wait_ns).is_some()
     }
 }

@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// One line says that it has expired.
 pub(crate) fn check(tls: &Tls) -> Result<(), String> {
-    let end = tls.own_end();
+    let end = tls.end_without_authority();
     if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, false)) }
 }
 

@@ -199,8 +199,8 @@ impl Sessions {
             let session = match (self.current(), wait) {
                 (Some(session), _) => self.check_not_closed().map(|()| session)?,
                 (None, Wait::AtMost(limit)) => self.open_within(limit, started).await?,
-                (None, Wait::Try) => self.open_for(search.saturating_sub(started.elapsed())).await?,
-                (None, Wait::Unlimited) => self.open_for(search).await?,
+                (None, Wait::Try) => self.open_with_retries(search.saturating_sub(started.elapsed())).await?,
+                (None, Wait::Unlimited) => self.open_with_retries(search).await?,
             };
             match call(Arc::clone(&session)).await {
                 Err(error) if is_end_of_session(&error) => {
@@ -220,7 +220,7 @@ impl Sessions {
     }
 
     /// Opens a session. Searches for `limit`, or for the connect timeout if that is longer.
-    async fn open_for(&self, limit: Duration) -> Result<Arc<Session>, Error> {
+    async fn open_with_retries(&self, limit: Duration) -> Result<Arc<Session>, Error> {
         let (began, mut opened) = (Instant::now(), self.open().await);
         while let Err(error) = &opened
             && self.may_search_on(error)

@@ -70,7 +70,7 @@ impl TlsFiles {
             server: Arc::new(server),
             client: Arc::new(client),
             validity,
-            own_end: *own.end(),
+            end_without_authority: *own.end(),
             authorities_fingerprint,
         })
     }

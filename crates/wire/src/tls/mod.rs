@@ -162,7 +162,7 @@ pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
-    own_end: SystemTime,
+    end_without_authority: SystemTime,
     authorities_fingerprint: u32,
 }
 
@@ -273,13 +273,13 @@ impl Tls {
     #[doc(hidden)]
     pub fn ends_with_authority(&self) -> bool {
         let sides = self.last_reading().sides.clone();
-        *sides.validity.end() < sides.own_end
+        *sides.validity.end() < sides.end_without_authority
     }
 
     /// Returns the end of the certificate in use and its intermediate certificates, whatever the authority's end.
     #[doc(hidden)]
-    pub fn own_end(&self) -> SystemTime {
-        self.last_reading().sides.own_end
+    pub fn end_without_authority(&self) -> SystemTime {
+        self.last_reading().sides.end_without_authority
     }
 
     /// Returns the name that the certificate of this member contains.

@@ -12,7 +12,7 @@ use crate::core::exchange::{Cause, Departure};
 /// Number of departures after which the client stops preferring the member of its spare connection.
 const SPARE_TURNS: u32 = 3;
 /// After this many timeouts at a member that another one names as the primary, the client goes on with its list.
-const LATE_HINTS_MAX: u32 = 8;
+const HINT_TIMEOUTS_MAX: u32 = 8;
 
 /// The returns of one search.
 #[derive(Debug, Default)]
@@ -22,7 +22,8 @@ pub(super) struct Detours {
     departures: u32,
     /// The previous server, if it has named a primary and its connection is open.
     informant: Option<Endpoint>,
-    late_hints: u32,
+    /// Number of timeouts at a member that another one had named as the primary.
+    hint_timeouts: u32,
 }
 
 impl Detours {
@@ -38,8 +39,8 @@ impl Detours {
         let has_hint = departure.hint.is_some();
         let informant = std::mem::replace(&mut self.informant, (keeps && has_hint).then(|| left.clone()));
         let informant = informant.filter(|_| departure.cause == Cause::LateWelcome);
-        self.late_hints += u32::from(informant.is_some());
-        let informant = informant.filter(|_| !self.late_hints.is_multiple_of(LATE_HINTS_MAX));
+        self.hint_timeouts += u32::from(informant.is_some());
+        let informant = informant.filter(|_| !self.hint_timeouts.is_multiple_of(HINT_TIMEOUTS_MAX));
         if let Some(member) = informant.or_else(|| self.spare.clone().filter(|_| !has_hint)) {
             route.ask_again(member);
         }

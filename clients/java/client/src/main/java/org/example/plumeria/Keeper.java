@@ -34,7 +34,7 @@ final class Keeper {
     /** A backup holds back its answer while the members choose a primary, for less than this time. */
     private static final long ELECTION_WAIT = Clerk.SECOND;
     /** After this many timeouts at a member that another one names as the primary, the client goes on with its list. */
-    private static final int LATE_HINTS_MAX = 8;
+    private static final int HINT_TIMEOUTS_MAX = 8;
     /** The waits for a primary that has been slow double up to this time. */
     private static final long SLOW_PRIMARY_MAX = 4 * Clerk.SECOND;
 
@@ -63,7 +63,7 @@ final class Keeper {
     /** Number of visits that have timed out since the last success. */
     private int silences;
     /** Number of timeouts since the last success at a member that another one had named. */
-    private int lateHints;
+    private int hintTimeouts;
     /** Number of timeouts since the last success at a member that had sent its welcome. */
     private int lateGreetings;
     /** Whether the client had a session at the end of the last round. */
@@ -131,7 +131,7 @@ final class Keeper {
                 silences += isSilent ? 1 : 0;
                 onFailure(endpoint, e);
                 // In a large cluster, the client asks on an open connection whether that member is still the primary.
-                if (isSilent && follows && ++lateHints % LATE_HINTS_MAX != 0) {
+                if (isSilent && follows && ++hintTimeouts % HINT_TIMEOUTS_MAX != 0) {
                     hint = route.dials.spare();
                     hints = 0;
                 }
@@ -200,7 +200,7 @@ final class Keeper {
         // A new client knows no spread. It asks ever more rarely while the members name a primary that is slow.
         // An address that is not configured may be unreachable instead.
         if (isNamed && settings.endpoints().contains(endpoint) && clerk.get(() -> clerk.session == null)) {
-            timeout = Math.max(timeout, Pace.doubled(route.dialTimeout(members, 0), lateHints, SLOW_PRIMARY_MAX));
+            timeout = Math.max(timeout, Pace.doubled(route.dialTimeout(members, 0), hintTimeouts, SLOW_PRIMARY_MAX));
         }
         long began = Clerk.mono();
         Connection connection = route.dials.take(endpoint, timeout, () -> stopped.getCount() > 0);
@@ -309,7 +309,7 @@ final class Keeper {
         route.dials.trim(route.dials.keepsSpare(), Optional.empty());
         hasWarned = false;
         silences = 0;
-        lateHints = 0;
+        hintTimeouts = 0;
         lateGreetings = 0;
         IOException why = link.read();
         left = endpoint;

@@ -6,8 +6,8 @@ final class Pace {
     private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
     /** Announced spread from which a client keeps a spare connection. It closes that connection below half of this. */
     private static final long SPARE_FROM = 500 * Clerk.MS;
-    /** A client waits for its part of this multiple of the announced spread before it opens a spare connection. */
-    private static final int SPARE_SPREADS = 8;
+    /** A client opens its spare connection after a random delay of at most this multiple of the announced spread. */
+    private static final int SPARE_DELAY_FACTOR = 8;
     /** Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long. */
@@ -81,7 +81,7 @@ final class Pace {
     boolean opensSpare(long now, double lot, boolean hasSpare) {
         missingSince = Math.min(missingSince, now);
         boolean isMissing = keepsSpare && !hasSpare;
-        boolean opens = isMissing && (double) (now - missingSince) > lot * SPARE_SPREADS * (double) announced;
+        boolean opens = isMissing && (double) (now - missingSince) > lot * SPARE_DELAY_FACTOR * (double) announced;
         if (opens || !isMissing) {
             missingSince = Long.MAX_VALUE;
         }
