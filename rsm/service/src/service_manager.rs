@@ -4,6 +4,13 @@
 //! Each report is one datagram to the socket that the environment names. The member never waits for
 //! the service manager. A datagram is lost if the socket has no room, and nothing is sent without a
 //! socket.
+//!
+//! | report | when |
+//! |---|---|
+//! | `READY=1` | The member listens and has read its store. |
+//! | `STATUS=` | Its role or view changes. `systemctl status` shows this text. |
+//! | `WATCHDOG=1` | Repeatedly, while its replica thread works. |
+//! | `STOPPING=1` | It gets SIGTERM or SIGINT. |
 
 use std::convert::Infallible;
 use std::io;

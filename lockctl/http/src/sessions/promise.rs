@@ -4,6 +4,11 @@
 //! overtake each other, for example when a caller gives up on a slow request and sends the next one
 //! on another connection. The fencing token cannot tell them apart, because a session that asks for
 //! a lock again gets the same token. So callers number their requests.
+//!
+//! The number is in the header `Lock-Sequence`. Without it, the service has only weaker measures. It does
+//! not execute a request whose connection is already closed, and it delays a release that may be older
+//! than a repeated acquire. A release that a proxy has delayed can then still end a later hold. The
+//! caller notices this at its next renewal, where `held` lacks the lock.
 
 use std::time::Duration;
 

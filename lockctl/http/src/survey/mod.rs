@@ -3,6 +3,9 @@
 //! The cluster lists only by name. So the service watches all locks and semaphores in its scope, but
 //! only while the page is in use. It reads sessions, marks and jobs on demand. Searches run on threads of their
 //! own, so that they do not delay the callers.
+//!
+//! If the locks change faster than the service follows them, it reads the whole list every few seconds
+//! instead. The page then misses changes.
 
 mod history;
 mod index;

@@ -4,6 +4,15 @@
 //! decide the question: after an acquire, `echo "$token" > file` hands the lock to the caller, and
 //! `echo "$count" > file` is the protected work. `rule` is the promise, and `lockctl` warns whenever
 //! a guess goes beyond it.
+//!
+//! | script | the lock is held for | warning |
+//! |---|---|---|
+//! | `lockctl acquire a; ./work.sh` | the script | no |
+//! | `lockctl acquire a`, with or without a clause for its failure | its caller | no |
+//! | `lockctl acquire a; echo 1 >> counter`, or only other commands that report | its caller | yes |
+//! | `until lockctl acquire --try a; do sleep 1; done`, or a last call in a block or a variable | its caller | yes |
+//! | `lockctl acquire a; set +x`, or only other builtins, or a here-document | the script | yes |
+//! | a script that comes through a pipe, or whose text does not show the call | the script | yes |
 
 use std::collections::BTreeMap;
 

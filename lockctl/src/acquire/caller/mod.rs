@@ -10,6 +10,11 @@
 //! `rule` says when a script counts as such a caller, and users can rely on it. For other scripts,
 //! `flow` guesses. A guess that can surprise the user comes with a [`Doubt`].
 //!
+//! `lockctl` reads the script, its variables and the files that it includes with `.` and a fixed path,
+//! up to 1 MiB each. The last `acquire` in the text decides for all locks of the script. A last command
+//! `lockctl "$@"` counts as an `acquire`, and so does one that starts another such script. If `lockctl`
+//! cannot read the script's file, the lock is held for the script.
+//!
 //! A shell forks for `$(...)`, for a pipeline and for `( ... )`. The kernel marks processes that
 //! have executed no program since they were forked. Such a process belongs to the shell that forked
 //! it. In all forks of a shell, `$$` is the process number of the shell.

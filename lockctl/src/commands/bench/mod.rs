@@ -63,7 +63,7 @@ struct Workloads {
     each_name_once: Measured,
     names_move: Measured,
     names_stay: Measured,
-    /// Null if a member has a release without semaphores.
+    /// Null if a member is older than 0.1.2, which added semaphores.
     permits: Option<Measured>,
 }
 

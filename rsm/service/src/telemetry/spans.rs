@@ -6,6 +6,20 @@
 //! The variables of OpenTelemetry apply, for example `OTEL_TRACES_SAMPLER` and `OTEL_BSP_*`. If
 //! they name no sampler, all spans are sampled. The usual default follows the caller, but a client
 //! without a collector marks its requests as not sampled.
+//! A wrong value is logged, and does not stop the server. Only the setting `otlp-endpoint` decides
+//! whether and where spans are sent. `OTEL_SDK_DISABLED`, `OTEL_TRACES_EXPORTER` and
+//! `OTEL_EXPORTER_OTLP_ENDPOINT` have no effect.
+//!
+//! | span of `lock-server` | covers |
+//! |---|---|
+//! | `RPC` | one call of a client, as a child of the client's span if the client sends one |
+//! | `submit` | the part of a call about locks, with `session`, `requests` and `view` |
+//! | `callback` | one callback connection of a client of an earlier version |
+//! | `notify` | one call to a client, with `session` |
+//! | `replica` | one view |
+//!
+//! Log events at level `info` within a span are attached to it. The service name is that of the program,
+//! `service.instance.id` is the member, and `plumeria.cluster` is the cluster name.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,9 @@
 //!
 //! The receiver asks for a snapshot piece by piece, so other messages are handled in between.
 //!
+//! It catches up only if half of the log holds what the cluster commits while it fetches the snapshot.
+//! Otherwise it starts again, until the load falls.
+//!
 //! # Why it is safe
 //!
 //! - *A late answer changes nothing* (S2). A request names its view, and the answer is used only

@@ -24,6 +24,7 @@
 //! writes fewer snapshots. A smaller L makes a restart faster, because a member executes up to L
 //! bytes again. L = S balances the two. The settings give a minimum, and a sixth of the log's room
 //! is the maximum. The shell and a witness can also request a snapshot.
+//! So the log should have about six times the size of the state.
 //!
 //! If the medium has no room for a snapshot, the member continues with the previous one and tries
 //! again after [`NO_ROOM_PAUSE`]. It does not stop, because all members have similar states and
