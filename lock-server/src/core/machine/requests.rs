@@ -202,13 +202,18 @@ impl Machine {
         if let Some(forced) = self.forced(session, name) {
             return Outcome::AlreadyHeld { token: forced.token, mode: forced.mode };
         }
+        let refusal = self.no_room(session, name, mode);
+        // The usual acquire searches the table only once.
+        let (table, mut context) = self.table_and_context();
+        if refusal.is_none()
+            && let Some(granted) = table.acquire_free(&mut context, session, name, number, mode)
+        {
+            return granted.into();
+        }
         match self.relation(session, name) {
             Relation::Holds(grant) => Outcome::AlreadyHeld { token: grant.token(), mode: grant.mode() },
             Relation::Waits { .. } => limit_reached("acquires of a session in one lock's queue", 1),
-            Relation::Neither => match self.no_room(session, name, mode) {
-                Some(refusal) => refusal,
-                None => self.take(session, name, number, mode).into(),
-            },
+            Relation::Neither => refusal.unwrap_or_else(|| self.take(session, name, number, mode).into()),
         }
     }
 

@@ -7,7 +7,7 @@
 //! the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`.
 
 use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::{Entry, VacantEntry};
 use std::ops::Bound;
 
 use lock_protocol::history::Ended;
@@ -107,16 +107,7 @@ impl Table {
     ) -> Acquired {
         let since_us = context.now_us;
         match self.locks.entry(name) {
-            Entry::Vacant(entry) => {
-                let token = FencingToken(if mutant::is(Mutant::TokenRestarts) { 1 } else { context.op });
-                let shared_name = entry.key().clone();
-                let grant = Grant::new(session, acquire, since_us, token, mode);
-                entry.insert(Lock::Simple(grant));
-                context.report_grant(&shared_name, &grant);
-                context.add_holder(session, shared_name, mode);
-                context.statistics.granted_at_once += 1;
-                Acquired::Granted { token, others_waiting: false }
-            }
+            Entry::Vacant(entry) => grant_free(entry, context, session, acquire, mode),
             Entry::Occupied(mut entry) => {
                 // A clone of the key shares its allocation, so each name is stored once, however
                 // many indexes contain it.
@@ -132,6 +123,19 @@ impl Table {
                 self.acquired(context, session, &name, mode)
             }
         }
+    }
+
+    /// Takes the lock if it has no holder and no waiter. Otherwise it changes nothing.
+    pub(super) fn acquire_free(
+        &mut self,
+        context: &mut OpContext<'_>,
+        session: SessionId,
+        name: &LockName,
+        acquire: RequestNumber,
+        mode: Mode,
+    ) -> Option<Acquired> {
+        let Entry::Vacant(entry) = self.locks.entry(name.clone()) else { return None };
+        Some(grant_free(entry, context, session, acquire, mode))
     }
 
     /// Ends the session's grant, requeues the session if requested, and passes the lock on. The
@@ -307,6 +311,23 @@ impl Table {
             }
         }
     }
+}
+
+fn grant_free(
+    entry: VacantEntry<'_, LockName, Lock>,
+    context: &mut OpContext<'_>,
+    session: SessionId,
+    acquire: RequestNumber,
+    mode: Mode,
+) -> Acquired {
+    let token = FencingToken(if mutant::is(Mutant::TokenRestarts) { 1 } else { context.op });
+    let shared_name = entry.key().clone();
+    let grant = Grant::new(session, acquire, context.now_us, token, mode);
+    entry.insert(Lock::Simple(grant));
+    context.report_grant(&shared_name, &grant);
+    context.add_holder(session, shared_name, mode);
+    context.statistics.granted_at_once += 1;
+    Acquired::Granted { token, others_waiting: false }
 }
 
 /// Grants the lock from the head of the queue while the holders admit it, and updates the revokes.
