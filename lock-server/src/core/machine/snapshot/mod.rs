@@ -29,6 +29,7 @@
 //! A snapshot is the state at one op. An op at or below `applied` is not executed again, whether it
 //! comes from the log or from a batch that begins before the snapshot.
 
+mod few;
 mod permits;
 mod records;
 
@@ -60,6 +61,9 @@ use crate::mutant::{self, Mutant};
 
 /// "PLUMLK", then the version of the format.
 const MAGIC_NAME: [u8; 7] = *b"PLUMLK\x00";
+
+/// Size of the shortest record of a lock. A wrong count in the header thus cannot claim much memory.
+const LOCK_RECORD_MIN_BYTES: usize = 10;
 
 /// The format of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
@@ -267,7 +271,8 @@ impl Machine {
         }
         check_recoveries(&header, &sessions)?;
         sessions.recoveries.clear_pending();
-        let mut locks: Vec<(LockName, Lock)> = Vec::new();
+        let room = usize::try_from(header.locks).unwrap_or(usize::MAX).min(rest.len() / LOCK_RECORD_MIN_BYTES);
+        let mut locks: Vec<(LockName, Lock)> = Vec::with_capacity(room);
         let mut held = Held::new();
         for _ in 0..header.locks {
             let (name, lock) = match format {

@@ -13,6 +13,7 @@ use lock_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::few::Few;
 use super::{HeaderRecord, SnapshotError, check};
 use crate::core::machine::force::{FORCED_MAX, Forced};
 use crate::core::machine::lock::{FullLock, Grant, Lock};
@@ -58,7 +59,7 @@ pub(super) struct OwnerRecord {
 pub(super) struct LockRecord<W> {
     pub(super) name: LockName,
     changed: u64,
-    holders: Vec<HolderRecord>,
+    holders: Few<HolderRecord>,
     waiters: Vec<W>,
 }
 
@@ -181,6 +182,11 @@ impl SessionRecordV6 {
 }
 
 impl HolderRecord {
+    fn of(grant: &Grant) -> HolderRecord {
+        let Grant { session, acquire, since_us, .. } = *grant;
+        HolderRecord { session, token: grant.token(), mode: grant.mode(), acquire, since_us }
+    }
+
     fn grant(&self) -> Grant {
         Grant::new(self.session, self.acquire, self.since_us, self.token, self.mode)
     }
@@ -201,20 +207,12 @@ impl WaiterRecordV6 {
 
 impl<W> LockRecord<W> {
     pub(super) fn of(name: &LockName, lock: &Lock, waiter: impl Fn((u64, &Waiter)) -> W) -> LockRecord<W> {
-        let holders = lock.holders().map(|grant| HolderRecord {
-            session: grant.session,
-            token: grant.token(),
-            mode: grant.mode(),
-            acquire: grant.acquire,
-            since_us: grant.since_us,
-        });
+        let holders = match lock {
+            Lock::Simple(grant) => Few::One([HolderRecord::of(grant)]),
+            Lock::Full(full) => Few::Any(full.holders.values().map(HolderRecord::of).collect()),
+        };
         let queue = lock.queue().into_iter().flat_map(|queue| queue.iter());
-        LockRecord {
-            name: name.clone(),
-            changed: lock.last_changed(),
-            holders: holders.collect(),
-            waiters: queue.map(waiter).collect(),
-        }
+        LockRecord { name: name.clone(), changed: lock.last_changed(), holders, waiters: queue.map(waiter).collect() }
     }
 }
 
@@ -227,7 +225,7 @@ impl<W: Into<WaiterRecordV6>> LockRecord<W> {
         sessions: &mut Sessions,
     ) -> Result<(LockName, Lock), SnapshotError> {
         check(self.changed <= header.applied, "a lock was changed by a later op")?;
-        for record in &self.holders {
+        for record in self.holders.iter() {
             check((1..=self.changed).contains(&record.token.0), "a lock was granted by a later op")?;
             check(self.holders.len() == 1 || record.mode == Mode::Shared, "holders conflict")?;
         }
