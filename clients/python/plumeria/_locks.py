@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import sys
 import threading
@@ -121,11 +122,16 @@ class Blocking(_native.Request, Generic[H]):
     def _wait(
         self, locks: list[H], timeout: float | None, frame: FrameType | None
     ) -> list[H]:
-        if frame is not None:
+        client, thread = self._client, threading.get_ident()
+        if frame is not None and "django.db" in sys.modules:
             check_block(self)
-        self._client.prepare(takes_lock=self._kind == "lock")
-        with self._client.waiting(self._names[0], self._kind), watching_loop(self):
-            wait(self._begin(locks, timeout, threading.get_ident(), frame))
+        client.prepare(self._kind == "lock")
+        # Even contexts that do nothing would slow the usual acquire.
+        if client.delivery is None and asyncio._get_running_loop() is None:
+            wait(self._begin(locks, timeout, thread, frame))
+            return locks
+        with client.waiting(self._names[0], self._kind), watching_loop(self):
+            wait(self._begin(locks, timeout, thread, frame))
         return locks
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:

@@ -1,10 +1,9 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
 use lock_client::cores::Hold;
 use lock_client::cores::{after_losses, end_grant, keep_claiming};
 use lock_client::{
@@ -57,7 +56,8 @@ impl Sessions {
             }
             loop {
                 let client = session.caching(request.cache);
-                let acquire = pin!(claim_or(client, ticket, locks(client, &request.locks, wait, started)));
+                let acquire = pin!(locks(client, &request.locks, wait, started));
+                let acquire = pin!(claim_or(client, ticket, acquire));
                 let (guards, is_claimed) = if purpose == Purpose::Block {
                     self.after_lost_blocks(&request.locks, wait, started, warning).await?;
                     // A block that is ahead in the queue can lose the lock during this wait.
@@ -236,13 +236,13 @@ fn has_missed_grace(held: &Held) -> bool {
 async fn claim_or(
     client: &LockClient,
     ticket: Option<&Ticket>,
-    acquire: impl Future<Output = Result<Option<Vec<LockGuard>>, Error>>,
+    acquire: Pin<&mut impl Future<Output = Result<Option<Vec<LockGuard>>, Error>>>,
 ) -> Result<(Option<Vec<LockGuard>>, bool), Error> {
-    // The box keeps the future small for an acquire without a ticket.
-    let claim = OptionFuture::from(ticket.map(|ticket| Box::pin(keep_claiming(client, ticket))));
+    let Some(ticket) = ticket else { return Ok((acquire.await?, false)) };
     tokio::select! {
         biased;
-        Some(claimed) = claim => Ok((Some(vec![claimed?]), true)),
+        // The box keeps the future small for an acquire without a ticket.
+        claimed = Box::pin(keep_claiming(client, ticket)) => Ok((Some(vec![claimed?]), true)),
         guards = acquire => Ok((guards?, false)),
     }
 }
@@ -262,10 +262,11 @@ async fn locks(
         ([(name, mode)], Wait::AtMost(limit)) => {
             client.acquire_timeout(name, *mode, limit.saturating_sub(started.elapsed())).await.map(one).map(Some)
         }
-        (_, Wait::Try) => client.try_acquire_all(&locks).await,
-        (_, Wait::Unlimited) => client.acquire_all(&locks).await.map(Some),
+        // The boxes keep the future small for a single lock.
+        (_, Wait::Try) => Box::pin(client.try_acquire_all(&locks)).await,
+        (_, Wait::Unlimited) => Box::pin(client.acquire_all(&locks)).await.map(Some),
         (_, Wait::AtMost(limit)) => {
-            client.acquire_all_timeout(&locks, limit.saturating_sub(started.elapsed())).await.map(Some)
+            Box::pin(client.acquire_all_timeout(&locks, limit.saturating_sub(started.elapsed()))).await.map(Some)
         }
     };
     acquired.map_err(|error| wait.error(error))

@@ -60,6 +60,12 @@ impl LongWaits {
         self.last = Some(Instant::now());
         self.names.insert(name.clone())
     }
+
+    fn forget(&mut self, obtained: &[(LockName, Mode)]) {
+        if !self.names.is_empty() {
+            obtained.iter().for_each(|(name, _)| _ = self.names.remove(name));
+        }
+    }
 }
 
 impl Sessions {
@@ -93,9 +99,7 @@ impl Sessions {
         let outcome = match result.as_ref().map(uses) {
             Ok([]) => Outcome::Skipped,
             Ok(held) => {
-                let mut long_waits = self.long_waits.lock();
-                locks.iter().for_each(|(name, _)| _ = long_waits.names.remove(name));
-                drop(long_waits);
+                self.long_waits.lock().forget(locks);
                 for (held, mut record) in held.iter().zip(records) {
                     record.granted = Some(Instant::now());
                     self.reporter.current_uses().grant(record.key);
