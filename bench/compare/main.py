@@ -8,7 +8,6 @@ and chart.
 import argparse
 import json
 import os
-import re
 import signal
 import statistics
 import subprocess
@@ -19,8 +18,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import chart
+import machine
 import report
 from cases import OURS, PARTS, Cases, Row
+from machine import printed, version
 from report import Columns, Parts
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -39,31 +40,18 @@ CLIENTS = {
 }
 
 
-def version(text: str, before: str = "") -> str:
-    found = re.search(before + r"(\d+\.\d+\.\d+)", text)
-    return found[1] if found else "of an unknown version"
-
-
 def describe() -> str:
     """The machine and the versions."""
-
-    def printed(*command: str | Path) -> str:
-        return version(subprocess.run(command, capture_output=True, text=True).stdout)
-
     zookeeper = ("java", "-cp", PEERS / "zookeeper/*")
     peers = {
-        "Valkey": printed(PEERS / "valkey/bin/valkey-server", "--version"),
-        "etcd": printed(PEERS / "etcd37/etcd", "--version"),
-        "ZooKeeper": printed(*zookeeper, "org.apache.zookeeper.Version"),
+        "Valkey": version(printed(PEERS / "valkey/bin/valkey-server", "--version")),
+        "etcd": version(printed(PEERS / "etcd37/etcd", "--version")),
+        "ZooKeeper": version(printed(*zookeeper, "org.apache.zookeeper.Version")),
     }
     for name, (file, before) in CLIENTS.items():
         peers[name] = version((ROOT / "bench/libraries" / file).read_text(), before)
-    return (
-        f"Version {printed(PROGRAMS / 'lock-server', '--version')} "
-        f"({(PROGRAMS / 'build').read_text().strip()}), {time.strftime('%Y-%m-%d')}, "
-        f"with all servers and clients on {len(os.sched_getaffinity(0))} cores. "
-        f"Peers: {', '.join(f'{name} {number}' for name, number in peers.items())}."
-    )
+    names = ", ".join(f"{name} {number}" for name, number in peers.items())
+    return f"{machine.describe(PROGRAMS)} Peers: {names}."
 
 
 def is_close(columns: Columns) -> bool:

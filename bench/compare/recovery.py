@@ -1,7 +1,8 @@
 """The recovery experiment: how long a killed backup needs until it is in sync again.
 
 Run it with `bench/run recovery`, which gives it a network namespace of its own. No
-system uses TLS. The probes use IPv6, so the counted bytes of IPv4 exclude them.
+system uses TLS. The probes use IPv6, so the counted bytes of IPv4 exclude them. A
+complete run with a release build writes its results into docs/internals/benchmarks.md.
 """
 
 import argparse
@@ -12,16 +13,20 @@ import re
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
 
-from clusters import MEMBERS, Command, Etcd, Plumeria, addresses
+import machine
+import report
+from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses
 from recovery_report import Result, plot, tables
 from workers import Load, Workers
 
@@ -33,8 +38,15 @@ MODES = {
     "ring": ("ring", False),
     "epoch-ss": ("epoch-ss", False),
 }
+DEFAULT_MODE = "nvm, disk"
+SIZES = [10_000, 100_000, 1_000_000, 3_000_000]
+ROUNDS = 3
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 # Each task of the work `hold` takes this many locks in a step.
 HOLD_STEP, HOLD_TASKS = 250, 20
+# The last tenth of the locks follows the snapshot. The limit is about half of the
+# longest interval between two snapshots, with the default size of the log.
+TAIL_SHARE, TAIL_MAX = 10, 100_000
 # The default limit of operations in a transaction is 128.
 ETCD_STEP = 125
 # Uses of a lock that the backup misses.
@@ -65,9 +77,29 @@ class OurMembers(Plumeria):
         flags += [f"--metrics-listen={self.http[member]}"]
         if self.mode == "ring":
             flags += [f"--memory-dir={self.memory}/{member}"]
-        return [*super().command(member), *flags]
+        return ["env", "RUST_LOG=info", *super().command(member), *flags]
 
     def fill(self, locks: int, stack: ExitStack, programs: Path) -> None:
+        """All members take a snapshot at the same point, so the modes replay alike."""
+        self.hold(locks - min(locks // TAIL_SHARE, TAIL_MAX), stack, programs)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self.take_snapshot, self.endpoints))
+        self.hold(locks, stack, programs)
+
+    def take_snapshot(self, member: str) -> None:
+        command: Command = [self.programs / "lockctl", "--config=/dev/null"]
+        command = [*command, f"--endpoints={member}", "snapshot", "save", "-"]
+        done = subprocess.run(
+            [*command, f"--member={member}"],
+            env=VARIABLES,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+        if done.returncode:
+            raise RuntimeError(f"{member} has taken no snapshot: {done.stderr}")
+
+    def hold(self, locks: int, stack: ExitStack, programs: Path) -> None:
         if self.holders is None:
             self.holders = Workers(
                 stack, self, Load(programs / "rust", "hold", HOLD_TASKS)
@@ -177,12 +209,22 @@ def restart(
     return seconds, sent, cluster.skipped_entries(victim)
 
 
+def compare(cluster: OurMembers, client: Workers, former: Path, rounds: int) -> None:
+    """Two versions take turns at restarting the same store."""
+    times: dict[Path, list[float]] = {former: [], cluster.programs: []}
+    for cluster.programs in [*times] * rounds:
+        times[cluster.programs].append(restart(cluster, client, False)[0])
+    theirs, ours = map(statistics.median, times.values())
+    print(f"{cluster.locks} locks: {ours:.3f} s, the former version {theirs:.3f} s")
+
+
 def measure(
     name: str,
     make: Callable[[], Members],
     programs: Path,
     sizes: list[int],
     rounds: int,
+    former: Path | None,
 ) -> Iterator[Result]:
     with ExitStack() as stack:
         stack.enter_context(cluster := make())
@@ -201,6 +243,8 @@ def measure(
         for locks in sizes:
             limit_link(False)
             cluster.fill(locks, stack, programs)
+            if former and isinstance(cluster, OurMembers):
+                compare(cluster, one, former, rounds)
             for is_slow, is_cold in product([False, True], repeat=2):
                 limit_link(is_slow)
                 runs = sorted(restart(cluster, one, is_cold) for _ in range(rounds))
@@ -216,19 +260,27 @@ def main() -> None:
         "--locks",
         type=int,
         nargs="+",
-        default=[10_000, 100_000, 1_000_000, 3_000_000],
+        default=SIZES,
         help=f"sizes of the state, in multiples of {HOLD_STEP * HOLD_TASKS}",
     )
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument(
-        "--former", type=Path, help="folder with another lock-server and lockctl"
+        "--former",
+        type=Path,
+        help="folder with an earlier lock-server and lockctl, whose time is printed",
     )
     arguments = parser.parse_args()
     if any(locks <= 0 or locks % (HOLD_STEP * HOLD_TASKS) for locks in arguments.locks):
         parser.error(f"--locks takes multiples of {HOLD_STEP * HOLD_TASKS}")
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    out = arguments.target / "bench"
+    if arguments.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    out, peers = arguments.target / "bench", arguments.target / "peers"
     programs, results = out / "programs", []
+    if not (programs / "build").exists():
+        sys.exit(f"{programs} is incomplete: run `bench/run build`")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    etcd = machine.version(machine.printed(peers / "etcd37/etcd", "--version"))
+    about = f"{machine.describe(programs)} etcd has version {etcd}."
     with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
         memory = Path(folder)
         clusters: dict[str, Callable[[], Members]] = {
@@ -237,18 +289,21 @@ def main() -> None:
             )
             for name, (mode, in_memory) in MODES.items()
         }
-        clusters["etcd"] = partial(EtcdMembers, out, arguments.target / "peers")
-        if arguments.former:
-            clusters["former"] = partial(
-                OurMembers, out, arguments.former, "nvm", memory
-            )
+        clusters["etcd"] = partial(EtcdMembers, out, peers)
         sizes = sorted(arguments.locks)
         for name, make in clusters.items():
-            for result in measure(name, make, programs, sizes, arguments.rounds):
+            former = arguments.former if name == DEFAULT_MODE else None
+            rounds = arguments.rounds
+            for result in measure(name, make, programs, sizes, rounds, former):
                 print(result, flush=True)
                 results.append(result)
-    (out / "recovery.svg").write_text(plot(results))
-    print(f"\n{tables(results)}\nThe plots are in {out / 'recovery.svg'}.")
+    text = f"{about}\n\n{tables(results)}"
+    picture = out / "recovery.svg"
+    if sizes == SIZES and arguments.rounds >= ROUNDS and "release build" in about:
+        page, picture = DOCS / "internals/benchmarks.md", DOCS / "pictures/recovery.svg"
+        page.write_text(report.filled(page, {"recovery": text.rstrip()}))
+    picture.write_text(plot(results))
+    print(f"\n{text}\nThe plots are in {picture}.")
 
 
 if __name__ == "__main__":

@@ -104,6 +104,7 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
         "libraries": libraries,
         "cached": markdown(["", *cached], [["µs", *map(short, cached.values())]]),
         "services": table("uses per second", parts["services"], "rate"),
+        "latency": table("99th percentile of a use, ms", parts["services"], "p99_ms"),
         "failover": table("ms without a grant", parts["failover"], "gap_ms"),
         "server": markdown(server_head, server),
     }

@@ -14,10 +14,12 @@ addresses, `valkey` uses Redlock. The TASKS share one client, and repeat a step:
 - `failover` is `new`, but begins another attempt after 100 ms (Go).
 
 Each line of the input is a deadline in ms since 1970. The worker works until then, and
-prints the number of steps that ended before it. For `failover`, it prints the longest
-step in µs. It is idle between lines, so systems can take turns and stay warm.
+prints the number of steps that ended before it. With one task, the worker in Go adds
+the time of each step in µs. For `failover`, it prints only the longest step. A worker
+is idle between lines, so systems can take turns and stay warm.
 """
 
+import math
 import select
 import signal
 import subprocess
@@ -50,6 +52,8 @@ class Workers:
         endpoints = ",".join(cluster.for_clients(load.work == "failover"))
         arguments = [cluster.system, endpoints, str(load.tasks), load.work]
         self.processes: list[subprocess.Popen[bytes]] = []
+        # The times of the steps in the last round, if the workers print them.
+        self.steps_us: list[int] = []
         for started in range(1, load.processes + 1):
             process = subprocess.Popen(
                 guarded([load.program, *arguments]),
@@ -74,12 +78,14 @@ class Workers:
                 process.stdin.write(deadline)
 
     def end(self) -> int:
-        total = 0
+        total, self.steps_us = 0, []
         for output in (p.stdout for p in self.processes if p.stdout):
             answers = select.select([output], [], [], TIMEOUT_S)[0]
             if not answers or not (line := output.readline()):
                 raise RuntimeError(f"{self.load} has failed on {self.cluster.system}")
-            total += int(line)
+            steps, *times = map(int, line.split())
+            total += steps
+            self.steps_us += times
         return total
 
     def measure(self, seconds: float) -> Values:
@@ -92,11 +98,15 @@ class Workers:
         steps = self.end() + (1 if self.load.work == "fenced" else working) / 2
         uses = steps * (1000 if self.load.work == "cached" else 1)
         used = [b - a for a, b in zip(before, self.cluster.cpu_us(), strict=True)]
-        return {
+        values = {
             "rate": uses / seconds,
             "primary_us": used[self.cluster.primary] / uses,
             "servers_us": sum(used) / uses,
         }
+        if self.steps_us and self.load.work != "cached":
+            rank = math.ceil(0.99 * len(self.steps_us))
+            values["p99_ms"] = sorted(self.steps_us)[rank - 1] / 1000
+        return values
 
     def fail_primary(self, how: signal.Signals) -> Values:
         """Longest time without a grant."""

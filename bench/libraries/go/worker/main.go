@@ -7,6 +7,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,9 +30,14 @@ func main() {
 	step := stepOf(connect(system, endpoints, work == "fenced"), work)
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		end := time.UnixMilli(must(strconv.ParseInt(input.Text(), 10, 64)))
-		if work == "failover" {
-			fmt.Println(longest(step, end).Microseconds())
-		} else {
+		switch {
+		case work == "failover":
+			fmt.Println(slices.Max(times(step, end)))
+		case tasks == 1:
+			each := times(step, end)
+			// The last step has ended after the deadline.
+			fmt.Println(len(each)-1, strings.Trim(fmt.Sprint(each), "[]"))
+		default:
 			fmt.Println(count(step, tasks, end))
 		}
 	}
@@ -92,12 +98,13 @@ func count(step func(), tasks int, end time.Time) uint64 {
 	return steps.Load()
 }
 
-func longest(step func(), end time.Time) (gap time.Duration) {
-	for began := time.Now(); began.Before(end); began = time.Now() {
+// times repeats the step at least once, and returns the time of each repetition in µs.
+func times(step func(), end time.Time) (each []int64) {
+	for began := time.Now(); len(each) == 0 || began.Before(end); began = time.Now() {
 		step()
-		gap = max(gap, time.Since(began))
+		each = append(each, time.Since(began).Microseconds())
 	}
-	return gap
+	return each
 }
 
 func must[T any](value T, err error) T {
