@@ -56,15 +56,18 @@ impl Sessions {
             }
             loop {
                 let client = session.caching(request.cache);
-                let acquire = pin!(locks(client, &request.locks, wait, started));
-                let acquire = pin!(claim_or(client, ticket, acquire));
-                let (guards, is_claimed) = if purpose == Purpose::Block {
-                    self.after_lost_blocks(&request.locks, wait, started, warning).await?;
-                    // A block that is ahead in the queue can lose the lock during this wait.
-                    let warn = || drop(self.warn_if_excluded(&request.locks, warning));
-                    after_losses(&session.client, warn, acquire).await?
-                } else {
-                    self.passing(&session, &request.locks, acquire).await?
+                // If the claim wins, the acquire leaves the queue at the end of this statement.
+                let (guards, is_claimed) = {
+                    let acquire = pin!(locks(client, &request.locks, wait, started));
+                    let acquire = pin!(claim_or(client, ticket, acquire));
+                    if purpose == Purpose::Block {
+                        self.after_lost_blocks(&request.locks, wait, started, warning).await?;
+                        // A block that is ahead in the queue can lose the lock during this wait.
+                        let warn = || drop(self.warn_if_excluded(&request.locks, warning));
+                        after_losses(&session.client, warn, acquire).await?
+                    } else {
+                        self.passing(&session, &request.locks, acquire).await?
+                    }
                 };
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
                 let held =
