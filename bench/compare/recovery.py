@@ -298,12 +298,13 @@ def main() -> None:
                 print(result, flush=True)
                 results.append(result)
     text = f"{about}\n\n{tables(results)}"
+    print(f"\n{text}")
     picture = out / "recovery.svg"
     if sizes == SIZES and arguments.rounds >= ROUNDS and "release build" in about:
         page, picture = DOCS / "internals/benchmarks.md", DOCS / "pictures/recovery.svg"
         page.write_text(report.filled(page, {"recovery": text.rstrip()}))
     picture.write_text(plot(results))
-    print(f"\n{text}\nThe plots are in {picture}.")
+    print(f"The plots are in {picture}.")
 
 
 if __name__ == "__main__":
