@@ -15,6 +15,8 @@ pub(super) struct Election {
     pub(super) asked_at: Micros,
     /// When another member's proposal last made progress here.
     pub(super) rival_at: Option<Micros>,
+    /// When an earlier candidate in the order of succession last asked this member for a prevote.
+    pub(super) earlier_asked_at: Option<Micros>,
     /// Other members that this one has proposed as the primary of the next view.
     named: BTreeSet<MemberId>,
 }
@@ -75,6 +77,7 @@ impl Election {
             failed_starts: 0,
             asked_at: 0,
             rival_at: None,
+            earlier_asked_at: None,
             named: BTreeSet::new(),
         }
     }
@@ -120,7 +123,7 @@ impl Election {
 
     /// Ends all attempts, because a later view is decided.
     pub(super) fn end(&mut self) {
-        (self.candidacy, self.rival_at) = (None, None);
+        (self.candidacy, self.rival_at, self.earlier_asked_at) = (None, None, None);
         self.named.clear();
     }
 

@@ -20,6 +20,9 @@
 //! - Each candidate waits for its rank's delay and a random time, so usually only one proposes.
 //!   After a failure it waits longer. The first candidate owns round 0 of Paxos, so its first
 //!   proposal takes one round trip.
+//! - Between distant members, a prevote takes longer than a rank's delay. So a candidate's first attempt
+//!   also waits while an earlier candidate asks for prevotes. That wait is limited, because the earlier
+//!   one may never get an answer.
 //! - A member that has promised or voted for another proposer gives it time for its next step. So
 //!   proposers do not interrupt each other for ever. `pace.rs` chooses that time.
 
@@ -41,6 +44,8 @@ const PROPOSAL_STEPS: u64 = 2;
 /// Rank delays for which a primary that gave up waits for syncing members, if a majority of in-sync
 /// members has answered.
 const NEWCOMER_PATIENCE: u64 = 3;
+/// Rank delays without a request for prevotes, after which an earlier candidate counts as gone.
+const EARLIER_PATIENCE: u64 = 2;
 /// After n failed attempts a candidate waits up to 2^n rank delays longer, with n up to this limit.
 const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 
@@ -199,6 +204,14 @@ impl<M: StateMachine> Replica<M> {
         self.election.rival_at.is_some_and(|at| now < at + self.pace.timeout(0))
     }
 
+    /// Whether an earlier candidate is about to propose. A ballot of this member would interrupt it.
+    fn waits_for_earlier(&self, now: Micros) -> bool {
+        let (timing, election) = (self.settings.timing, &self.election);
+        // The earlier one flushes its vote between its last request and its proposal.
+        election.earlier_asked_at.is_some_and(|at| now < at + self.pace.timeout(EARLIER_PATIENCE * timing.rank_delay))
+            && election.candidacy.as_ref().is_some_and(|own| own.failures == 0 && now < own.not_before + timing.suspect)
+    }
+
     /// Proposes the next view for a primary that has restarted or given up. This needs no prevotes,
     /// but waits for the answers of the syncing members. If in-sync members that are a majority
     /// have answered, the wait is limited. Otherwise it is not, because the next view could not
@@ -249,6 +262,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn on_pre_vote(&mut self, now: Micros, from: MemberId, out: &mut Output) {
+        if self.view().is_some_and(|view| view.succession(from) < view.succession(self.identity.member)) {
+            self.election.earlier_asked_at = Some(now);
+        }
         let PreVote { yes, last, log_start, ready } = self.own_answer(now);
         let view = self.view_number();
         self.send(from, Message::PreVoteAnswer { view, yes, last, log_start, ready }, out);
@@ -267,7 +283,8 @@ impl<M: StateMachine> Replica<M> {
         }
         let answers = candidacy.answers.clone();
         let voted = |member: &MemberId| view.slot(*member).is_some_and(|slot| slot.standing != SlotState::Learner);
-        if answers.iter().filter(|(member, answer)| answer.yes && voted(member)).count() < view.majority() {
+        let agreeing = answers.iter().filter(|(member, answer)| answer.yes && voted(member)).count();
+        if agreeing < view.majority() || self.waits_for_earlier(now) {
             return;
         }
         let promoted = ready_newcomers(&view, &answers);

@@ -56,6 +56,29 @@ fn only_the_first_candidate_replaces_the_primary_without_promises() {
 }
 
 #[test]
+fn a_distant_second_candidate_does_not_interrupt_round_zero() {
+    for (flush_ms, delay_ms) in [(0, 20), (0, 40), (0, 60), (0, 80), (50, 40)] {
+        let mut script = Script::serving(3, None);
+        (1..=3).for_each(|member| script.slow_down(member, flush_ms, delay_ms));
+        script.commit("measures the disks");
+        script.run(1000);
+        script.lose(|_, _, message| matches!(message, Message::Paxos(paxos::Message::Prepare { .. })));
+        script.kill(1);
+        script.run(3000);
+        assert_eq!(script.primary(), Some(2), "flush {flush_ms} ms, delay {delay_ms} ms");
+    }
+}
+
+#[test]
+fn a_first_candidate_that_gets_no_prevotes_delays_the_second_only_briefly() {
+    let mut script = Script::serving(3, None);
+    script.lose(|_, to, message| to == 2 && matches!(message, Message::PreVoteAnswer { .. }));
+    script.kill(1);
+    script.run(700);
+    assert_eq!(script.primary(), Some(3));
+}
+
+#[test]
 fn s15_a_disconnected_member_cannot_replace_a_working_primary() {
     let mut script = Script::serving(3, None);
     script.cut_one_way(1, 3); // member 3 hears member 2, but not the primary
