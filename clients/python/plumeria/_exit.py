@@ -47,8 +47,6 @@ def all_sessions() -> list[Client]:
 def expect_exit_of_child() -> None:
     """Arranges the end of all sessions if this is a `multiprocessing` child."""
     global _finalizer
-    if "multiprocessing.util" not in sys.modules:
-        return
     import multiprocessing.util
 
     is_arranged = _finalizer is not None and _finalizer.still_active()

@@ -71,7 +71,8 @@ class Session(_native.Client):
         test = self.test_endpoints
         if test and self.default_endpoints not in (None, test, _variable()):
             raise InvalidArgument(_OTHER_CLUSTER)
-        _exit.expect_exit_of_child()
+        if "multiprocessing.util" in sys.modules:
+            _exit.expect_exit_of_child()
         self.reporter.start(self)
         if self.delivery is not None:
             self.delivery.start(self)
