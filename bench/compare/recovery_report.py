@@ -41,7 +41,8 @@ def table(
     rows: dict[str, dict[str, str]] = {}
     for result in results:
         figure = value(result)
-        text = "" if figure is None else short(figure)
+        text = short(figure) if isinstance(figure, float) else str(figure)
+        text = "" if figure is None else text
         rows.setdefault(row(result), {})[result.system] = text
     systems = list(dict.fromkeys(result.system for result in results))
     lines = [[title, *systems], ["---", *["---:"] * len(systems)]]
