@@ -115,9 +115,9 @@ def plot(results: list[Result]) -> str:
         for seconds in (10.0**power for power in range(low, high + 1)):
             parts += [f'<path d="M0 {y(seconds):.0f}h{WIDTH}" stroke="#ddd"/>']
             parts += [text(-6, y(seconds) + 4, f"{seconds:g} s", "end")]
-        parts += [
-            text(x(locks), HEIGHT + 16, f"{locks:,}", "middle") for locks in sizes
-        ]
+        for locks in sizes:
+            label = f"{locks / 1e6:g} million" if locks >= 1e6 else f"{locks:,}"
+            parts += [text(x(locks), HEIGHT + 16, label, "middle")]
         for system, colour in colours.items():
             points = (
                 f"{x(r.locks):.0f},{y(r.seconds):.0f}"
