@@ -20,24 +20,22 @@
 //!
 //! # Checked so far
 //!
-//! The tests visit these models completely: one failover with three members (6,498 states), two
-//! failovers (199,098), three ballots of Paxos (101,286), and two ballots with a crash and a
-//! delayed write (158,760). `quorums.rs` covers up to 6 members.
+//! The tests visit these models completely: one failover with three members, two failovers, three
+//! ballots of Paxos, and two ballots with a crash and a delayed write. `quorums.rs` covers up to 6
+//! members.
 //!
 //! Larger models, also visited completely with `model-check views --grain 2 --quiet` and these
 //! options:
 //!
 //! | options | states |
 //! |---|---|
-//! | `--views 2 --crashes 1` | 182,472 |
-//! | `--views 3 --crashes 1 --states 20000000` | 14,460,124 |
-//! | `--views 2 --losses 1` | 42,502 |
-//! | `--views 3 --losses 2 --states 20000000` | 12,241,774 |
-//! | `--views 2 --members 4 --removals 1` | 1,894,834 |
-//! | `--views 2 --scene witness --crashes 1` | 2,398,012 |
-//! | `--views 3 --scene rejoining --crashes 1` | 528,168 |
-//! | `--views 4 --scene relisted` | 1,885,770 |
-//! | `--views 4 --scene growing` | 6,554 |
+//! | `--views 2 --crashes 1` | 335,204 |
+//! | `--views 2 --losses 1` | 74,250 |
+//! | `--views 2 --members 4 --removals 1` | 3,432,178 |
+//! | `--views 2 --scene witness --crashes 1` | 9,817,140 |
+//! | `--views 3 --scene rejoining --crashes 1` | 977,218 |
+//! | `--views 4 --scene relisted` | 3,792,539 |
+//! | `--views 4 --scene growing` | 12,678 |
 //!
 //! # Limits of this implementation
 //!
