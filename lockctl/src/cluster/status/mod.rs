@@ -362,6 +362,7 @@ impl Cluster {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = [self.setup_warnings.clone(), self.strays()].concat();
         warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
+        warnings.extend(self.mixed_modes());
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         // A witness has no state.
         for status in statuses(&self.reports).filter(|status| status.role != Role::Witness) {
@@ -387,6 +388,24 @@ impl Cluster {
             ));
         }
         warnings
+    }
+
+    /// A line if the members' durability modes differ. The members compare them only when they create the cluster.
+    fn mixed_modes(&self) -> Option<String> {
+        let members = self.status.members.iter();
+        let modes: Vec<(u64, &str)> =
+            members.filter_map(|member| Some((member.id?, member.durability.as_ref()?.split_once(':')?.0))).collect();
+        // These two modes survive the same crashes.
+        let kinds: BTreeSet<&str> =
+            modes.iter().map(|&(_, mode)| if mode == "full-ss" { "nvm" } else { mode }).collect();
+        (kinds.len() > 1).then(|| {
+            let modes: Vec<String> = modes.iter().map(|(id, mode)| format!("{id} has {mode}")).collect();
+            format!(
+                "the members' durability modes differ ({}), and a member with ring or epoch-ss can lose its log: follow \
+                 'Durability' in docs/operate/deploy.md",
+                modes.join(", ")
+            )
+        })
     }
 
     /// A line for each process that has the id of a member, but does not count as that member.

@@ -57,6 +57,24 @@ fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
 }
 
 #[test]
+fn members_whose_modes_survive_different_crashes_cause_a_warning() {
+    let warnings = |first: &str, second: &str| {
+        let with_mode = |id, role, mode| {
+            let (address, status) = report(id, role, Some(view(4, 1)));
+            (address, status.map(|status| MemberStatus { durability: format!("{mode}: a medium"), ..status }))
+        };
+        Cluster::new(vec![with_mode(1, Role::Primary, first), with_mode(2, Role::Backup, second), silent(3)]).warnings()
+    };
+    for (first, second) in [("nvm", "epoch-ss"), ("ring", "full-ss"), ("ring", "epoch-ss")] {
+        let [warning] = &warnings(first, second)[..] else { panic!("{first} and {second} need one warning") };
+        assert!(warning.contains(&format!("(1 has {first}, 2 has {second})")), "{warning}");
+    }
+    for (first, second) in [("nvm", "full-ss"), ("ring", "ring")] {
+        assert_eq!(warnings(first, second), Vec::<String>::new());
+    }
+}
+
+#[test]
 fn a_primary_that_opens_no_sessions_says_so() {
     let mut reports = vec![report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
     if let Ok(status) = &mut reports[0].1 {
