@@ -58,8 +58,8 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
     let header = if is_file { unless_interrupted(Box::pin(work)).await? } else { work.await? };
     if let Some(age) = age_if_outdated(&header).filter(|_| save.member.is_some()) {
         say(&format!(
-            "the saved state is {age}, because member {} does not follow a primary; its data directory may have a \
-             newer one, which 'lock-server restore --old-data-dir' reads",
+            "the saved state is {age}, because member {} does not follow a primary; with the durability nvm or \
+             full-ss, its data directory may have a newer one, which 'lock-server restore --old-data-dir' reads",
             header.member
         ));
     }

@@ -234,10 +234,10 @@ impl<M: StateMachine> Replica<M> {
                 _ if *member == self.identity.member => {}
                 None => silent.push(format!("{member} ({address})")),
                 Some((_, theirs)) if theirs != own => {
-                    let (name, count) = (&theirs.name, theirs.members.len());
+                    let (name, count, mode) = (&theirs.name, theirs.members.len(), &theirs.mode);
                     return format!(
-                        "member {member} was started with another configuration (cluster '{name}', {count} members): \
-                         start all members with the same --cluster, --name and --durability"
+                        "member {member} was started with another configuration (cluster '{name}', {count} members, \
+                         {mode}): start all members with the same --cluster, --name and --durability"
                     );
                 }
                 Some(_) => {}

@@ -51,7 +51,9 @@ pub enum FormatError {
         known: u64,
     },
     /// They were written in another durability mode.
-    #[error("it was made for another durability mode: start it with the mode of its cluster")]
+    #[error(
+        "it was made for another durability mode: start it with that mode, or follow 'Durability' in docs/operate/deploy.md"
+    )]
     Mode,
     /// No version of the program writes such bytes.
     #[error("the {what} is malformed: move the directory away, and start with an empty one as a new incarnation")]

@@ -18,7 +18,8 @@ use crate::core::limits::{CHUNK_MAX_BYTES, MESSAGE_MAX_BYTES, SNAPSHOT_MAX_BYTES
 use crate::shell::net::link::{MemberServiceClient, far_deadline};
 use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, Viewstamp};
 
-/// Maximum time to wait for a mirror that cannot be reached. Its process may be starting.
+/// Maximum time to wait for a mirror that cannot be reached. Its process may be starting. The wait needs a limit,
+/// because a member answers nothing meanwhile, and its mirror may be waiting too.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
