@@ -8,7 +8,7 @@ const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
 /// If a change of the simulator moved a branch to other seeds, the test searches it here.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 /// Short runs that together execute every op. If they miss one, the test tries further seeds.
-const OP_SEEDS: [u64; 6] = [31, 44, 127, 183, 520, 842];
+const OP_SEEDS: [u64; 5] = [11, 31, 44, 67, 81];
 /// Largest share of runs whose history is too long to decide: one in this many.
 const UNDECIDED_ONE_IN: u64 = 100;
 /// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
