@@ -401,7 +401,7 @@ impl Cluster {
         (kinds.len() > 1).then(|| {
             let modes: Vec<String> = modes.iter().map(|(id, mode)| format!("{id} has {mode}")).collect();
             format!(
-                "the members' durability modes differ ({}), and a member with ring or epoch-ss can lose its log: follow \
+                "the members' durability modes differ ({}), which can lose data or stop commits: follow \
                  'Durability' in docs/operate/deploy.md",
                 modes.join(", ")
             )

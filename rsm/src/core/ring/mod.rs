@@ -58,7 +58,7 @@
 //!
 //! Each batch needs one more small message for each member. A commit waits for a majority and for
 //! their mirrors, so of three members it waits for all. A change of the ring costs one control
-//! record. In return, any two of three hosts may crash at the same time.
+//! record. In return, any two of three hosts in the ring may crash at the same time.
 
 mod order;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The durability modes. All members of a cluster have the same one.
+//! The durability modes. All members of a cluster need the same one.
 
 use std::fmt;
 use std::str::FromStr;

@@ -51,9 +51,7 @@ pub enum FormatError {
         known: u64,
     },
     /// They were written in another durability mode.
-    #[error(
-        "it was made for another durability mode: start it with that mode, or follow 'Durability' in docs/operate/deploy.md"
-    )]
+    #[error("it was made for another durability mode: start it with the mode that it had before")]
     Mode,
     /// No version of the program writes such bytes.
     #[error("the {what} is malformed: move the directory away, and start with an empty one as a new incarnation")]
