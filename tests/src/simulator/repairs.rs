@@ -100,6 +100,11 @@ impl World {
         let found: StoredState = repair.into_stored_state();
         match self.members[index].store.take_repaired(found) {
             Ok(reopened) => self.reopened(index, reopened)?,
+            // A repair fills the holes. It cannot find an end of the log that was mistaken for a torn one.
+            Err(Unusable::TakenForTorn) => {
+                self.invariants.counters.hit("damage taken for a torn tail");
+                self.lose(index);
+            }
             Err(unusable) => {
                 let detail = format!("member {}: {unusable:?}", index + 1);
                 return Err(Violation::new("a repaired log has its old content", detail));
