@@ -98,10 +98,13 @@ impl World {
         let Some(Repairing { repair, .. }) = self.members[index].repairing.take() else { return Ok(()) };
         self.invariants.counters.hit("logs repaired by others");
         let found: StoredState = repair.into_stored_state();
-        match self.members[index].store.take_repaired(found) {
+        let store = &mut self.members[index].store;
+        let end = found.entries.last().map(|entry| entry.viewstamp);
+        let opening_lost_end = end.is_some() && end == store.end_before_silent_loss();
+        match store.take_repaired(found) {
             Ok(reopened) => self.reopened(index, reopened)?,
-            // A repair fills the holes. It cannot find an end of the log that was mistaken for a torn one.
-            Err(Unusable::TakenForTorn) => {
+            // A repair fills the holes. It cannot find an end of the log that the opening mistook for a torn one.
+            Err(Unusable::TakenForTorn) if opening_lost_end => {
                 self.invariants.counters.hit("damage taken for a torn tail");
                 self.lose(index);
             }

@@ -387,6 +387,13 @@ impl Store {
         }
     }
 
+    /// The last entry of a damaged log, if the opening has dropped the durable ones after it without a report.
+    pub(crate) fn end_before_silent_loss(&self) -> Option<Viewstamp> {
+        let damaged = self.damaged()?;
+        let end = damaged.recovered.entries.last()?.viewstamp;
+        (damaged.last_lost < end.op && end != self.durable.last()).then_some(end)
+    }
+
     /// Damages the medium under the running process.
     pub(crate) fn rot(&mut self, change: impl FnOnce(&SimDisk) -> Places) -> Places {
         let places = change(&self.disk);
