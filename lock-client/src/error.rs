@@ -18,7 +18,7 @@ const BROKEN_HANDSHAKE: &str = "the connection ended within the TLS handshake";
 const NOT_PRIMARY: &str = "not the primary";
 
 /// Names each distinct answer once, after the servers that gave it.
-fn list(tried: &[Tried]) -> String {
+pub(crate) fn list(tried: &[Tried]) -> String {
     let mut answers: Vec<(&str, Vec<String>)> = Vec::new();
     for Tried { endpoint, answer } in tried {
         match answers.iter_mut().find(|(known, _)| known == answer) {

@@ -55,6 +55,7 @@ pub struct Builder {
     tls: Option<Tls>,
     cluster: Option<ClusterIdentity>,
     observer: Option<Observer>,
+    answers: Option<watch::Sender<String>>,
     link: Option<Arc<Link>>,
     pub(crate) thread: Option<ClerkThread>,
 }
@@ -78,6 +79,7 @@ impl Builder {
             tls: None,
             cluster: None,
             observer: None,
+            answers: None,
             link: None,
             thread: None,
         }
@@ -227,6 +229,14 @@ impl Builder {
         self
     }
 
+    /// Keeps the last answer of each server in `answers` while the client searches for a primary.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn report_answers(mut self, answers: watch::Sender<String>) -> Self {
+        self.answers = Some(answers);
+        self
+    }
+
     /// Uses the connection and the thread of `client`, with its endpoints, cluster and certificate. The
     /// new client has a session of its own, with its own name, lease, cache and places in queues. It
     /// does not keep `client` alive, and does not end with it.
@@ -253,8 +263,8 @@ impl Builder {
         let connect = async {
             loop {
                 let (answer, connected) = oneshot::channel();
-                let (opening, options) = (self.opening(), self.options());
-                let search = Search { opening, options, started, limit: self.connect_timeout };
+                let (opening, options, answers) = (self.opening(), self.options(), self.answers.clone());
+                let search = Search { opening, options, started, limit: self.connect_timeout, answers };
                 let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
                     Ok(connected) => return Ok(with_fresh_lease(connected?).await),

@@ -36,6 +36,8 @@ enum Stage {
 pub struct Sessions {
     settings: Arc<Settings>,
     stage: Mutex<Stage>,
+    /// The last answer of each server in the current search for a primary.
+    answers: watch::Sender<String>,
     /// True when the program has begun to close the client. No session is opened after that.
     is_closed: watch::Sender<bool>,
     /// `None` without a hook, and after the close.
@@ -54,6 +56,7 @@ impl Sessions {
             reporter: Reporter::new(listener, settings.has_listener),
             settings,
             stage: Mutex::new(Stage::Idle),
+            answers: watch::Sender::default(),
             is_closed: watch::Sender::new(false),
             hook: Mutex::new(hook),
             former: FormerLocks::default(),
@@ -165,7 +168,8 @@ impl Sessions {
     }
 
     fn attempt(&self) -> Result<Attempt, Error> {
-        let opened = Session::open(self.settings.builder()?, self.settings.cache, self.reporter.clone());
+        let builder = self.settings.builder()?.report_answers(self.answers.clone());
+        let opened = Session::open(builder, self.settings.cache, self.reporter.clone());
         let hook = self.hook.lock().clone();
         let attempt = async move {
             let session = opened.await?;
@@ -239,15 +243,18 @@ impl Sessions {
     /// Opens a session before the timeout of a call that began at `started`.
     async fn open_within(&self, limit: Duration, started: Instant) -> Result<Arc<Session>, Error> {
         self.check_not_closed()?;
-        let mut timeout = Error::timeout(limit, "no primary has opened a session yet", true);
-        let first = timeout.to_string();
+        let mut failure = None;
         while let Some(opened) = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await {
             match opened {
-                Err(error) if self.may_search_on(&error) => {
-                    timeout = timeout.with_message(format_args!("{first}; {error}"))
-                }
+                Err(error) if self.may_search_on(&error) => failure = Some(error.to_string()),
                 opened => return opened,
             }
+        }
+        let mut timeout = Error::timeout(limit, "no primary has opened a session yet", true);
+        let cause = failure.unwrap_or_else(|| self.answers.borrow().clone());
+        if !cause.is_empty() {
+            let message = format!("{timeout}; {cause}");
+            timeout = timeout.with_message(message);
         }
         self.report_outage(&timeout);
         Err(timeout)

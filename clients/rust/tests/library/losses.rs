@@ -14,6 +14,7 @@ crate::trials![
     a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session,
     a_block_reports_a_forced_release_and_a_maximum_hold,
     an_outage_ends_the_lease_and_is_not_reported_as_a_holder,
+    a_timeout_before_the_connect_timeout_names_the_answer_of_each_server,
     reading_the_state_connects_a_client_whose_first_call_failed,
     a_close_waits_for_an_async_block_but_not_for_a_bare_guard,
     a_lock_survives_the_stop_of_each_member,
@@ -76,6 +77,14 @@ async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
     cluster.start_member(1).expect("started");
     drop(client.lock("b").await.expect("held"));
     assert_eq!(client.state(), State::Connected);
+}
+
+async fn a_timeout_before_the_connect_timeout_names_the_answer_of_each_server() {
+    let cluster = cluster(1);
+    let client = cluster.builder().connect_timeout(DEADLINE).build().expect("a client");
+    cluster.stop_member(1).expect("stopped");
+    let error = client.lock(Lock::shared("a").timeout(Duration::from_secs(1))).await.expect_err("no answer");
+    assert!(error.is_unavailable() && error.to_string().contains(": Connection refused"), "{error}");
 }
 
 async fn reading_the_state_connects_a_client_whose_first_call_failed() {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_protocol::{ATTACH_REVISION, OpenWith, SessionOptions};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wire::route::{Route, Tried};
@@ -21,7 +22,7 @@ use crate::core::clock::Clocks;
 use crate::core::crowd::WELCOME_MAX;
 use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
-use crate::error::ConnectError;
+use crate::error::{ConnectError, list};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{
@@ -52,6 +53,8 @@ pub(crate) struct Search {
     pub(crate) started: Instant,
     /// Longest time of the search.
     pub(crate) limit: Duration,
+    /// Gets the last answer of each server, for a caller that stops waiting before the search ends.
+    pub(crate) answers: Option<watch::Sender<String>>,
 }
 
 /// A new session and its nonce.
@@ -68,6 +71,7 @@ impl Search {
         cluster: &Arc<Cluster>,
     ) -> Result<(OpenedSession, Connected), ConnectError> {
         let (mut dials, mut open_timeout) = (Dials::new(self.started, self.limit), OPEN_TIMEOUT);
+        dials.answers = self.answers.take();
         loop {
             let Candidate { connected, dial_time, left } = dials.next(route, cluster).await?;
             let Server { endpoint, service, .. } = connected.server.clone();
@@ -150,6 +154,8 @@ pub(crate) struct Dials {
     /// The server that a backup has named last, and the time for which the client waits for it.
     named: (Option<Endpoint>, Duration),
     timeout: Duration,
+    /// See [`Search::answers`].
+    answers: Option<watch::Sender<String>>,
 }
 
 /// A connected server that may be the primary.
@@ -174,6 +180,7 @@ impl Dials {
             idle: Vec::new(),
             named,
             timeout: SLOW_DIAL_TIMEOUT,
+            answers: None,
         }
     }
 
@@ -194,6 +201,9 @@ impl Dials {
     pub(crate) async fn next(&mut self, route: &mut Route, cluster: &Arc<Cluster>) -> Result<Candidate, ConnectError> {
         let (started, dials) = (self.started, &mut self.running);
         loop {
+            if let Some(answers) = &self.answers {
+                answers.send_replace(list(route.tried()));
+            }
             let (next, mut pause) = route.next_server();
             let mut left = self.limit.saturating_sub(started.elapsed());
             if left <= pause {
