@@ -168,6 +168,7 @@ impl Sessions {
     }
 
     fn attempt(&self) -> Result<Attempt, Error> {
+        self.answers.send_replace(String::new());
         let builder = self.settings.builder()?.report_answers(self.answers.clone());
         let opened = Session::open(builder, self.settings.cache, self.reporter.clone());
         let hook = self.hook.lock().clone();
