@@ -57,6 +57,32 @@ function scope(start, work, obstacle) {
 }
 
 /**
+ * Collects the errors of the program's callbacks for rows. They say nothing about the connection, whatever their code is.
+ * @param {any} query
+ */
+function errorsOfCallbacks(query) {
+  /** @type {unknown[]} */
+  const thrown = [];
+  /** @param {unknown} error */
+  const rethrow = (error) => {
+    thrown.push(error);
+    throw error;
+  };
+  for (const key of ['cursorFn', 'forEachFn']) {
+    const callback = query[key];
+    query[key] &&= (/** @type {unknown[]} */ ...all) => {
+      try {
+        const returned = callback.apply(query, all);
+        return typeof returned?.then === 'function' ? Promise.resolve(returned).catch(rethrow) : returned;
+      } catch (error) {
+        return rethrow(error);
+      }
+    };
+  }
+  return thrown;
+}
+
+/**
  * Returns a view of `tx` whose queries ask the gate. They are lazy, so they ask when they start.
  * @param {any} tx
  * @param {Gate} gate
@@ -69,8 +95,8 @@ function guarded(tx, gate, sent) {
   const send = (query) => {
     if (!gate.admits) return query.reject(gate.refusal());
     const reject = query.reject.bind(query);
-    // The callback of a cursor can throw the same codes. The library adds `parameters` only to errors of its own.
-    const isLost = (/** @type {any} */ error) => LOST.includes(error?.code) && (!query.cursorFn || 'parameters' in error);
+    const thrown = errorsOfCallbacks(query);
+    const isLost = (/** @type {any} */ error) => LOST.includes(error?.code) && !thrown.includes(error);
     query.reject = (/** @type {any} */ error) => (isLost(error) && gate.fail(error), reject(error));
     const forget = () => sent.delete(query);
     sent.add(query);

@@ -135,6 +135,15 @@ if (adapter.startsWith('postgres_js')) {
     assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
   });
 
+  test('a broken pipe in the callback of forEach rolls the transaction back', async (t) => {
+    const { db, lock } = await open(t);
+    const fail = () => {
+      throw Object.assign(new Error('elsewhere'), { code: 'EPIPE' });
+    };
+    await assert.rejects(fenced(db, lock, async (/** @type {any} */ tx) => await tx`SELECT 1`.forEach(fail)), /elsewhere/);
+    assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
+  });
+
   test('the end of a stale block does not roll back the next transaction of its connection', async (t) => {
     const db = (await import(adapter.endsWith('3') ? 'postgres-3' : 'postgres')).default(String(process.env.DATABASE_URL), { max: 1 });
     t.after(() => db.end());
