@@ -294,7 +294,7 @@ public final class Builder {
 
     /** A test's cluster replaces the one of the variable. */
     private @Nullable Credentials line() {
-        String line = TestHooks.defaultEndpoints() == null ? variable("LOCK_CREDENTIALS", "") : "";
+        String line = TestHooks.hasCluster() ? "" : variable("LOCK_CREDENTIALS", "");
         return line.isEmpty() ? credentials : Credentials.parse("the variable LOCK_CREDENTIALS", line);
     }
 

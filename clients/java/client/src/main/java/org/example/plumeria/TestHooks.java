@@ -113,6 +113,10 @@ public final class TestHooks {
         CLUSTERS.remove(Builder.parse(endpoints));
     }
 
+    static boolean hasCluster() {
+        return !CLUSTERS.isEmpty();
+    }
+
     /** Returns null unless a test cluster is active. */
     static @Nullable List<Endpoint> defaultEndpoints() {
         List<List<Endpoint>> active = List.copyOf(CLUSTERS).stream().distinct().toList();
@@ -125,7 +129,7 @@ public final class TestHooks {
 
     /** Refuses a call of a client whose default endpoints are not those of an active test cluster. */
     static void checkCluster(Settings settings, String name) {
-        if (!CLUSTERS.isEmpty() && settings.hasDefaultEndpoints() && !CLUSTERS.contains(settings.endpoints())) {
+        if (hasCluster() && settings.hasDefaultEndpoints() && !CLUSTERS.contains(settings.endpoints())) {
             throw new PlumeriaException(
                     name,
                     "a test cluster is active, but this client was made before it and would use " + settings.endpoints()

@@ -51,5 +51,13 @@ class ExtensionTest {
         void aClientNeedsEndpoints() {
             assertThrows(IllegalStateException.class, Plumeria.builder()::build);
         }
+
+        @Test
+        void aClientWithEndpointsUsesThem() {
+            try (Plumeria client =
+                    Plumeria.builder().endpoints(second.endpoints()).build()) {
+                assertEquals(Builder.parse(second.endpoints()), client.clerk.settings.endpoints());
+            }
+        }
     }
 }
