@@ -61,11 +61,10 @@ function scope(start, work, obstacle) {
  * @param {any} query
  */
 function errorsOfCallbacks(query) {
-  /** @type {unknown[]} */
-  const thrown = [];
-  /** @param {unknown} error */
+  const thrown = new WeakSet();
+  /** @param {any} error */
   const rethrow = (error) => {
-    thrown.push(error);
+    if (LOST.includes(error?.code)) thrown.add(error);
     throw error;
   };
   for (const key of ['cursorFn', 'forEachFn']) {
@@ -73,7 +72,8 @@ function errorsOfCallbacks(query) {
     query[key] &&= (/** @type {unknown[]} */ ...all) => {
       try {
         const returned = callback.apply(query, all);
-        return typeof returned?.then === 'function' ? Promise.resolve(returned).catch(rethrow) : returned;
+        // The library waits only for the callback of a cursor.
+        return key === 'cursorFn' && returned?.then ? Promise.resolve(returned).catch(rethrow) : returned;
       } catch (error) {
         return rethrow(error);
       }
@@ -94,10 +94,13 @@ function guarded(tx, gate, sent) {
   /** @param {any} query */
   const send = (query) => {
     if (!gate.admits) return query.reject(gate.refusal());
-    const reject = query.reject.bind(query);
     const thrown = errorsOfCallbacks(query);
-    const isLost = (/** @type {any} */ error) => LOST.includes(error?.code) && !thrown.includes(error);
-    query.reject = (/** @type {any} */ error) => (isLost(error) && gate.fail(error), reject(error));
+    const isLost = (/** @type {any} */ error) => LOST.includes(error?.code) && !thrown.has(error);
+    /** @type {(inner: Function) => (error: unknown) => unknown} */
+    const checking = (inner) => (error) => (isLost(error) && gate.fail(error), inner.call(query, error));
+    // The iterator of a cursor sets another function for each batch.
+    let reject = checking(query.reject);
+    Object.defineProperty(query, 'reject', { get: () => reject, set: (inner) => void (reject = checking(inner)) });
     const forget = () => sent.delete(query);
     sent.add(query);
     Promise.prototype.then.call(query, forget, forget);

@@ -144,6 +144,32 @@ if (adapter.startsWith('postgres_js')) {
     assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
   });
 
+  test('a promise that the callback of forEach returns stays with the program', async (t) => {
+    const { db, lock } = await open(t);
+    const handled = Promise.reject(new Error('handled'));
+    handled.catch(nothing);
+    await fenced(db, lock, async (/** @type {any} */ tx) => {
+      await tx`SELECT 1`.forEach(() => handled);
+      await tx`SELECT 1`.forEach(() => tx.unsafe(write('lazy')));
+    });
+    assert.deepEqual(await writes(), []);
+  });
+
+  test('no statement follows the loss of the connection in a later batch of a cursor', async (t) => {
+    const { db, lock } = await open(t);
+    const dies = 'SELECT CASE WHEN row = 2 THEN pg_terminate_backend(pg_backend_pid()) END FROM generate_series(1, 3) AS row';
+    await assert.rejects(fenced(db, lock, async (/** @type {any} */ tx) => {
+      try {
+        for await (const rows of tx.unsafe(dies).cursor(1)) assert.equal(rows.length, 1);
+      } catch {
+        await tx.unsafe(write('stale'));
+      }
+    }));
+    // This reconnects each connection of the pool.
+    await Promise.all(Array.from({ length: 10 }, () => db`SELECT 1 FROM pg_sleep(0.2)`.catch(nothing)));
+    assert.deepEqual(await writes(), []);
+  });
+
   test('the end of a stale block does not roll back the next transaction of its connection', async (t) => {
     const db = (await import(adapter.endsWith('3') ? 'postgres-3' : 'postgres')).default(String(process.env.DATABASE_URL), { max: 1 });
     t.after(() => db.end());
