@@ -100,7 +100,12 @@ function guarded(tx, gate, sent) {
     const checking = (inner) => (error) => (isLost(error) && gate.fail(error), inner.call(query, error));
     // The iterator of a cursor sets another function for each batch.
     let reject = checking(query.reject);
-    Object.defineProperty(query, 'reject', { get: () => reject, set: (inner) => void (reject = checking(inner)) });
+    Object.defineProperty(query, 'reject', {
+      get: () => reject,
+      set(inner) {
+        reject = checking(inner);
+      },
+    });
     const forget = () => sent.delete(query);
     sent.add(query);
     Promise.prototype.then.call(query, forget, forget);
