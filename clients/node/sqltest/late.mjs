@@ -2,7 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createConnection, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { after, beforeEach, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -168,6 +170,25 @@ if (adapter.startsWith('postgres_js')) {
     // This reconnects each connection of the pool.
     await Promise.all(Array.from({ length: 10 }, () => db`SELECT 1 FROM pg_sleep(0.2)`.catch(nothing)));
     assert.deepEqual(await writes(), []);
+  });
+
+  test('the pool serves the next transaction after a reset of the connection in a statement', { timeout: 15_000 }, async (t) => {
+    const url = new URL(String(process.env.DATABASE_URL));
+    const server = { host: url.hostname, port: Number(url.port) };
+    const proxy = createServer((client) => {
+      const upstream = createConnection(server).on('error', nothing);
+      upstream.pipe(client.on('error', nothing).on('close', () => upstream.destroy()));
+      client.on('data', (data) => (data.includes('doomed') ? client.resetAndDestroy() : upstream.write(data)));
+    });
+    await once(proxy.listen(0, '127.0.0.1'), 'listening');
+    url.host = `127.0.0.1:${/** @type {any} */ (proxy.address()).port}`;
+    const db = (await import(adapter.endsWith('3') ? 'postgres-3' : 'postgres')).default(url.href, { max: 1 });
+    t.after(() => db.end({ timeout: 1 }).then(() => proxy.close()));
+    const lock = await locks.acquire(t.name);
+    // Version 3 fails the statement before it reports the lost connection. A ROLLBACK in between would stay in its queue.
+    await assert.rejects(fenced(db, lock, (/** @type {any} */ tx) => tx.unsafe(write('doomed'))), /ECONNRESET|CONNECTION_CLOSED/);
+    await fenced(db, lock, (/** @type {any} */ tx) => tx.unsafe(write('next')));
+    assert.deepEqual(await writes(), ['next']);
   });
 
   test('the end of a stale block does not roll back the next transaction of its connection', async (t) => {
