@@ -57,6 +57,21 @@ function scope(start, work, obstacle) {
 }
 
 /**
+ * Sends each call of the function `query[key]` through `around`, also if the function is set or replaced later.
+ * @param {any} query
+ * @param {string} key
+ * @param {(call: () => any, first: any) => unknown} around
+ */
+function intercept(query, key, around) {
+  /** @type {unknown} */
+  let wrapper;
+  /** @param {Function | undefined} inner */
+  const set = (inner) => (wrapper = inner && ((/** @type {unknown[]} */ ...all) => around(() => inner.apply(query, all), all[0])));
+  set(query[key]);
+  Object.defineProperty(query, key, { get: () => wrapper, set });
+}
+
+/**
  * Collects the errors of the program's callbacks for rows. They say nothing about the connection, whatever their code is.
  * @param {any} query
  */
@@ -68,16 +83,16 @@ function errorsOfCallbacks(query) {
     throw error;
   };
   for (const key of ['cursorFn', 'forEachFn']) {
-    const callback = query[key];
-    query[key] &&= (/** @type {unknown[]} */ ...all) => {
+    intercept(query, key, (call) => {
       try {
-        const returned = callback.apply(query, all);
-        // The library waits only for the callback of a cursor.
-        return key === 'cursorFn' && returned?.then ? Promise.resolve(returned).catch(rethrow) : returned;
+        const returned = call();
+        // This waits for a promise only if the library does.
+        const then = (/** @type {any[]} */ ...next) => Promise.resolve(returned).catch(rethrow).then(...next);
+        return returned?.then ? { then } : returned;
       } catch (error) {
         return rethrow(error);
       }
-    };
+    });
   }
   return thrown;
 }
@@ -96,16 +111,8 @@ function guarded(tx, gate, sent) {
     if (!gate.admits) return query.reject(gate.refusal());
     const thrown = errorsOfCallbacks(query);
     const isLost = (/** @type {any} */ error) => LOST.includes(error?.code) && !thrown.has(error);
-    /** @type {(inner: Function) => (error: unknown) => unknown} */
-    const checking = (inner) => (error) => (isLost(error) && gate.fail(error), inner.call(query, error));
     // The iterator of a cursor sets another function for each batch.
-    let reject = checking(query.reject);
-    Object.defineProperty(query, 'reject', {
-      get: () => reject,
-      set(inner) {
-        reject = checking(inner);
-      },
-    });
+    intercept(query, 'reject', (call, error) => (isLost(error) && gate.fail(error), call()));
     const forget = () => sent.delete(query);
     sent.add(query);
     Promise.prototype.then.call(query, forget, forget);

@@ -144,15 +144,23 @@ if (adapter.startsWith('postgres_js')) {
     };
     await assert.rejects(fenced(db, lock, async (/** @type {any} */ tx) => await tx`SELECT 1`.forEach(fail)), /elsewhere/);
     assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
+    await assert.rejects(fenced(db, lock, async (/** @type {any} */ tx) => {
+      const started = tx`SELECT 1`.execute();
+      await new Promise(process.nextTick);
+      await started.forEach(fail);
+    }), /elsewhere/);
+    assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
   });
 
-  test('a promise that the callback of forEach returns stays with the program', async (t) => {
+  test('a promise of a callback stays with the program unless the library waits for it', async (t) => {
     const { db, lock } = await open(t);
     const handled = Promise.reject(new Error('handled'));
     handled.catch(nothing);
     await fenced(db, lock, async (/** @type {any} */ tx) => {
       await tx`SELECT 1`.forEach(() => handled);
       await tx`SELECT 1`.forEach(() => tx.unsafe(write('lazy')));
+      // Version 3 does not wait for the last batch.
+      if (adapter.endsWith('3')) await tx`SELECT 1`.cursor(2, () => handled);
     });
     assert.deepEqual(await writes(), []);
   });
