@@ -70,6 +70,13 @@ class Chart(Case):
         self.sh("kubectl rollout status statefulset/plumeria")
         wait_until("all pods are ready", lambda: len(self.ready()) == count)
 
+    def delete_pods(self, arguments: str) -> None:
+        """Waits by UID. kubectl 1.34 can wait forever for a new pod that has the name of a deleted one."""
+        before = {f"pod/{it['metadata']['name']}": it["metadata"]["uid"] for it in self.pods().values()}
+        names = self.sh(f"kubectl delete pods {arguments} --wait=false --output name").split()
+        deleted = {before[name] for name in names}
+        wait_until("the pods end", lambda: all(it["metadata"]["uid"] not in deleted for it in self.pods().values()))
+
     def volume(self, claim: str) -> str:
         return "/srv/" + self.sh(f"kubectl get pvc {claim} --output jsonpath={{.spec.volumeName}}")
 
@@ -128,7 +135,7 @@ class Chart(Case):
         self.sh(f"{forbid.strip()},updates.forceRevision=2")
         self.assert_waits(3)
         self.assertIn("forceRevision=3", self.node.fails(UPGRADE))
-        self.sh("kubectl delete pod plumeria-1")
+        self.delete_pods("plumeria-1")
         self.repair(1)
         self.settle()
 
@@ -201,7 +208,7 @@ class Chart(Case):
         self.sh(f"{UPGRADE} --set restore.file={file},restore.maxLease=1s")
         self.settle(1)
         self.assertEqual((self.has_run("before"), self.has_run("after")), (False, True))
-        self.sh("kubectl delete pod plumeria-1")
+        self.delete_pods("plumeria-1")
         self.sh("\n".join(re.findall(r"^  ((?:kubectl|helm) .*)", printed, re.MULTILINE)))
         self.settle()
         self.assert_in_sync()
@@ -222,7 +229,7 @@ class Chart(Case):
         outages = []
         for _ in range(5):
             self.node.eventually("test -s probes")
-            self.sh("kubectl delete pods --all --grace-period 1")
+            self.delete_pods("--all --grace-period 1")
             self.settle()
             self.sh("count=$(wc -l < probes); until (($(wc -l < probes) > count)); do sleep 0.2; done")
             times = map(float, self.sh("cat probes; : > probes").split())
