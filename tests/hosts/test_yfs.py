@@ -3,6 +3,9 @@
 from hosts import ADMIN, Host
 from manual import Deployment, sample
 
+# `mountpoint` also accepts the read-only cover of a mount that waits.
+IS_MOUNTED = "findmnt -t fuse.yfs /mnt/shared"
+
 
 def as_root(host: Host, containing: str) -> str:
     """Runs a sample and returns its output. A sample that shows what a unit waits for has the status 3."""
@@ -26,7 +29,7 @@ class Yfs(Deployment):
             as_root(second, step)
             as_root(third, step)
         for host in hosts:
-            host.eventually("mountpoint /mnt/shared")
+            host.eventually(IS_MOUNTED)
             as_root(host, "no-bootstrap")
         first.run("echo first > /mnt/shared/first")
         self.assertEqual(third.run("cat /mnt/shared/first"), "first\n")
@@ -38,7 +41,7 @@ class Yfs(Deployment):
             " --property 'ExecStop=cp /etc/hostname /mnt/shared/stop' true"
         )
         first.reboot()
-        first.eventually("mountpoint /mnt/shared")
+        first.eventually(IS_MOUNTED)
         self.assertEqual(second.run("cat /mnt/shared/stop"), "h1\n")
 
         first.run("echo last > /mnt/shared/last")
