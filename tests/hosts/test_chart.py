@@ -182,7 +182,7 @@ class Chart(Case):
 
     def test_a_scheduled_backup_restores_one_cluster_after_the_loss_of_all_volumes(self) -> None:
         def backups() -> list[str]:
-            return self.sh(f"cd {self.volume('plumeria-backups')}; ls plumeria/*.backup").split()
+            return self.sh(f"cd {self.volume('plumeria-backups')}; shopt -s nullglob; echo plumeria/*.backup").split()
 
         self.install(samples("Install")[0])
         self.assertTrue(self.has_run("before"))
@@ -222,7 +222,7 @@ class Chart(Case):
         holder = self.hold("--endpoints plumeria-clients:7121")
         self.sh(forbid)
         self.settle()
-        self.assertIn("3 of 3 members in sync", self.sh(f"{LOCKCTL} --endpoints plumeria-clients:7121 status"))
+        self.node.eventually(f"{LOCKCTL} --endpoints plumeria-clients:7121 status | grep '3 of 3 members in sync'")
 
         probe = f"timeout 2 {LOCKCTL} run --lease 2s probe-$RANDOM -- date +%s.%N >> probes"
         self.sh(f"(until test -e finish; do {probe} || true; sleep 0.2; done) > /dev/null 2>&1 &")

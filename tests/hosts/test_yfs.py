@@ -24,7 +24,8 @@ class Yfs(Deployment):
             host.install("new/yfs_*.deb")
         # The operator mounts too early on the first host.
         as_root(first, "enable --now yfs-store")
-        self.assertRegex(as_root(first, "/etc/fstab"), "(?s)is waiting: .*10.0.0.2:7201")
+        as_root(first, "/etc/fstab")
+        first.eventually("{ systemctl status --full /mnt/shared || true; } | grep 'is waiting: .*10.0.0.2:7201'")
         for step in ("enable --now yfs-store", "/etc/fstab"):
             as_root(second, step)
             as_root(third, step)
