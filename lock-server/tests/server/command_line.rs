@@ -82,7 +82,9 @@ fn a_file_alone_configures_a_member_and_check_config_describes_it() {
     for arguments in [["check-config", &file], ["--config", &file]] {
         let line = complaint(&output(&arguments));
         assert!(
-            line.contains("plumeria.toml:4: unknown field `lunch`") && line.contains("correct this line"),
+            ["plumeria.toml:4: unknown field `lunch`", "`data-dir`", "`no-bootstrap`", "correct this line"]
+                .iter()
+                .all(|part| line.contains(part)),
             "{line}"
         );
     }

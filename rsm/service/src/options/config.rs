@@ -47,7 +47,7 @@ impl Program {
         let flags = flags.or_environment(self)?;
         let file = or_variable(file, &self.variable("CONFIG"), input::path)?;
         let (in_file, values) = match &file {
-            Some(path) => self.parse_toml(path, |text| {
+            Some(path) => self.parse_toml(path, keys, |text| {
                 Ok((part_of(text, |key| !keys.contains(&key))?, part_of(text, |key| keys.contains(&key))?))
             })?,
             None => Default::default(),
@@ -63,10 +63,16 @@ impl Program {
     /// # Errors
     /// One line with the file, the line in it and the cause.
     pub fn read_toml<T: DeserializeOwned>(&self, path: &Path) -> Result<T, String> {
-        self.parse_toml(path, |text| toml::from_str(text))
+        self.parse_toml(path, &[], |text| toml::from_str(text))
     }
 
-    fn parse_toml<T>(&self, path: &Path, parse: impl Fn(&str) -> Result<T, toml::de::Error>) -> Result<T, String> {
+    /// serde does not know `other_keys`, so they complete its list of the valid keys.
+    fn parse_toml<T>(
+        &self,
+        path: &Path,
+        other_keys: &[&str],
+        parse: impl Fn(&str) -> Result<T, toml::de::Error>,
+    ) -> Result<T, String> {
         let at = path.display();
         let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| format!("{at}: {problem}"))?;
         parse(&text).map_err(|error| {
@@ -78,7 +84,10 @@ impl Program {
                 None => {
                     let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
                     // serde repeats a text of the wrong type in double quotes.
-                    let message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
+                    let mut message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
+                    if message.starts_with("unknown field") {
+                        message.extend(other_keys.iter().map(|key| format!(", `{key}`")));
+                    }
                     message.replace("expected u64", "expected a whole number")
                 }
             };
