@@ -14,7 +14,7 @@
     <dependency>
       <groupId>org.example.plumeria</groupId>
       <artifactId>plumeria</artifactId>
-      <version>0.1.6</version>
+      <version>0.1.7</version>
     </dependency>
     <dependency>
       <groupId>org.xerial</groupId>
