@@ -76,7 +76,7 @@ const CORES: &[&str] = &[
     "lockctl/src/output/failure.rs",
     "lockctl/src/output/table.rs",
     "lockctl/src/output/text.rs",
-    "lockctl/src/run/schedule.rs",
+    "lockctl/src/run/core",
     "nvm-log/src/core",
     "paxos/src",
     "rsm/service/src/reachability.rs",

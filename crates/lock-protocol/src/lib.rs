@@ -90,7 +90,7 @@
 //!   refuse smaller fencing tokens. (`lock-client/src/api/fenced.rs`)
 //! - **L22, command under a lock.** `lockctl run` kills the command before the lease ends and
 //!   releases the lock after the command's processes have ended.
-//!   (`lockctl/src/run/schedule.rs`)
+//!   (`lockctl/src/run/core/countdown.rs`)
 //! - **L23, force.** A lock taken by force is blocked until the old holder confirms or its
 //!   lease would have ended, unless the operator skips the wait. (`lock-server/src/core/machine/force.rs`)
 //! - **L24, restore.** A restored cluster grants only greater fencing tokens, and it opens no

@@ -425,8 +425,8 @@ pub(crate) struct Watch {
     pub(crate) anchor: bool,
     /// The command's process group.
     pub(crate) group: i32,
-    /// The mark of the command's processes.
-    pub(crate) mark: String,
+    /// The run id in the environment of the command's processes.
+    pub(crate) run_id: String,
 }
 
 /// The hidden command that becomes the guarded command.

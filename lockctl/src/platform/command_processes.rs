@@ -3,10 +3,10 @@
 //! A process belongs to the command if
 //!
 //! - it is in the command's process group,
-//! - it has the command's mark in its environment, and is in the session of `lockctl`,
+//! - it has the command's run id in its environment, and is in the session of `lockctl`,
 //! - its parent belongs to the command, in any session, as under `su`,
 //! - it has lost its parent, so that the kernel has made it a child of `lockctl` (see [`Adoption`]), or
-//! - the [`Leader`] of its group or session belongs to the command.
+//! - the [`GroupId`] of its group or session belongs to the command.
 //!
 //! A *daemon* is an orphan in another session. It leaves the command when the command ends normally. The background
 //! process of `lockctl acquire` never belongs to a command, because its lock can be for another process.
@@ -19,8 +19,8 @@ use nix::unistd::getpgid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// The variable that holds the mark. A run inside a run adds its own.
-pub(crate) const MARK: &str = "LOCKCTL_RUN";
+/// The variable that holds the run id. A run inside a run adds its own.
+pub(crate) const RUN_ID: &str = "LOCKCTL_RUN";
 
 /// The variable that makes this program the background process of `lockctl acquire`. Its value is the owner.
 pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
@@ -28,10 +28,10 @@ pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
 /// The name under which the watchdog and its anchors run.
 pub(crate) const WATCHDOG_NAME: &str = "plumeria-watchdog";
 
-/// The marks of the runs around this one, followed by a mark that no other run has.
-pub(crate) fn new_mark() -> String {
+/// The run ids of the runs around this one, followed by a run id that no other run has.
+pub(crate) fn new_run_id() -> String {
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    let outer = std::env::var(MARK).map(|outer| format!("{outer},")).unwrap_or_default();
+    let outer = std::env::var(RUN_ID).map(|outer| format!("{outer},")).unwrap_or_default();
     format!("{outer}{}.{started}", std::process::id())
 }
 
@@ -39,9 +39,9 @@ pub(crate) fn new_mark() -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct CommandProcesses {
     pub(crate) group: Pid,
-    pub(crate) mark: String,
+    pub(crate) run_id: String,
     /// The leaders that earlier searches have found. They lead to the orphans that `adoption` does not cover.
-    pub(crate) leaders: Vec<Leader>,
+    pub(crate) known_groups: Vec<GroupId>,
     /// `None` in the watchdog.
     pub(crate) adoption: Option<Adoption>,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Adoption {
 
 /// A process of the command that has created a process group or a session. It may have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Leader {
+pub(crate) struct GroupId {
     pub(crate) id: Pid,
     /// Start time in ticks. It distinguishes this process from a later one with the same number. It is 0 if the
     /// leader had ended before the search.

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpgrp, test_kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::failure::Failure;
-use crate::platform::command_processes::{CommandProcesses, Leader};
+use crate::platform::command_processes::{CommandProcesses, GroupId};
 use crate::platform::processes::{Process, Processes, Unread};
 
 /// The program that lists processes.
@@ -48,7 +48,7 @@ pub(crate) fn signal_others(_: &mut CommandProcesses, _: Signal) {}
 pub(crate) fn remember_leaders(_: &mut CommandProcesses) {}
 
 /// Finds none, like [`signal_others`].
-pub(crate) fn leaders_below(_: Pid) -> Vec<Leader> {
+pub(crate) fn leaders_below(_: Pid) -> Vec<GroupId> {
     Vec::new()
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, waitid};
 
 use crate::output::failure::{Failure, exit};
-use crate::platform::command_processes::{Adoption, CommandProcesses, Leader, MARK, new_mark};
+use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, RUN_ID, new_run_id};
 use crate::platform::{self, Signalled};
 use crate::run::launch;
 use crate::run::watchdog::Watchdog;
@@ -31,7 +31,7 @@ pub(crate) struct RunningCommand {
     processes: CommandProcesses,
     watchdog: Watchdog,
     /// The leaders that [`RunningCommand::track`] has found last.
-    tracked: Vec<Leader>,
+    tracked: Vec<GroupId>,
     /// The processes of the last pause or continuation.
     signalled: Signalled,
     request: Option<EndRequest>,
@@ -50,11 +50,11 @@ impl RunningCommand {
     /// thread: the kernel kills the command when the thread that started it ends.
     pub(crate) fn start(command: &[OsString], environment: Vec<(&'static str, String)>) -> Result<Self, Failure> {
         let failed = |error| Failure::system(format!("the command could not be started: {error}"));
-        let (mark, inherited) = (new_mark(), platform::adopt_orphans().map_err(failed)?);
+        let (run_id, inherited) = (new_run_id(), platform::adopt_orphans().map_err(failed)?);
         let mut child = launch::command(command);
-        let mut child = child.envs(environment).env(MARK, &mark).process_group(0).spawn().map_err(failed)?;
+        let mut child = child.envs(environment).env(RUN_ID, &run_id).process_group(0).spawn().map_err(failed)?;
         let leader = Pid::from_child(&child);
-        let processes = CommandProcesses { group: leader, mark, leaders: Vec::new(), adoption: None };
+        let processes = CommandProcesses { group: leader, run_id, known_groups: Vec::new(), adoption: None };
         match wait_until_stopped(leader).and_then(|()| Watchdog::start(&processes)) {
             Ok(watchdog) => Ok(RunningCommand {
                 child,
@@ -103,7 +103,7 @@ impl RunningCommand {
             platform::remember_leaders(&mut self.processes);
         }
         let mut leaders = platform::leaders_below(self.leader);
-        leaders.extend(&self.processes.leaders);
+        leaders.extend(&self.processes.known_groups);
         if leaders != self.tracked && matches!(self.has_ended(), Ok(false)) {
             self.watchdog.track(&leaders);
             self.tracked = leaders;
@@ -122,7 +122,7 @@ impl RunningCommand {
         self.signalled = platform::continue_all(&mut self.with_daemons(), Instant::now() + patience, &may_run);
         if may_run() {
             self.watchdog.anchor(&[]);
-            self.processes.leaders.retain(|_| self.request == Some(EndRequest::Certain));
+            self.processes.known_groups.retain(|_| self.request == Some(EndRequest::Certain));
         }
     }
 
@@ -164,7 +164,7 @@ impl RunningCommand {
         platform::remember_leaders(&mut self.processes);
         let is_ours = self.processes.signal_group(Signal::TERM);
         platform::signal_others(&mut self.processes, Signal::TERM);
-        self.watchdog.track(&self.processes.leaders);
+        self.watchdog.track(&self.processes.known_groups);
         self.resume_all(Duration::ZERO, may_run);
         is_ours
     }
@@ -189,7 +189,7 @@ impl RunningCommand {
         let status = self.end().ok().flatten().and_then(|end| end.exit_status());
         let is_signalled = self.request > Some(EndRequest::Possible(Instant::now()));
         if status.is_some_and(|status| status < ABNORMAL_MIN) && !is_signalled {
-            self.processes.leaders.clear();
+            self.processes.known_groups.clear();
             self.processes.adoption.iter_mut().for_each(|adoption| adoption.includes_daemons = false);
         }
     }

@@ -29,16 +29,16 @@ pub(crate) fn command(command: &[OsString]) -> Command {
 /// those of `lockctl`, so that one signal to "all of lockctl" does not end both.
 pub(crate) fn watchdog(processes: &CommandProcesses) -> Command {
     let mut child = Command::new(this_program());
-    child.arg0(WATCHDOG_NAME).arg(WATCHDOG).arg(processes.group.as_raw_pid().to_string()).arg(&processes.mark);
+    child.arg0(WATCHDOG_NAME).arg(WATCHDOG).arg(processes.group.as_raw_pid().to_string()).arg(&processes.run_id);
     child.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     child
 }
 
 /// Returns a call that starts an anchor of the watchdog. The anchor joins `group` itself, because a pause of that group
 /// would block a start that has not finished.
-pub(crate) fn anchor(group: &str, mark: &str) -> Command {
+pub(crate) fn anchor(group: &str, run_id: &str) -> Command {
     let mut child = Command::new(this_program());
-    child.arg0(WATCHDOG_NAME).args([WATCHDOG, "--anchor", group, mark]).stdin(Stdio::piped());
+    child.arg0(WATCHDOG_NAME).args([WATCHDOG, "--anchor", group, run_id]).stdin(Stdio::piped());
     child
 }
 

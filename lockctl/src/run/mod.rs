@@ -2,11 +2,11 @@
 
 mod calendar;
 mod command;
+mod core;
 mod ending;
 pub(crate) mod launch;
 mod once;
 mod program;
-mod schedule;
 mod supervisor;
 mod terminal;
 pub(crate) mod tickets;
@@ -35,8 +35,8 @@ use crate::platform;
 use crate::process::descriptors;
 use crate::process::on_main_thread;
 use crate::process::signals::{self, Signals};
+use crate::run::core::schedule::Schedule;
 use crate::run::ending::{Ending, SILENT_WAIT};
-use crate::run::schedule::Schedule;
 
 /// Runs the command. Returns the exit status.
 pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {

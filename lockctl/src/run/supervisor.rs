@@ -15,8 +15,9 @@ use crate::output::failure::{Failure, exit, seconds};
 use crate::output::say;
 use crate::process::signals::{Children, Request, Signals, stop_without_terminal};
 use crate::run::command::RunningCommand;
+use crate::run::core::countdown::{Countdown, DYING_MAX, Step, SurvivorStep, Survivors};
+use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::ending::Ending;
-use crate::run::schedule::{Countdown, DYING_MAX, KILL_MARGIN, Schedule, Step, SurvivorStep, Survivors};
 use crate::run::terminal::{self, Terminal};
 
 const OTHER_USER: &str =

@@ -8,7 +8,7 @@
 //! process group when it is *orphaned*: when none of its processes has a parent in another group of
 //! the session. So during a pause, the watchdog has a child in each group, an *anchor*.
 //!
-//! A line in the pipe lists either the groups that need an anchor, or the command's [`Leader`]s. The watchdog cannot
+//! A line in the pipe lists either the groups that need an anchor, or the command's [`GroupId`]s. The watchdog cannot
 //! find the leaders itself, because the kernel kills the command's first process together with `lockctl`.
 
 use std::io::{self, Read, Write, stdin};
@@ -21,7 +21,7 @@ use rustix::process::{Pid, Signal, setpgid};
 use crate::options::arguments::Watch;
 use crate::output::failure::{Failure, exit};
 use crate::platform;
-use crate::platform::command_processes::{CommandProcesses, Leader};
+use crate::platform::command_processes::{CommandProcesses, GroupId};
 use crate::platform::processes::pid;
 use crate::process::{descriptors, signals};
 use crate::run::launch;
@@ -58,7 +58,7 @@ impl Watchdog {
     }
 
     /// Replaces the leaders that the watchdog knows.
-    pub(crate) fn track(&self, leaders: &[Leader]) {
+    pub(crate) fn track(&self, leaders: &[GroupId]) {
         let leaders: Vec<String> = leaders.iter().map(|leader| format!("{}:{}", leader.id, leader.started)).collect();
         self.send(LEADERS.to_owned() + &leaders.join(" "));
     }
@@ -81,7 +81,8 @@ impl Watchdog {
 /// The watchdog's own work. It inherits that signals are blocked, so that only SIGKILL ends it.
 pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is no process group"))?;
-    let mut processes = CommandProcesses { group, mark: options.mark.clone(), leaders: Vec::new(), adoption: None };
+    let mut processes =
+        CommandProcesses { group, run_id: options.run_id.clone(), known_groups: Vec::new(), adoption: None };
     if options.anchor {
         signals::block()?;
         setpgid(None, Some(group)).map_err(Failure::system)?;
@@ -92,13 +93,13 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let mut anchors: Vec<Child> = Vec::new();
     for line in stdin().lines().map_while(Result::ok) {
         if let Some(leaders) = line.strip_prefix(LEADERS) {
-            processes.leaders = leaders.split_whitespace().filter_map(leader).collect();
+            processes.known_groups = leaders.split_whitespace().filter_map(leader).collect();
             continue;
         }
         for mut anchor in anchors.drain(..) {
             drop(anchor.kill().and_then(|()| anchor.wait()));
         }
-        anchors.extend(line.split_whitespace().filter_map(|group| launch::anchor(group, &options.mark).spawn().ok()));
+        anchors.extend(line.split_whitespace().filter_map(|group| launch::anchor(group, &options.run_id).spawn().ok()));
     }
     // Only once: after the end of `lockctl`, the kernel can reuse the group's number.
     processes.kill();
@@ -112,7 +113,7 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn leader(text: &str) -> Option<Leader> {
+fn leader(text: &str) -> Option<GroupId> {
     let (id, started) = text.split_once(':')?;
-    Some(Leader { id: pid(id)?, started: started.parse().ok()? })
+    Some(GroupId { id: pid(id)?, started: started.parse().ok()? })
 }

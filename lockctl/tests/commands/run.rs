@@ -172,7 +172,7 @@ fn a_success_that_leaves_processes_running_is_reported() {
     assert!(report["left_running"] == true && report["exit"] == 0, "{report}");
 }
 
-/// A command gets SIGTERM only while its lock is valid. The tests in run/schedule.rs check the exact times.
+/// A command gets SIGTERM only while its lock is valid. The tests in run/core check the exact times.
 #[test]
 fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let cluster = Cluster::start(1);

@@ -9,28 +9,28 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, set_child_subreaper, w
 use super::process::{self, Process, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{
-    Adoption, CommandProcesses, HOLDS_FOR, Leader, MARK, WATCHDOG_NAME, group_of,
+    Adoption, CommandProcesses, GroupId, HOLDS_FOR, RUN_ID, WATCHDOG_NAME, group_of,
 };
 use crate::platform::processes::pid;
 
 /// A process of a command that has not ended.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct Descendant {
     pub(super) process: Process,
-    pub(super) role: Role,
+    pub(super) kind: Kind,
 }
 
 /// The result of a search.
 #[derive(Debug)]
 pub(super) struct Found {
     /// Parents come first.
-    pub(super) members: Vec<Member>,
+    pub(super) descendants: Vec<Descendant>,
     /// False if a process that may belong to the command was unreadable.
     pub(super) is_complete: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum Kind {
     Own,
     /// It belongs to the command of a nested run.
     Nested,
@@ -52,16 +52,16 @@ pub(crate) fn check_visible() -> Result<(), Failure> {
 /// Whether a process of the command runs. If this cannot be found out, the command counts as running.
 pub(crate) fn is_running(command: &mut CommandProcesses) -> bool {
     let found = find(command);
-    !found.is_complete || found.members.iter().any(|member| member.role != Role::Watchdog)
+    !found.is_complete || found.descendants.iter().any(|descendant| descendant.kind != Kind::Watchdog)
 }
 
-/// Updates [`CommandProcesses::leaders`].
+/// Updates [`CommandProcesses::known_groups`].
 pub(crate) fn remember_leaders(command: &mut CommandProcesses) {
     search(command);
 }
 
 /// The leaders among the descendants of the command's first process. This reads no other process, so it is cheap.
-pub(crate) fn leaders_below(first: Pid) -> Vec<Leader> {
+pub(crate) fn leaders_below(first: Pid) -> Vec<GroupId> {
     let (mut leaders, mut unread) = (Vec::new(), vec![first]);
     while let Some(id) = unread.pop() {
         let Ok(Some(process)) = Process::read(id) else { continue };
@@ -89,7 +89,7 @@ pub(crate) fn reap_orphans(own: &[Pid]) {
     }
 }
 
-/// Finds the processes of the command, and updates [`CommandProcesses::leaders`].
+/// Finds the processes of the command, and updates [`CommandProcesses::known_groups`].
 pub(super) fn find(command: &mut CommandProcesses) -> Found {
     let (mut processes, is_complete) = search(command);
     processes.retain(|process| !process.has_ended() && !holds_for_acquire(process));
@@ -114,25 +114,25 @@ pub(super) fn find(command: &mut CommandProcesses) -> Found {
             return true;
         }
         let variables = variables(process.id).unwrap_or_default();
-        // A daemon keeps the mark of a nested run that has ended, so in other sessions only a watchdog decides.
-        process.session == own_session && inner_marks(&variables, &command.mark).is_some_and(|it| !it.is_empty())
+        // A daemon keeps the run id of a nested run that has ended, so in other sessions only a watchdog decides.
+        process.session == own_session && inner_run_ids(&variables, &command.run_id).is_some_and(|it| !it.is_empty())
             || nested
                 .iter()
-                .any(|(group, mark)| process.group == Some(*group) || inner_marks(&variables, mark).is_some())
+                .any(|(group, run_id)| process.group == Some(*group) || inner_run_ids(&variables, run_id).is_some())
     };
-    let mut roles = HashMap::new();
-    let member = |process: Process| {
-        let role = if watchdogs.contains_key(&process.id) {
-            Role::Watchdog
+    let mut kinds = HashMap::new();
+    let descendant = |process: Process| {
+        let kind = if watchdogs.contains_key(&process.id) {
+            Kind::Watchdog
         } else if is_nested(&process) {
-            Role::Nested
+            Kind::Nested
         } else {
-            above.get(&process.id).and_then(|above| roles.get(above).copied()).unwrap_or(Role::Own)
+            above.get(&process.id).and_then(|above| kinds.get(above).copied()).unwrap_or(Kind::Own)
         };
-        roles.insert(process.id, role);
-        Member { process, role }
+        kinds.insert(process.id, kind);
+        Descendant { process, kind }
     };
-    Found { members: processes.into_iter().map(member).collect(), is_complete }
+    Found { descendants: processes.into_iter().map(descendant).collect(), is_complete }
 }
 
 /// Applies the rule of [`CommandProcesses`] until it adds no process. Also returns [`Found::is_complete`].
@@ -142,10 +142,10 @@ fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
     let mut is_complete = all.is_ok();
     let mut unread: Vec<_> = all.unwrap_or_default().into_iter().map(|id| (id, session_of(id))).collect();
     let is_reused =
-        |it: &Leader| Process::read(it.id).is_ok_and(|now| now.is_some_and(|now| now.started != it.started));
-    let mut leaders: HashMap<Pid, Leader> =
-        command.leaders.iter().filter(|it| !is_reused(it)).map(|it| (it.id, *it)).collect();
-    let (mut members, mut ids, mut others) = (Vec::new(), HashSet::new(), Vec::new());
+        |it: &GroupId| Process::read(it.id).is_ok_and(|now| now.is_some_and(|now| now.started != it.started));
+    let mut leaders: HashMap<Pid, GroupId> =
+        command.known_groups.iter().filter(|it| !is_reused(it)).map(|it| (it.id, *it)).collect();
+    let (mut descendants, mut ids, mut others) = (Vec::new(), HashSet::new(), Vec::new());
     if let Some(adoption) = &command.adoption {
         let children = unread.iter().filter(|(id, _)| is_child(*id));
         let children = children.filter_map(|(id, _)| Process::read(*id).ok()?);
@@ -160,36 +160,36 @@ fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
                 Ok(Some(process)) => {
                     let variables = if session == own_session { variables(id) } else { Ok(Vec::new()) };
                     is_complete &= variables.is_ok();
-                    others.push((process, variables.is_ok_and(|it| inner_marks(&it, &command.mark).is_some())));
+                    others.push((process, variables.is_ok_and(|it| inner_run_ids(&it, &command.run_id).is_some())));
                 }
                 // The option `hidepid` of `/proc` hides the processes of other users.
                 Err(error) if is_denied(&error) && !is_led(session) && group_of(id) != Some(command.group) => {}
                 gone_or_error => is_complete &= gone_or_error.is_ok(),
             }
         }
-        let known = members.len();
+        let known = descendants.len();
         others.retain(|(process, is_certain)| {
-            let is_member = *is_certain
+            let belongs = *is_certain
                 || process.group == Some(command.group)
                 || process.parent.is_some_and(|parent| ids.contains(&parent))
                 || [process.group, process.session].iter().flatten().any(|id| leaders.contains_key(id));
-            if is_member {
+            if belongs {
                 ids.insert(process.id);
                 leaders.extend(as_leader(process).map(|leader| (leader.id, leader)));
                 if let Some(id) = process.session.filter(|_| process.session != own_session) {
-                    leaders.entry(id).or_insert(Leader { id, started: 0 });
+                    leaders.entry(id).or_insert(GroupId { id, started: 0 });
                 }
-                members.push(process.clone());
+                descendants.push(process.clone());
             }
-            !is_member
+            !belongs
         });
-        if members.len() == known {
+        if descendants.len() == known {
             // The kernel can reuse the number of an empty group or session.
-            let used: HashSet<Pid> = members.iter().flat_map(|it| [it.group, it.session]).flatten().collect();
-            command.leaders =
+            let used: HashSet<Pid> = descendants.iter().flat_map(|it| [it.group, it.session]).flatten().collect();
+            command.known_groups =
                 leaders.into_values().filter(|leader| !is_complete || used.contains(&leader.id)).collect();
-            command.leaders.sort_by_key(|leader| leader.id.as_raw_pid());
-            return (members, is_complete);
+            command.known_groups.sort_by_key(|leader| leader.id.as_raw_pid());
+            return (descendants, is_complete);
         }
     }
 }
@@ -221,11 +221,11 @@ fn holds_for_acquire(process: &Process) -> bool {
     process.session == Some(process.id) && variables(process.id).is_ok_and(is_holder)
 }
 
-fn as_leader(process: &Process) -> Option<Leader> {
-    (process.group == Some(process.id)).then_some(Leader { id: process.id, started: process.started })
+fn as_leader(process: &Process) -> Option<GroupId> {
+    (process.group == Some(process.id)).then_some(GroupId { id: process.id, started: process.started })
 }
 
-/// `None` unless the process is a watchdog or an anchor. A watchdog has the group and the mark of its command.
+/// `None` unless the process is a watchdog or an anchor. A watchdog has the group and the run id of its command.
 fn watched(process: Pid) -> Option<Option<(Pid, String)>> {
     let arguments = process::file(process, "cmdline").ok()??;
     let arguments = String::from_utf8_lossy(&arguments);
@@ -245,12 +245,12 @@ fn is_denied(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
 }
 
-/// The marks of nested runs that follow this mark, or `None` if the variables lack it. Each variable ends with a zero
+/// The run ids of nested runs that follow this run id, or `None` if the variables lack it. Each variable ends with a zero
 /// byte.
-fn inner_marks<'a>(variables: &'a [u8], mark: &str) -> Option<&'a str> {
+fn inner_run_ids<'a>(variables: &'a [u8], run_id: &str) -> Option<&'a str> {
     let mut variables = variables.split(|byte| *byte == 0).filter_map(|variable| std::str::from_utf8(variable).ok());
-    let marks = variables.find_map(|variable| variable.strip_prefix(MARK)?.strip_prefix('='))?;
-    marks.strip_prefix(mark).filter(|inner| inner.is_empty() || inner.starts_with(','))
+    let run_ids = variables.find_map(|variable| variable.strip_prefix(RUN_ID)?.strip_prefix('='))?;
+    run_ids.strip_prefix(run_id).filter(|inner| inner.is_empty() || inner.starts_with(','))
 }
 
 #[cfg(test)]
@@ -258,14 +258,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_found_in_the_environment_of_a_run_and_of_the_runs_inside_it() {
-        let has_mark = |variables: &[u8], mark: &str| inner_marks(variables, mark).is_some();
-        assert_eq!(inner_marks(b"LOCKCTL_RUN=7.1,8.2\0", "7.1"), Some(",8.2"));
-        assert!(has_mark(b"A=1\0LOCKCTL_RUN=7.1\0B=2\0", "7.1"));
-        assert!(has_mark(b"LOCKCTL_RUN=7.1,8.2\0", "7.1") && has_mark(b"LOCKCTL_RUN=7.1,8.2\0", "7.1,8.2"));
-        assert!(!has_mark(b"LOCKCTL_RUN=7.1\0", "7.1,8.2"), "the run around it");
-        assert!(
-            !has_mark(b"LOCKCTL_RUN=7.12\0", "7.1") && !has_mark(b"XLOCKCTL_RUN=7.1\0", "7.1") && !has_mark(b"", "7.1")
-        );
+    fn a_run_id_is_found_in_the_environment_of_a_run_and_of_the_runs_inside_it() {
+        let has_id = |variables: &[u8], run_id: &str| inner_run_ids(variables, run_id).is_some();
+        assert_eq!(inner_run_ids(b"LOCKCTL_RUN=7.1,8.2\0", "7.1"), Some(",8.2"));
+        assert!(has_id(b"A=1\0LOCKCTL_RUN=7.1\0B=2\0", "7.1"));
+        assert!(has_id(b"LOCKCTL_RUN=7.1,8.2\0", "7.1") && has_id(b"LOCKCTL_RUN=7.1,8.2\0", "7.1,8.2"));
+        assert!(!has_id(b"LOCKCTL_RUN=7.1\0", "7.1,8.2"), "the run around it");
+        assert!(!has_id(b"LOCKCTL_RUN=7.12\0", "7.1") && !has_id(b"XLOCKCTL_RUN=7.1\0", "7.1") && !has_id(b"", "7.1"));
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, getpid};
 
-use super::command_processes::{Role, find};
+use super::command_processes::{Kind, find};
 use super::process::{Process, session_of};
 use crate::platform::command_processes::{CommandProcesses, group_of};
 
@@ -52,7 +52,7 @@ impl Signalled {
 /// Whether this process may signal all processes of the command.
 pub(crate) fn can_pause(command: &CommandProcesses) -> bool {
     let found = find(&mut command.clone());
-    found.is_complete && found.members.iter().all(|member| member.process.takes_signals())
+    found.is_complete && found.descendants.iter().all(|descendant| descendant.process.takes_signals())
 }
 
 /// Stops all processes of the command. After the `deadline`, it does not wait for a parent any more. A process with a
@@ -68,8 +68,8 @@ pub(crate) fn pause(command: &mut CommandProcesses, deadline: Instant) -> Option
         }
         let found = find(command);
         has_failed |= !found.is_complete;
-        let members = found.members.into_iter().filter(|member| member.role != Role::Watchdog);
-        let processes: Vec<Process> = members.map(|member| member.process).collect();
+        let descendants = found.descendants.into_iter().filter(|descendant| descendant.kind != Kind::Watchdog);
+        let processes: Vec<Process> = descendants.map(|descendant| descendant.process).collect();
         let mut parents: HashMap<Pid, &Process> = processes.iter().map(|process| (process.id, process)).collect();
         let known_before = known.len();
         for process in processes.iter().filter(|process| known.insert(process.id)) {
@@ -92,10 +92,10 @@ pub(crate) fn pause(command: &mut CommandProcesses, deadline: Instant) -> Option
 /// `script` learns of its child's pause from a pending SIGCHLD, and stops itself when it continues. So each parent gets
 /// time for that until the `deadline`, before its own parent continues.
 pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, may_run: impl Fn() -> bool) -> Signalled {
-    let members = find(command).members;
-    let parents: HashSet<Pid> = members.iter().filter_map(|member| member.process.parent).collect();
-    let own = members.into_iter().rev().filter(|member| member.role != Role::Nested);
-    let processes: Vec<Process> = own.map(|member| member.process).collect();
+    let descendants = find(command).descendants;
+    let parents: HashSet<Pid> = descendants.iter().filter_map(|descendant| descendant.process.parent).collect();
+    let own = descendants.into_iter().rev().filter(|descendant| descendant.kind != Kind::Nested);
+    let processes: Vec<Process> = own.map(|descendant| descendant.process).collect();
     for process in processes.iter().take_while(|_| may_run()) {
         process.signal(Signal::CONT);
         if process.is_stopped() && parents.contains(&process.id) {
@@ -114,11 +114,11 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, ma
 /// Sends a signal to the command's processes outside its group. The end of a parent or a watchdog can make the kernel
 /// continue a paused process, so children come first, and watchdogs last.
 pub(crate) fn signal_others(command: &mut CommandProcesses, signal: Signal) {
-    let mut members = find(command).members;
-    members.reverse();
-    members.sort_by_key(|member| member.role == Role::Watchdog);
-    for member in members.iter().filter(|member| member.process.group != Some(command.group)) {
-        member.process.signal(signal);
+    let mut descendants = find(command).descendants;
+    descendants.reverse();
+    descendants.sort_by_key(|descendant| descendant.kind == Kind::Watchdog);
+    for descendant in descendants.iter().filter(|descendant| descendant.process.group != Some(command.group)) {
+        descendant.process.signal(signal);
     }
 }
 

@@ -1,0 +1,143 @@
+//! The times of one run, and whether its lease is long enough for them.
+//!
+//! ```text
+//!   now                        SIGTERM              SIGKILL         deadline    server's deadline
+//!    ├──── the command runs ──────┼────── grace ───────┼─ kill margin ──┤ ............... ┤
+//! ```
+//! The local deadline lies before the moment from which the server may grant the lock to another
+//! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
+//! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
+//! SIGTERM back, and SIGKILL follows after the grace. The end of the maximum hold begins the same steps.
+
+use std::time::Duration;
+
+use lock_client::lease_margin;
+
+use crate::output::failure::seconds;
+
+/// Time between SIGKILL and the deadline. On a loaded machine, `lockctl` wakes up late and
+/// processes die slowly.
+pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(250);
+/// Longest time for the processes of a command to stop one after the other.
+const PAUSING_MAX: Duration = Duration::from_secs(1);
+/// Renewals that the client sends within a lease.
+pub(super) const RENEWALS_PER_LEASE: u32 = 5;
+/// Number of renewals for which there must be time before SIGTERM. With only one, a lost packet
+/// would end the command.
+const RENEWALS_BEFORE_END: u32 = 2;
+/// Spare time below which a failover of the cluster can end the command.
+const FAIL_OVER: Duration = Duration::from_secs(2);
+
+/// The lease, the grace and the maximum hold of one run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Schedule {
+    pub(super) lease: Duration,
+    pub(super) grace: Duration,
+    pub(super) max_hold: Duration,
+    /// Whether an outage pauses the command instead of ending it.
+    pub(super) pauses: bool,
+}
+
+/// The lease leaves no time for the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a lease of {} is too short: it must cover a safety margin of {}, the grace of {} after SIGTERM, {} for SIGKILL and {} for \
+     two renewals; take a longer --lease{}",
+    hundredths(*lease), hundredths(lease_margin(*lease)), hundredths(*grace), hundredths(KILL_MARGIN),
+    hundredths(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
+    if *grace > *lease / 5 { " or a shorter --grace; to survive an outage, use --outage-grace" } else { "" }
+)]
+pub(crate) struct TooShort {
+    lease: Duration,
+    grace: Duration,
+}
+
+fn hundredths(duration: Duration) -> String {
+    format!("{:.2} s", duration.as_secs_f64())
+}
+
+impl Schedule {
+    /// The default `grace` is a fifth of the lease.
+    pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
+        let grace = grace.unwrap_or(lease / 5);
+        let schedule = Schedule { lease, grace, max_hold: Duration::MAX, pauses: false };
+        match schedule.spare() {
+            Some(_) => Ok(schedule),
+            None => Err(TooShort { lease, grace }),
+        }
+    }
+
+    /// Sets the time from the start of the command to SIGTERM.
+    pub(crate) fn with_max_hold(self, max_hold: Option<Duration>) -> Self {
+        Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
+    }
+
+    /// Lets an outage pause the command.
+    pub(crate) fn with_pause(self, pauses: bool) -> Self {
+        Schedule { pauses, ..self }
+    }
+
+    pub(crate) fn pauses(&self) -> bool {
+        self.pauses
+    }
+
+    /// Time that a pause or a continuation may take. A pause begins this much earlier than SIGKILL would.
+    pub(crate) fn pausing(&self) -> Duration {
+        (self.lease / 10).min(PAUSING_MAX)
+    }
+
+    /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`
+    /// if the lease is too short for them.
+    fn spare(&self) -> Option<Duration> {
+        let before_end =
+            self.lease.checked_sub(lease_margin(self.lease))?.checked_sub(self.grace)?.checked_sub(KILL_MARGIN)?;
+        before_end.checked_sub(self.lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END)
+    }
+
+    /// One line if a change of the primary can take longer than the lease allows.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let spare = self.spare().unwrap_or_default();
+        (spare < FAIL_OVER && !self.pauses).then(|| {
+            let remedy = match self.grace > self.lease / 5 {
+                true => "a longer lease or a shorter grace",
+                false => "a lease of 8 s or more",
+            };
+            let lease = seconds(self.lease);
+            format!("with a lease of {lease}, a failover of the cluster can end the command; {remedy} avoids this")
+        })
+    }
+
+    /// Time between SIGTERM and SIGKILL.
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds)
+    }
+
+    #[test]
+    fn a_lease_without_time_for_two_renewals_is_refused_with_its_parts() {
+        assert!(Schedule::new(ms(834), None).is_ok());
+        let error = Schedule::new(ms(832), None).expect_err("too short").to_string();
+        assert!(error.contains("0.83 s is too short") && error.contains("longer --lease"), "{error}");
+        assert!(!error.contains("--grace"), "{error}");
+        let error = Schedule::new(ms(15_000), Some(ms(14_000))).expect_err("too short").to_string();
+        assert!(error.contains("shorter --grace"), "{error}");
+        assert!(Schedule::new(ms(15_000), Some(Duration::MAX)).is_err());
+    }
+
+    #[test]
+    fn a_lease_shorter_than_a_fail_over_causes_a_warning() {
+        assert!(Schedule::new(ms(7_400), None).expect("long enough").warning().is_some());
+        assert_eq!(Schedule::new(ms(8_000), None).expect("long enough").warning(), None);
+        assert_eq!(Schedule::new(ms(15_000), None).expect("long enough").warning(), None);
+        let warning = Schedule::new(ms(8_000), Some(ms(3_000))).expect("long enough").warning();
+        assert!(warning.is_some_and(|line| line.contains("a shorter grace")));
+    }
+}
