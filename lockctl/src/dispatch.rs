@@ -20,7 +20,7 @@ use crate::options::usage;
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::{allows_colour, output_result, say};
+use crate::output::{allows_colour, output_result, say_failure};
 use crate::process::on_main_thread;
 use crate::run::launch;
 use crate::run::watchdog;
@@ -40,12 +40,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Err(error) => Err(Failure::usage(usage::explain(&arguments, &error))),
     };
-    let exit = done.unwrap_or_else(|failure| {
-        if !failure.line.is_empty() {
-            say(&failure.line);
-        }
-        failure.exit
-    });
+    let exit = done.unwrap_or_else(say_failure);
     messages::finish();
     exit.into()
 }

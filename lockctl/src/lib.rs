@@ -1,16 +1,8 @@
 //! The Plumeria command line: runs commands under locks, and shows locks and members of a cluster.
 //!
-//! `lockctl run NAME -- COMMAND` runs a command on one machine at a time:
-//!
-//! - **The command ends before its lock can be lost.** The client knows a local deadline for its
-//!   lease, which lies before the server's. If the lease is not renewed, the command's processes
-//!   get SIGTERM and then SIGKILL before the local deadline. `schedule` decides when. With an outage
-//!   grace, they are paused instead, until the cluster confirms the lock.
-//! - **The lock is released after all of the command's processes have ended**, not after the first.
-//!   `platform::command_processes` says which these are.
-//! - **The command ends with `lockctl`.** `signals` forwards the signals that would end `lockctl`.
-//!   If `lockctl` dies without them, the kernel ends the command's first process
-//!   (PR_SET_PDEATHSIG), and `watchdog` ends the others.
+//! `lockctl run NAME -- COMMAND` runs a command on one machine at a time. It ends or pauses the command before the
+//! lock can be lost. `run/core/mod.rs` states the rules. If `lockctl` dies, the kernel ends the command's first
+//! process (PR_SET_PDEATHSIG), and `watchdog` ends the others.
 //!
 //! A machine that was suspended can run a few more instructions of the command before `lockctl`
 //! ends it. So the command finds its fencing token in `LOCK_TOKEN`. A resource that refuses smaller
@@ -32,8 +24,7 @@
 //!
 //! # Limits of this implementation
 //!
-//! - A worker in another session that has lost its parent looks like a daemon. It survives a normal end of
-//!   the command, and SIGKILL to `lockctl`.
+//! - A worker in another session looks like a daemon if the script itself has ended its parent.
 //! - A `lockctl` that is stopped by SIGSTOP does not end the command in time.
 //! - If another program continues a paused command, it runs until `lockctl` looks next.
 //! - A script that lost a lock of `acquire` continues. `release` reports the loss.

@@ -423,6 +423,9 @@ pub(crate) struct Watch {
     /// Only join the process group, as an anchor of the watchdog.
     #[arg(long)]
     pub(crate) anchor: bool,
+    /// Only report the signals of the terminal.
+    #[arg(long)]
+    pub(crate) keys: bool,
     /// The command's process group.
     pub(crate) group: i32,
     /// The run id in the environment of the command's processes.

@@ -162,6 +162,10 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
+    /// Time for the other processes of the command to finish after the first has ended. They then
+    /// get SIGTERM
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(crate) linger: Duration,
     /// Survive an outage of the cluster that outlasts the lease by up to this time: pause the
     /// command instead of ending it [default: from the configuration file, or 0]
     #[arg(long, value_name = "TIME", value_parser = outage_grace)]

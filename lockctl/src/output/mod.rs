@@ -46,6 +46,14 @@ pub(crate) fn say(line: &str) {
     messages::write(format!("lockctl: {line}\n"));
 }
 
+/// Reports a failure unless it is quiet, and returns its exit status.
+pub(crate) fn say_failure(failure: Failure) -> u8 {
+    if !failure.line.is_empty() {
+        say(&failure.line);
+    }
+    failure.exit
+}
+
 /// Text on standard output.
 ///
 /// # Errors

@@ -6,18 +6,18 @@
 //! - it has the command's run id in its environment, and is in the session of `lockctl`,
 //! - its parent belongs to the command, in any session, as under `su`,
 //! - it has lost its parent, so that the kernel has made it a child of `lockctl` (see [`Adoption`]), or
-//! - the [`GroupId`] of its group or session belongs to the command.
+//! - a process of the command has created its group or session (see [`GroupId`]).
 //!
-//! A *daemon* is an orphan in another session. It leaves the command when the command ends normally. The background
-//! process of `lockctl acquire` never belongs to a command, because its lock can be for another process.
+//! The background process of `lockctl acquire` never belongs to a command, because its lock can be for another process.
 //!
 //! `platform` finds the processes. Only on Linux does it find those outside the group.
 
+use std::collections::HashSet;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use nix::unistd::getpgid;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process};
 
 /// The variable that holds the run id. A run inside a run adds its own.
 pub(crate) const RUN_ID: &str = "LOCKCTL_RUN";
@@ -25,7 +25,7 @@ pub(crate) const RUN_ID: &str = "LOCKCTL_RUN";
 /// The variable that makes this program the background process of `lockctl acquire`. Its value is the owner.
 pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
 
-/// The name under which the watchdog and its anchors run.
+/// The name under which each [`Kind::Helper`] runs.
 pub(crate) const WATCHDOG_NAME: &str = "plumeria-watchdog";
 
 /// The run ids of the runs around this one, followed by a run id that no other run has.
@@ -40,7 +40,7 @@ pub(crate) fn new_run_id() -> String {
 pub(crate) struct CommandProcesses {
     pub(crate) group: Pid,
     pub(crate) run_id: String,
-    /// The leaders that earlier searches have found. They lead to the orphans that `adoption` does not cover.
+    /// The groups and sessions that earlier searches have found. They lead to the orphans that `adoption` does not cover.
     pub(crate) known_groups: Vec<GroupId>,
     /// `None` in the watchdog.
     pub(crate) adoption: Option<Adoption>,
@@ -54,33 +54,131 @@ pub(crate) struct Adoption {
     pub(crate) watchdog: Pid,
     /// The children that `lockctl` has from its caller, as after `> >(tee log)` in a shell.
     pub(crate) inherited: Vec<Pid>,
-    pub(crate) includes_daemons: bool,
 }
 
-/// A process of the command that has created a process group or a session. It may have ended.
+/// A process group or session, identified by the process that has created it. That process may have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupId {
     pub(crate) id: Pid,
     /// Start time in ticks. It distinguishes this process from a later one with the same number. It is 0 if the
-    /// leader had ended before the search.
+    /// process had ended before the search.
     pub(crate) started: u64,
 }
 
-impl CommandProcesses {
-    /// Sends SIGKILL to all processes. Returns false if the group belongs to another user. The same limit applies as for
-    /// [`CommandProcesses::signal_group`].
-    pub(crate) fn kill(&mut self) -> bool {
-        // A running parent could replace its killed worker with one in a new session.
-        super::pause(self, Instant::now());
-        super::signal_others(self, Signal::KILL);
-        self.signal_group(Signal::KILL)
+/// The result of a search for the running processes of a command.
+#[derive(Debug)]
+pub(crate) struct Found {
+    /// Parents come first.
+    pub(crate) descendants: Vec<Descendant>,
+    /// False if a process that may belong to the command was unreadable.
+    pub(crate) is_complete: bool,
+}
+
+/// A running process of a command.
+#[derive(Debug)]
+pub(crate) struct Descendant {
+    pub(crate) process: Process,
+    pub(crate) kind: Kind,
+    /// The session that has lost its parent, if this process is in it or below it. For a shell in tmux, that is the
+    /// session of the tmux server.
+    pub(crate) detached_with: Option<Pid>,
+}
+
+/// The relation of a process to this run and to the runs inside its command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(any(plumeria_portable, not(target_os = "linux")), allow(dead_code))]
+pub(crate) enum Kind {
+    /// No nested run is responsible for it.
+    Own,
+    /// It is in the process group to which a nested run forwards signals.
+    NestedGroup,
+    /// It is another process of the command of a nested run.
+    NestedOther,
+    /// A watchdog, an anchor or a listener for keys.
+    Helper,
+}
+
+impl Kind {
+    pub(crate) fn is_nested(self) -> bool {
+        matches!(self, Kind::NestedGroup | Kind::NestedOther)
+    }
+}
+
+/// The status of a process at the time of a search.
+#[derive(Clone, Debug)]
+#[cfg_attr(any(plumeria_portable, not(target_os = "linux")), allow(dead_code))]
+pub(crate) struct Process {
+    pub(crate) id: Pid,
+    /// File name of its program, which Linux cuts to 15 bytes.
+    pub(crate) name: String,
+    pub(crate) parent: Option<Pid>,
+    pub(crate) group: Option<Pid>,
+    pub(crate) session: Option<Pid>,
+    /// Start time in ticks, or 0 if unknown. It distinguishes this process from a later one with the same number.
+    pub(crate) started: u64,
+    /// State of the first thread, as a letter of proc_pid_stat(5). `None` if the system hides it.
+    pub(super) state: Option<char>,
+    pub(super) threads: u64,
+}
+
+impl Process {
+    /// A process of which only the number and the name are known.
+    pub(super) fn named(id: Pid, name: &str) -> Self {
+        Process { id, name: name.into(), parent: None, group: None, session: None, started: 0, state: None, threads: 1 }
     }
 
-    /// Sends a signal to the process group. Returns false if all of it belongs to another user, as
-    /// under `sudo`. Call this only while the group has a process, which can be one that waits to
-    /// be reaped.
-    pub(crate) fn signal_group(&self, signal: Signal) -> bool {
-        kill_process_group(self.group, signal) != Err(Errno::PERM)
+    /// False if it belongs to another user.
+    pub(crate) fn takes_signals(&self) -> bool {
+        test_kill_process(self.id) != Err(Errno::PERM)
+    }
+
+    /// The group that it has created, if any.
+    pub(super) fn own_group(&self) -> Option<GroupId> {
+        (self.group == Some(self.id)).then_some(GroupId { id: self.id, started: self.started })
+    }
+}
+
+/// Whether a process with this name is a `lockctl`.
+pub(crate) fn is_lockctl(name: &str) -> bool {
+    name.starts_with("lockctl")
+}
+
+impl CommandProcesses {
+    /// Sends SIGKILL to the process group and to the included processes outside it, and returns them. The same limit
+    /// applies as for [`CommandProcesses::signal_group`].
+    pub(crate) fn kill(&mut self, is_included: impl Fn(&Descendant) -> bool) -> Vec<Descendant> {
+        // A running parent could replace its killed worker with one in a new session.
+        super::pause(self, Instant::now(), &is_included);
+        let found = self.kill_outside_group(is_included);
+        self.signal_group(Signal::KILL);
+        found.descendants
+    }
+
+    /// Sends SIGKILL to the included processes outside the group. Returns all included ones but the helpers.
+    pub(crate) fn kill_outside_group(&mut self, is_included: impl Fn(&Descendant) -> bool) -> Found {
+        let Found { descendants, is_complete } = super::find(self);
+        let (helpers, descendants): (Vec<_>, Vec<_>) =
+            descendants.into_iter().filter(is_included).partition(|it| it.kind == Kind::Helper);
+        // The end of a parent or a helper can make the kernel continue a paused process, so they come last.
+        for it in helpers.iter().chain(&descendants).rev().filter(|it| it.process.group != Some(self.group)) {
+            it.process.signal(Signal::KILL);
+        }
+        Found { descendants, is_complete }
+    }
+
+    /// Sends a signal to the process group. Call this only while the group has a process, which can be one that waits
+    /// to be reaped.
+    pub(crate) fn signal_group(&self, signal: Signal) {
+        // It fails if the whole group belongs to another user. The next search shows that.
+        kill_process_group(self.group, signal).ok();
+    }
+
+    /// The further groups and sessions of these processes, as far as they are known.
+    pub(crate) fn groups_of(&self, processes: &[Descendant]) -> Vec<GroupId> {
+        let mut used: HashSet<Pid> =
+            processes.iter().flat_map(|it| [it.process.group, it.process.session]).flatten().collect();
+        let all = processes.iter().filter_map(|it| it.process.own_group()).chain(self.known_groups.iter().copied());
+        all.filter(|it| it.id != self.group && used.remove(&it.id)).collect()
     }
 }
 
@@ -90,4 +188,13 @@ pub(crate) fn group_of(process: Pid) -> Option<Pid> {
     // `getpgid` of rustix panics if the group belongs to the kernel or to another PID namespace.
     let group = getpgid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid()))).ok()?;
     Pid::from_raw(group.as_raw())
+}
+
+#[cfg(test)]
+impl Descendant {
+    pub(crate) fn example(id: i32, parent: i32, group: i32) -> Self {
+        let [id, parent, group] = [id, parent, group].map(Pid::from_raw);
+        let process = Process { parent, group, ..Process::named(id.expect("not 0"), "sh") };
+        Descendant { process, kind: Kind::Own, detached_with: None }
+    }
 }

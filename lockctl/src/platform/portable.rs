@@ -9,12 +9,12 @@ use std::{fs, thread};
 
 use nix::sys::signal::{SigSet, Signal as NamedSignal};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpgrp, test_kill_process};
+use rustix::process::{Pid, Signal, getpgrp, kill_process, test_kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::failure::Failure;
-use crate::platform::command_processes::{CommandProcesses, GroupId};
-use crate::platform::processes::{Process, Processes, Unread};
+use crate::platform::command_processes::{self, CommandProcesses, Descendant, Found, Kind};
+use crate::platform::processes::{Process, Processes, Sender, Unread, pid};
 
 /// The program that lists processes.
 const PS: &str = "/bin/ps";
@@ -38,18 +38,19 @@ pub(crate) fn kill_command_with_parent() -> io::Result<()> {
 
 /// Fails unless `ps` shows the running processes.
 pub(crate) fn check_visible() -> Result<(), Failure> {
-    group_runs(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))
+    list_group(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))
 }
 
-/// Does nothing: processes outside the command's group are unknown.
-pub(crate) fn signal_others(_: &mut CommandProcesses, _: Signal) {}
-
-/// Does nothing, like [`signal_others`].
-pub(crate) fn remember_leaders(_: &mut CommandProcesses) {}
-
-/// Finds none, like [`signal_others`].
-pub(crate) fn leaders_below(_: Pid) -> Vec<GroupId> {
+/// Finds none, because only the processes outside the command's group would be of use.
+pub(crate) fn find_quickly(_: &CommandProcesses) -> Vec<Descendant> {
     Vec::new()
+}
+
+impl command_processes::Process {
+    /// Returns false if the process exists and has not got the signal.
+    pub(crate) fn signal(&self, signal: Signal) -> bool {
+        kill_process(self.id, signal) != Err(Errno::PERM)
+    }
 }
 
 /// Continues the command's group.
@@ -85,7 +86,7 @@ pub(crate) fn can_pause(_: &CommandProcesses) -> bool {
 }
 
 /// Fails. See [`HAS_PAUSE`].
-pub(crate) fn pause(_: &mut CommandProcesses, _: Instant) -> Option<Signalled> {
+pub(crate) fn pause(_: &mut CommandProcesses, _: Instant, _: impl Fn(&Descendant) -> bool) -> Option<Signalled> {
     None
 }
 
@@ -95,38 +96,47 @@ pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
 }
 
 /// Does nothing: the system gives orphans to its own first process.
-pub(crate) fn reap_orphans(_: &[Pid]) {}
-
-/// Whether a process of the command's group runs. If this cannot be found out, the command counts
-/// as running.
-pub(crate) fn is_running(command: &mut CommandProcesses) -> bool {
-    group_runs(command.group).unwrap_or(true)
+pub(crate) fn reap_orphans(_: &[Pid]) -> bool {
+    false
 }
 
-fn group_runs(group: Pid) -> io::Result<bool> {
+/// Finds the running processes of the command's group.
+pub(crate) fn find(command: &mut CommandProcesses) -> Found {
+    let listed = list_group(command.group);
+    Found { is_complete: listed.is_ok(), descendants: listed.unwrap_or_default() }
+}
+
+fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     let mut ps = Command::new(PS);
-    ps.args(["-A", "-o", "pgid=", "-o", "stat="]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    ps.args(["-A", "-o", "pgid=", "-o", "stat=", "-o", "pid=", "-o", "ucomm="]);
+    ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut ps = ps.spawn()?;
     let processes = ps.stdout.take().map(io::read_to_string).transpose();
     // If the caller of `lockctl` ignores SIGCHLD, the status of `ps` is lost. So only its output is
     // used.
     ps.wait().ok();
     let processes = processes?.unwrap_or_default();
-    match shows(&processes, getpgrp()) {
-        true => Ok(shows(&processes, group)),
-        false => Err(io::Error::other("it does not show this process")),
+    match in_group(&processes, getpgrp()).is_empty() {
+        false => Ok(in_group(&processes, group)),
+        true => Err(io::Error::other("it does not show this process")),
     }
 }
 
-/// Whether a process of the group runs. Each line has the group and the state of a process. "Z" is
+/// The running processes of the group. Each line has the group, the state, the number and the name of a process. "Z" is
 /// a process that only waits to be reaped.
-fn shows(processes: &str, group: Pid) -> bool {
-    let group = group.to_string();
-    processes.lines().any(|line| {
+fn in_group(processes: &str, group: Pid) -> Vec<Descendant> {
+    let parse = |line: &str| {
         let mut fields = line.split_whitespace();
-        fields.next() == Some(&group) && fields.next().is_some_and(|state| !state.starts_with('Z'))
-    })
+        let runs = pid(fields.next()?) == Some(group) && !fields.next()?.starts_with('Z');
+        let mut process = command_processes::Process::named(pid(fields.next()?)?, fields.next().unwrap_or_default());
+        process.group = Some(group);
+        runs.then_some(Descendant { process, kind: Kind::Own, detached_with: None })
+    };
+    processes.lines().filter_map(parse).collect()
 }
+
+/// `sigwait` does not name the sender of a signal.
+pub(crate) const HAS_SENDERS: bool = false;
 
 /// Signals that are blocked, read one by one.
 #[derive(Debug)]
@@ -144,8 +154,8 @@ impl SignalSource {
     }
 
     /// Waits for a signal. The system discards those that the caller of `lockctl` ignores.
-    pub(crate) fn next(&self) -> io::Result<Option<Signal>> {
-        Ok(Signal::from_named_raw(self.0.wait()? as i32))
+    pub(crate) fn next(&self) -> io::Result<Option<(Signal, Sender)>> {
+        Ok(Signal::from_named_raw(self.0.wait()? as i32).map(|signal| (signal, Sender::Unknown)))
     }
 }
 
@@ -240,9 +250,7 @@ mod tests {
     #[test]
     fn a_group_runs_unless_all_of_its_processes_wait_to_be_reaped() {
         let group = |number| Pid::from_raw(number).expect("not 0");
-        let processes = "    1 Ss\n   42 Z\n   42 S+\n  420 Z+\n";
-        assert!(shows(processes, group(42)));
-        assert!(!shows(processes, group(420)));
-        assert!(!shows(processes, group(4)));
+        let processes = "    1 Ss 1 init\n   42 Z 42 sh\n   42 S+ 43 sh\n  420 Z+ 420 sh\n";
+        assert_eq!([42, 420, 4].map(|number| in_group(processes, group(number)).len()), [1, 0, 0]);
     }
 }

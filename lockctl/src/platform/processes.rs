@@ -15,6 +15,17 @@ pub(crate) fn pid(text: &str) -> Option<Pid> {
     text.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
+/// The sender of a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(any(plumeria_portable, not(target_os = "linux")), allow(dead_code))]
+pub(crate) enum Sender {
+    /// The kernel, for example for a key at the terminal.
+    Kernel,
+    Process(Pid),
+    /// A process in another PID namespace, or any sender on another system than Linux.
+    Unknown,
+}
+
 /// What is known of a running process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Process {

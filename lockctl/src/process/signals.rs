@@ -7,24 +7,31 @@
 
 use std::future::pending;
 use std::io;
+use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{SIGCHLD, SIGTSTP, SIGTTIN, SIGTTOU};
+use nix::sys::signal::Signal::{SIGCHLD, SIGINT, SIGTSTP, SIGTTIN, SIGTTOU};
 use nix::sys::signal::{SigSet, raise};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::output::failure::Failure;
-use crate::platform::SignalSource;
+use crate::platform::command_processes::is_lockctl;
+use crate::platform::processes::Sender;
+use crate::platform::{SignalSource, program_name};
 
 /// Requests that can wait. Further signals wait in the kernel.
 const REQUESTS_MAX: usize = 16;
+/// Time in which one sender's repetition of SIGTERM or SIGINT is dropped. `timeout` signals its child and then its group.
+const REPETITION: Duration = Duration::from_millis(100);
 
 /// What a signal asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     /// A signal whose default action ends a process.
     End(Signal),
+    /// Such a signal from the terminal, as for Ctrl-C.
+    Key(Signal),
     /// Ctrl-Z.
     Suspend,
     /// The terminal has another size.
@@ -35,7 +42,7 @@ pub(crate) enum Request {
 
 /// The signals that are blocked: all except SIGCHLD, which [`Children`] receives. A fault of this
 /// process still ends it.
-fn blocked() -> SigSet {
+pub(crate) fn blocked() -> SigSet {
     let mut set = SigSet::all();
     set.remove(SIGCHLD);
     set
@@ -71,6 +78,8 @@ pub(crate) fn stop_without_terminal() -> io::Result<()> {
 pub(crate) struct Signals {
     requests: Receiver<Request>,
     has_sigterm: bool,
+    /// Whether Ctrl-C was pressed, and no command has handled it.
+    pub(crate) ends_by_ctrl_c: bool,
 }
 
 impl Signals {
@@ -79,20 +88,29 @@ impl Signals {
         let source = SignalSource::open(&blocked())?;
         let (requests, receiver) = channel(REQUESTS_MAX);
         let read = move || {
-            while let Ok(signal) = source.next() {
-                if signal.and_then(request).is_some_and(|request| requests.blocking_send(request).is_err()) {
+            let mut last: Option<(Signal, Sender, Instant)> = None;
+            while let Ok(received) = source.next() {
+                let Some((signal, sender)) = received else { continue };
+                if matches!(signal, Signal::TERM | Signal::INT) && sender != Sender::Kernel {
+                    if last.is_some_and(|last| (last.0, last.1) == (signal, sender) && last.2.elapsed() < REPETITION) {
+                        continue;
+                    }
+                    last = Some((signal, sender, Instant::now()));
+                }
+                if request(signal, sender).is_some_and(|request| requests.blocking_send(request).is_err()) {
                     return;
                 }
             }
         };
         std::thread::Builder::new().name("signals".to_owned()).spawn(read)?;
-        Ok(Signals { requests: receiver, has_sigterm: false })
+        Ok(Signals { requests: receiver, has_sigterm: false, ends_by_ctrl_c: false })
     }
 
     /// The next request. No request is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Request {
         let Some(request) = self.requests.recv().await else { return pending().await };
         self.has_sigterm |= request == Request::End(Signal::TERM);
+        self.ends_by_ctrl_c |= request == Request::Key(Signal::INT);
         request
     }
 
@@ -113,7 +131,7 @@ impl Signals {
     pub(crate) async fn interruption(&mut self) -> Failure {
         loop {
             match self.next().await {
-                Request::End(signal) => return Failure::signal(signal.as_raw()),
+                Request::End(signal) | Request::Key(signal) => return Failure::signal(signal.as_raw()),
                 Request::Suspend => suspend(),
                 Request::Resize | Request::Continue => {}
             }
@@ -131,12 +149,28 @@ fn suspend() {
     }
 }
 
-fn request(signal: Signal) -> Option<Request> {
+/// Ends this process as Ctrl-C does by default. Returns if the kernel refuses that, as for process 1 of a container.
+pub(crate) fn die_by_sigint() {
+    SigSet::from(SIGINT).thread_unblock().and_then(|()| raise(SIGINT)).ok();
+}
+
+/// Whether the signal comes from the terminal, or from another `lockctl` that passes it on.
+pub(crate) fn is_key(signal: Signal, sender: Sender) -> bool {
+    matches!(signal, Signal::INT | Signal::QUIT | Signal::HUP)
+        && match sender {
+            Sender::Kernel => true,
+            Sender::Process(id) => program_name(id).is_some_and(|name| is_lockctl(&name)),
+            Sender::Unknown => false,
+        }
+}
+
+fn request(signal: Signal, sender: Sender) -> Option<Request> {
     match signal {
         Signal::TSTP => Some(Request::Suspend),
         Signal::WINCH => Some(Request::Resize),
         Signal::CONT => Some(Request::Continue),
         Signal::TTIN | Signal::TTOU | Signal::URG => None,
+        signal if is_key(signal, sender) => Some(Request::Key(signal)),
         signal => Some(Request::End(signal)),
     }
 }
@@ -165,9 +199,9 @@ mod tests {
     #[test]
     fn signals_that_end_a_process_by_default_ask_for_an_end() {
         for signal in [Signal::HUP, Signal::USR1, Signal::ALARM, Signal::TERM] {
-            assert_eq!(request(signal), Some(Request::End(signal)));
+            assert_eq!(request(signal, Sender::Unknown), Some(Request::End(signal)));
         }
-        assert_eq!(request(Signal::TSTP), Some(Request::Suspend));
-        assert_eq!(request(Signal::TTOU), None);
+        assert_eq!(request(Signal::TSTP, Sender::Unknown), Some(Request::Suspend));
+        assert_eq!(request(Signal::TTOU, Sender::Unknown), None);
     }
 }

@@ -35,7 +35,7 @@ impl Ending {
         while !self.is_interrupted {
             tokio::select! {
                 done = &mut step => return Ok(done),
-                request = signals.next() => self.is_interrupted = matches!(request, Request::End(_)),
+                request = signals.next() => self.is_interrupted = matches!(request, Request::End(_) | Request::Key(_)),
             }
         }
         Err(Failure::new(exit::UNAVAILABLE, "a signal ended the wait for the cluster"))

@@ -1,4 +1,4 @@
-//! Starts this program again: to become the command, or as the watchdog.
+//! Starts this program again: to become the command, or as a helper that watches it.
 //!
 //! The command must die when `lockctl` does. The kernel offers this (PR_SET_PDEATHSIG), but the
 //! process has to ask for it itself, between fork and exec. In Rust, code that runs at this point
@@ -39,6 +39,14 @@ pub(crate) fn watchdog(processes: &CommandProcesses) -> Command {
 pub(crate) fn anchor(group: &str, run_id: &str) -> Command {
     let mut child = Command::new(this_program());
     child.arg0(WATCHDOG_NAME).args([WATCHDOG, "--anchor", group, run_id]).stdin(Stdio::piped());
+    child
+}
+
+/// Returns a call that starts the listener for keys in the command's `group`.
+pub(crate) fn key_listener(group: Pid) -> Command {
+    let mut child = Command::new(this_program());
+    child.arg0(WATCHDOG_NAME).args([WATCHDOG, "--keys", &group.to_string(), ""]);
+    child.process_group(group.as_raw_pid()).stdin(Stdio::null()).stderr(Stdio::null());
     child
 }
 

@@ -1,12 +1,14 @@
-//! `lockctl run`: a command under its locks.
+//! `lockctl run`: a command under its locks. [`core`] states the rules for its processes.
 
 mod calendar;
 mod command;
 mod core;
 mod ending;
+mod keys;
 pub(crate) mod launch;
 mod once;
 mod program;
+mod reports;
 mod supervisor;
 mod terminal;
 pub(crate) mod tickets;
@@ -29,14 +31,16 @@ use crate::options::arguments::Common;
 use crate::options::locking::Run;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::say;
 use crate::output::text::utc;
+use crate::output::{say, say_failure};
 use crate::platform;
 use crate::process::descriptors;
 use crate::process::on_main_thread;
 use crate::process::signals::{self, Signals};
 use crate::run::core::schedule::Schedule;
 use crate::run::ending::{Ending, SILENT_WAIT};
+use crate::run::reports::{Reports, SentSignal};
+use crate::run::supervisor::{Outcome, supervise};
 
 /// Runs the command. Returns the exit status.
 pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
@@ -68,23 +72,34 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     if let Err(failure) = program::check(program) {
         let Some(once) = once else { return Err(failure) };
         say(&failure.line);
-        let record = async {
-            let mut signals = listen()?;
+        let record = async |signals: &mut Signals| {
             let interrupted = async || signals.interruption().await;
             period_request::record_failure(&once, &request, failure.exit, common, interrupted).await.map(|()| exit::OK)
         };
-        if let Err(unrecorded) = descriptors::check().and_then(|()| on_main_thread(record)) {
+        if let Err(unrecorded) = descriptors::check().and_then(|()| with_signals(record)) {
             say(&format!("the cluster may have no record of this failure: {}", unrecorded.line));
         }
         return Ok(failure.exit);
     }
     descriptors::check()?;
     platform::check_visible()?;
-    on_main_thread(run_locked(options, &request, once.as_ref(), common))
+    with_signals(async |signals| run_locked(options, &request, once.as_ref(), common, signals).await)
 }
 
-fn listen() -> Result<Signals, Failure> {
-    Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))
+/// Does the work. If Ctrl-C has ended it, this process then dies by SIGINT (P6).
+fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
+    on_main_thread(async {
+        let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
+        let done = work(&mut signals).await;
+        while signals.next().now_or_never().is_some() {}
+        if !signals.ends_by_ctrl_c {
+            return done;
+        }
+        let exit = done.unwrap_or_else(say_failure);
+        messages::finish();
+        signals::die_by_sigint();
+        Ok(exit)
+    })
 }
 
 async fn run_locked(
@@ -92,8 +107,8 @@ async fn run_locked(
     request: &LockRequest<'_>,
     once: Option<&RunRequest>,
     common: &Common,
+    signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    let mut signals = listen()?;
     let (asked, period) = (Instant::now(), once.map(|once| once.period));
     let interrupted = async || signals.interruption().await;
     let mut held = match once {
@@ -117,42 +132,49 @@ async fn run_locked(
     environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
     environment.extend(request.ticket.map(|_| ("LOCK_CLAIMED", u8::from(held.is_claimed).to_string())));
     environment.push(nesting::variable(&held.client, request, common));
-    let mut ending = Ending::default();
-    let ended = run_command(options, request, &held, environment, &mut signals, &mut ending).await;
-    // A failure is loud already, but a success would hide the work that was cut off.
-    let left_running = matches!(ended, Ok((exit::OK, false, true)));
-    if left_running && !common.json {
-        say("ended the processes that the command had left running: to let them finish, end your script with 'wait'");
-    }
-    let mut ended = ended.map(|(exit, lost, _)| (exit, lost));
+    let (mut ending, mut reports) = (Ending::default(), Reports::new(common.json));
+    let mut ended = match schedule(options, request, &held) {
+        Ok(it) => supervise(&options.command, environment, it, &held, signals, &mut ending, &mut reports).await,
+        Err(failure) => Err(failure),
+    };
+    let left_running = ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty();
     let is_held_too_long = options.max_hold.is_some_and(|most| begun.elapsed() >= most) && !held.valid_for().is_zero();
     if let (Some(once), Some(outcome)) = (once, outcome(&ended, is_held_too_long))
-        && let Err(failure) = ending.wait(period_request::end(&held, outcome), &mut signals).await.and_then(|end| end)
+        && let Err(failure) = ending.wait(period_request::end(&held, outcome), signals).await.and_then(|end| end)
         && let Err(failure) = period_request::unreported(once, outcome, failure)
     {
         say(&failure.line);
-        ended = Ok((failure.exit, failure.exit == exit::LOST));
+        ended = Ok(after(&failure));
     }
-    if matches!(ended, Ok((exit::OK, false)))
-        && let Err(failure) = transfer(options, &mut held, &mut signals, &mut ending).await
+    if ended == Ok(Outcome::Exited(exit::OK))
+        && let Err(failure) = transfer(options, &mut held, signals, &mut ending).await
     {
         say(&format!("the command has succeeded, but {}", failure.line));
-        ended = Ok((failure.exit, failure.exit == exit::LOST));
+        ended = Ok(after(&failure));
     }
     let held_ms = ms(begun.elapsed());
-    if matches!(ended, Ok((_, true))) {
+    if ended == Ok(Outcome::Lost) {
         held.forgo_grace();
     }
     let client = held.client.clone();
-    if ending.wait(held.release(), &mut signals).await.is_err() {
+    if ending.wait(held.release(), signals).await.is_err() {
         client.abandon();
     }
-    let (exit, lost) = ended?;
+    let (exit, lost) = match ended? {
+        Outcome::Exited(status) => (status, false),
+        Outcome::Lost => (exit::LOST, true),
+    };
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
-        report(&Report { names, tokens, exit, lost, left_running, waited_ms, held_ms, slot, once });
+        let signalled = reports.sent;
+        report(&Report { names, tokens, exit, lost, left_running, signalled, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
+}
+
+/// The outcome of a run in which a step after the command has failed.
+fn after(failure: &Failure) -> Outcome {
+    if failure.exit == exit::LOST { Outcome::Lost } else { Outcome::Exited(failure.exit) }
 }
 
 async fn transfer(
@@ -175,11 +197,13 @@ async fn transfer(
 }
 
 /// The outcome to report. A lost lease needs no report, which could only wait for a cluster that is away.
-fn outcome(ended: &Result<(u8, bool), Failure>, is_held_too_long: bool) -> Option<RunOutcome> {
+fn outcome(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -> Option<RunOutcome> {
     match ended {
-        Ok((_, true)) => is_held_too_long.then_some(RunOutcome::Lost),
-        Ok((exit::OK, false)) => Some(RunOutcome::Succeeded),
-        Ok((exit, false)) | Err(Failure { exit, .. }) => Some(RunOutcome::Failed { status: Some((*exit).into()) }),
+        Ok(Outcome::Lost) => is_held_too_long.then_some(RunOutcome::Lost),
+        Ok(Outcome::Exited(exit::OK)) => Some(RunOutcome::Succeeded),
+        Ok(Outcome::Exited(exit)) | Err(Failure { exit, .. }) => {
+            Some(RunOutcome::Failed { status: Some((*exit).into()) })
+        }
     }
 }
 
@@ -194,6 +218,7 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
             exit,
             lost: false,
             left_running: false,
+            signalled: Vec::new(),
             waited_ms,
             held_ms: 0,
             slot: None,
@@ -205,22 +230,15 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
     exit
 }
 
-async fn run_command(
-    options: &Run,
-    request: &LockRequest<'_>,
-    held: &HeldLocks,
-    environment: Vec<(&'static str, String)>,
-    signals: &mut Signals,
-    ending: &mut Ending,
-) -> Result<(u8, bool, bool), Failure> {
+fn schedule(options: &Run, request: &LockRequest<'_>, held: &HeldLocks) -> Result<Schedule, Failure> {
     // The server may have granted another lease than the one that was asked for.
     let schedule = Schedule::new(held.client.lease(), options.grace).map_err(Failure::usage)?;
     let pauses = platform::HAS_PAUSE && !request.outage_grace.is_zero();
-    let schedule = schedule.with_max_hold(options.max_hold).with_pause(pauses);
+    let schedule = schedule.with_max_hold(options.max_hold).with_linger(options.linger).with_pause(pauses);
     if let Some(warning) = schedule.warning() {
         say(&warning);
     }
-    supervisor::supervise(&options.command, environment, schedule, held, signals, ending).await
+    Ok(schedule)
 }
 
 fn duplicate(names: &[LockName]) -> Option<&LockName> {
@@ -238,6 +256,8 @@ struct Report<'a> {
     /// The command has succeeded, but `lockctl` had to end processes of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     left_running: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    signalled: Vec<SentSignal>,
     waited_ms: u64,
     held_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -11,7 +11,7 @@
 use std::fs::File;
 use std::io::{stdin, stdout};
 
-use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process_group};
 use rustix::termios::{isatty, tcgetpgrp, tcsetpgrp};
 
 use crate::platform::command_processes::group_of;
@@ -60,11 +60,14 @@ impl Terminal {
         self.has(group) || self.has(self.own_group) && tcsetpgrp(&self.device, group).is_ok()
     }
 
-    /// Takes the terminal back, if `group` has it.
-    pub(crate) fn take_back(&self, group: Pid) {
+    /// Takes the terminal back, if `group` has it. Then passes on a key that this process's job has missed.
+    pub(crate) fn take_back(&self, group: Pid, missed_key: Option<Signal>) {
         if self.has(group) && tcsetpgrp(&self.device, self.own_group).is_ok() {
             // Other programs of the pipeline are stopped if they wanted the terminal meanwhile.
             resume_pipeline();
+        }
+        if let Some(key) = missed_key {
+            kill_current_process_group(key).ok();
         }
     }
 }

@@ -9,22 +9,21 @@
 //! the session. So during a pause, the watchdog has a child in each group, an *anchor*.
 //!
 //! A line in the pipe lists either the groups that need an anchor, or the command's [`GroupId`]s. The watchdog cannot
-//! find the leaders itself, because the kernel kills the command's first process together with `lockctl`.
+//! find those itself, because the kernel kills the command's first process together with `lockctl`.
 
 use std::io::{self, Read, Write, stdin};
 use std::process::Child;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, setpgid};
+use rustix::process::{Pid, setpgid};
 
 use crate::options::arguments::Watch;
 use crate::output::failure::{Failure, exit};
-use crate::platform;
 use crate::platform::command_processes::{CommandProcesses, GroupId};
 use crate::platform::processes::pid;
 use crate::process::{descriptors, signals};
-use crate::run::launch;
+use crate::run::{keys, launch};
 
 /// Most attempts to kill the processes outside the group. One may not be enough, because they can
 /// start others meanwhile.
@@ -33,8 +32,8 @@ const KILLS_MAX: usize = 500;
 const KILL_PAUSE: Duration = Duration::from_millis(10);
 /// Most anchors, each of which is a process.
 const ANCHORS_MAX: usize = 256;
-/// Begins a line with leaders.
-const LEADERS: &str = "leaders ";
+/// Begins a line with the groups and sessions of the command.
+const GROUPS: &str = "groups ";
 
 /// The watchdog, seen from `lockctl`.
 #[derive(Debug)]
@@ -57,10 +56,10 @@ impl Watchdog {
         self.send(groups.join(" "));
     }
 
-    /// Replaces the leaders that the watchdog knows.
-    pub(crate) fn track(&self, leaders: &[GroupId]) {
-        let leaders: Vec<String> = leaders.iter().map(|leader| format!("{}:{}", leader.id, leader.started)).collect();
-        self.send(LEADERS.to_owned() + &leaders.join(" "));
+    /// Replaces the groups that the watchdog knows.
+    pub(crate) fn track(&self, groups: &[GroupId]) {
+        let groups: Vec<String> = groups.iter().map(|group| format!("{}:{}", group.id, group.started)).collect();
+        self.send(GROUPS.to_owned() + &groups.join(" "));
     }
 
     fn send(&self, line: String) {
@@ -83,6 +82,9 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is no process group"))?;
     let mut processes =
         CommandProcesses { group, run_id: options.run_id.clone(), known_groups: Vec::new(), adoption: None };
+    if options.keys {
+        return keys::listen(group);
+    }
     if options.anchor {
         signals::block()?;
         setpgid(None, Some(group)).map_err(Failure::system)?;
@@ -92,8 +94,8 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     descriptors::leave_caller().ok();
     let mut anchors: Vec<Child> = Vec::new();
     for line in stdin().lines().map_while(Result::ok) {
-        if let Some(leaders) = line.strip_prefix(LEADERS) {
-            processes.known_groups = leaders.split_whitespace().filter_map(leader).collect();
+        if let Some(groups) = line.strip_prefix(GROUPS) {
+            processes.known_groups = groups.split_whitespace().filter_map(group_id).collect();
             continue;
         }
         for mut anchor in anchors.drain(..) {
@@ -102,10 +104,10 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
         anchors.extend(line.split_whitespace().filter_map(|group| launch::anchor(group, &options.run_id).spawn().ok()));
     }
     // Only once: after the end of `lockctl`, the kernel can reuse the group's number.
-    processes.kill();
+    processes.kill(|_| true);
     for _ in 0..KILLS_MAX {
-        platform::signal_others(&mut processes, Signal::KILL);
-        if !platform::is_running(&mut processes) {
+        let found = processes.kill_outside_group(|_| true);
+        if found.is_complete && found.descendants.is_empty() {
             break;
         }
         sleep(KILL_PAUSE);
@@ -113,7 +115,7 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn leader(text: &str) -> Option<GroupId> {
+fn group_id(text: &str) -> Option<GroupId> {
     let (id, started) = text.split_once(':')?;
     Some(GroupId { id: pid(id)?, started: started.parse().ok()? })
 }

@@ -107,6 +107,31 @@ fn a_command_can_handle_the_signals_that_lockctl_gets() {
 }
 
 #[test]
+fn p6_sigint_from_a_process_gives_the_status_130() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let mut command = Command::new("env");
+    command.args(["--default-signal=INT", env!("CARGO_BIN_EXE_lockctl"), "run", "l", "--"]);
+    command.args(["sh", "-c", "echo $$ > pid; exec sleep 60"]).env("LOCK_ENDPOINTS", endpoints(&cluster));
+    let mut child = command.current_dir(&directory).spawn().expect("it starts");
+    pid_in(&directory.path().join("pid"));
+    signal(&child, Signal::INT);
+    assert_eq!(exit_of(&mut child), Some(130));
+}
+
+#[test]
+#[cfg(not(plumeria_portable))]
+fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let script = "trap 'sleep 1; exit 0' INT; setsid -fw sh -c 'echo $$ > pid; exec sleep 60'";
+    fs::write(directory.path().join("job"), script).expect("written");
+    let job = format!("exec env --default-signal=INT {} run --linger 0 l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
+    let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
+    let worker = pid_in(&directory.path().join("pid"));
+    keyboard.write_all(b"\x03").expect("it listens");
+    assert_eq!((exit_of(&mut terminal), runs(worker)), (Some(0), false));
+}
+
+#[test]
 fn a_stopped_command_gets_forwarded_signals() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
@@ -131,7 +156,7 @@ fn processes_that_the_command_left_get_forwarded_signals() {
         file.display()
     );
     let script = format!("sh -c \"$0\" & while [ ! -e {} ]; do sleep 0.02; done; exit 3", file.display());
-    let arguments = ["run", "--lease", "10m", "--grace", "1m", "l", "--", "sh", "-c", &script, &rest];
+    let arguments = ["run", "--lease", "10m", "--grace", "1m", "--linger", "0", "l", "--", "sh", "-c", &script, &rest];
     let mut child = lockctl(&endpoints(&cluster), &arguments).spawn().expect("it starts");
     until("the command has ended, and its child gets SIGTERM", || termed.exists());
     signal(&child, Signal::TERM);
@@ -162,14 +187,16 @@ fn processes_that_the_command_left_end_before_the_lock_is_released() {
 }
 
 #[test]
-fn a_success_that_leaves_processes_running_is_reported() {
+fn p2_the_leftovers_that_lockctl_ends_are_named() {
     let cluster = Cluster::start(1);
-    let said = |flag, script| output(&endpoints(&cluster), &["run", flag, "l", "--", "sh", "-c", script]).2;
+    let said =
+        |flag, script| output(&endpoints(&cluster), &["run", "--linger=0", flag, "l", "--", "sh", "-c", script]).2;
     assert!(said("--grace=1s", "sleep 20 &").contains("had left running"));
     assert_eq!(said("--grace=1s", "sleep 0.1 & wait"), "");
-    assert_eq!(said("--grace=1s", "sleep 20 & kill $$"), "");
+    assert!(said("--grace=1s", "trap '' TERM; sleep 20 & exit 1").contains("sent SIGKILL to sleep (pid "));
     let report: serde_json::Value = serde_json::from_str(&said("--json", "sleep 20 &")).expect("only JSON");
     assert!(report["left_running"] == true && report["exit"] == 0, "{report}");
+    assert_eq!(report["signalled"][0]["signal"], "SIGTERM");
 }
 
 /// A command gets SIGTERM only while its lock is valid. The tests in run/core check the exact times.
@@ -260,7 +287,7 @@ fn command_with_child(cluster: &Cluster, directory: &Path, lock: &str) -> (Child
     let [first, second] = files.each_ref().map(|file| file.display());
     // `timeout` moves its command to another process group.
     let script = format!("timeout 60 sh -c 'echo $$ > {second}; exec sleep 60' & echo $$ > {first}; wait; sleep 60");
-    let arguments = ["run", lock, "--", "sh", "-c", &script];
+    let arguments = ["run", "--linger", "0", lock, "--", "sh", "-c", &script];
     let lockctl = lockctl(&endpoints(cluster), &arguments).current_dir(directory).spawn().expect("it starts");
     (lockctl, files.map(|file| pid_in(&file)))
 }
@@ -305,7 +332,8 @@ fn a_child_in_another_process_group_ends_before_the_lock_is_released() {
     let directory = tempfile::tempdir().expect("a directory");
     let child = "trap \"\" TERM; echo $$ > pid; while :; do sleep 0.02; done";
     let script = format!("timeout 60 sh -c '{child}' & while [ ! -e pid ]; do sleep 0.02; done; exit 3");
-    let mut command = lockctl(&endpoints(&cluster), &["run", "--grace", "100ms", "l", "--", "sh", "-c", &script]);
+    let mut command =
+        lockctl(&endpoints(&cluster), &["run", "--linger=0", "--grace=100ms", "l", "--", "sh", "-c", &script]);
     assert_eq!(exit_of(&mut command.current_dir(directory.path()).spawn().expect("it starts")), Some(3));
     assert!(!runs(pid_in(&directory.path().join("pid"))));
     assert_eq!(cluster.control.holders("l"), 0);
@@ -337,7 +365,7 @@ fn a_limit_of_open_files_is_refused_or_has_no_effect() {
     let command = format!("sleep 60 > /dev/null 2>&1 & echo $! > {}; echo ok", file.display());
     let mut succeeded = 0;
     for limit in 8..=64 {
-        let script = format!("ulimit -n {limit}; exec {program} run l -- sh -c \"$0\"");
+        let script = format!("ulimit -n {limit}; exec {program} run --linger 0 l -- sh -c \"$0\"");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script, &command]).env("LOCK_ENDPOINTS", endpoints(&cluster)).stdin(Stdio::null());
         let mut shell = shell.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
@@ -385,7 +413,8 @@ fn orphans_that_come_to_lockctl_are_reaped() {
         let stats = processes.filter_map(|process| fs::read_to_string(process.path().join("stat")).ok());
         stats.filter(|stat| stat.rsplit_once(')').is_some_and(|(_, rest)| rest.split(' ').nth(2) == Some(&own))).count()
     };
-    until("only the command and the watchdog are left", || children() == 2);
+    let helpers = if fs::File::open("/dev/tty").is_ok() { 2 } else { 1 };
+    until("only the command and the helpers are left", || children() <= 1 + helpers);
     fs::write(&stop, "").expect("written");
     assert_eq!(exit_of(&mut lockctl), Some(0));
 }
@@ -544,7 +573,8 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
         setpriv.display()
     );
     let script = format!("{root} & while [ ! -e pid ]; do sleep 0.02; done; exit 3");
-    let mut command = lockctl(&endpoints(&cluster), &["run", "--grace", "10ms", "l", "--", "sh", "-c", &script]);
+    let mut command =
+        lockctl(&endpoints(&cluster), &["run", "--linger=0", "--grace=10ms", "l", "--", "sh", "-c", &script]);
     command.current_dir(path).uid(65_534).gid(65_534).stderr(Stdio::piped());
     let mut child = command.spawn().expect("it starts");
     let pid = pid_in(&path.join("pid"));

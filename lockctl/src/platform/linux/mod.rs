@@ -2,6 +2,7 @@
 
 mod callers;
 mod command_processes;
+mod descendants;
 mod pause;
 mod process;
 mod signals;
@@ -10,11 +11,10 @@ mod sockets;
 use std::path::PathBuf;
 
 pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program_name};
-pub(crate) use self::command_processes::{
-    adopt_orphans, check_visible, is_running, leaders_below, reap_orphans, remember_leaders,
-};
-pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause, signal_others};
-pub(crate) use self::signals::SignalSource;
+pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
+pub(crate) use self::descendants::{find, find_quickly};
+pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause};
+pub(crate) use self::signals::{HAS_SENDERS, SignalSource};
 pub(crate) use self::sockets::{bind, connect, socket_names};
 
 /// The directory that lists the open files of this process.

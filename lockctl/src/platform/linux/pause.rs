@@ -1,4 +1,4 @@
-//! Pauses, continues and ends the processes of a command, including those of nested runs.
+//! Pauses and continues the processes of a command, including those of nested runs.
 //!
 //! **No parent's `wait` reports the pause of its child.** Otherwise `runuser` would stop itself for ever, and a shell
 //! with job control would go on to its next command. So a parent has stopped before its children get SIGSTOP, and it
@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, getpid};
 
-use super::command_processes::{Kind, find};
-use super::process::{Process, session_of};
-use crate::platform::command_processes::{CommandProcesses, group_of};
+use super::descendants::find;
+use super::process::session_of;
+use crate::platform::command_processes::{CommandProcesses, Descendant, Kind, Process, group_of};
 
 /// Whether this system can pause a command.
 pub(crate) const HAS_PAUSE: bool = true;
@@ -55,10 +55,14 @@ pub(crate) fn can_pause(command: &CommandProcesses) -> bool {
     found.is_complete && found.descendants.iter().all(|descendant| descendant.process.takes_signals())
 }
 
-/// Stops all processes of the command. After the `deadline`, it does not wait for a parent any more. A process with a
+/// Stops the included processes. After the `deadline`, it does not wait for a parent any more. A process with a
 /// pending SIGSTOP counts as stopped, because it runs no further instruction. Returns `None` if a
 /// process may still run.
-pub(crate) fn pause(command: &mut CommandProcesses, deadline: Instant) -> Option<Signalled> {
+pub(crate) fn pause(
+    command: &mut CommandProcesses,
+    deadline: Instant,
+    is_included: impl Fn(&Descendant) -> bool,
+) -> Option<Signalled> {
     let (mut known, mut is_complete, mut has_failed) = (HashSet::new(), false, false);
     for search in 0..SEARCHES_MAX {
         // This signal keeps no order. But it needs no search, and reaches processes that fork faster than a search runs.
@@ -68,7 +72,7 @@ pub(crate) fn pause(command: &mut CommandProcesses, deadline: Instant) -> Option
         }
         let found = find(command);
         has_failed |= !found.is_complete;
-        let descendants = found.descendants.into_iter().filter(|descendant| descendant.kind != Kind::Watchdog);
+        let descendants = found.descendants.into_iter().filter(|it| it.kind != Kind::Helper && is_included(it));
         let processes: Vec<Process> = descendants.map(|descendant| descendant.process).collect();
         let mut parents: HashMap<Pid, &Process> = processes.iter().map(|process| (process.id, process)).collect();
         let known_before = known.len();
@@ -94,7 +98,7 @@ pub(crate) fn pause(command: &mut CommandProcesses, deadline: Instant) -> Option
 pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, may_run: impl Fn() -> bool) -> Signalled {
     let descendants = find(command).descendants;
     let parents: HashSet<Pid> = descendants.iter().filter_map(|descendant| descendant.process.parent).collect();
-    let own = descendants.into_iter().rev().filter(|descendant| descendant.kind != Kind::Nested);
+    let own = descendants.into_iter().rev().filter(|descendant| !descendant.kind.is_nested());
     let processes: Vec<Process> = own.map(|descendant| descendant.process).collect();
     for process in processes.iter().take_while(|_| may_run()) {
         process.signal(Signal::CONT);
@@ -109,17 +113,6 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, ma
         command.signal_group(Signal::CONT);
     }
     Signalled(processes)
-}
-
-/// Sends a signal to the command's processes outside its group. The end of a parent or a watchdog can make the kernel
-/// continue a paused process, so children come first, and watchdogs last.
-pub(crate) fn signal_others(command: &mut CommandProcesses, signal: Signal) {
-    let mut descendants = find(command).descendants;
-    descendants.reverse();
-    descendants.sort_by_key(|descendant| descendant.kind == Kind::Watchdog);
-    for descendant in descendants.iter().filter(|descendant| descendant.process.group != Some(command.group)) {
-        descendant.process.signal(signal);
-    }
 }
 
 fn wait_until(deadline: Instant, holds: impl Fn() -> bool) {

@@ -4,23 +4,10 @@ use std::{fs, io};
 
 use nix::unistd::getsid;
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal, test_kill_process};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
+use crate::platform::command_processes::Process;
 use crate::platform::processes::pid;
-
-/// The status of a process at the time of [`Process::read`].
-#[derive(Clone, Debug)]
-pub(super) struct Process {
-    pub(super) id: Pid,
-    pub(super) parent: Option<Pid>,
-    pub(super) group: Option<Pid>,
-    pub(super) session: Option<Pid>,
-    /// Start time in ticks. It distinguishes this process from a later one with the same number.
-    pub(super) started: u64,
-    /// State of the first thread, as a letter of proc_pid_stat(5).
-    state: char,
-    threads: u64,
-}
 
 impl Process {
     /// Returns `None` if the process is gone.
@@ -30,27 +17,33 @@ impl Process {
 
     /// The fields follow the name, which can contain any character. So the last parenthesis ends it.
     fn parse(id: Pid, stat: &str) -> Option<Self> {
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let fields: Vec<&str> = fields.split_whitespace().collect();
         let (started, threads) = (fields.get(19)?.parse().ok()?, fields[17].parse().ok()?);
         let [parent, group, session] = [1, 2, 3].map(|index| pid(fields[index]));
-        Some(Process { id, parent, group, session, started, state: fields[0].chars().next()?, threads })
+        Some(Process {
+            id,
+            name: name.into(),
+            parent,
+            group,
+            session,
+            started,
+            state: fields[0].chars().next(),
+            threads,
+        })
     }
 
     /// Whether it only waits to be reaped. A process whose first thread has ended has the same state.
     pub(super) fn has_ended(&self) -> bool {
-        matches!(self.state, 'Z' | 'X') && self.threads <= 1
+        matches!(self.state, Some('Z' | 'X')) && self.threads <= 1
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.state == 'T'
+        self.state == Some('T')
     }
 
     pub(super) fn is_stopped_now(&self) -> bool {
         Process::read(self.id).is_ok_and(|now| now.is_some_and(|now| now.started == self.started && now.is_stopped()))
-    }
-
-    pub(super) fn takes_signals(&self) -> bool {
-        test_kill_process(self.id) != Err(Errno::PERM)
     }
 
     /// Whether one of its threads is in one of these states at present.
@@ -61,7 +54,9 @@ impl Process {
     fn thread_in(&self, states: &[char]) -> Option<Pid> {
         threads(self.id).find(|thread| {
             let stat = file(self.id, &format!("task/{thread}/stat")).ok().flatten().unwrap_or_default();
-            Process::parse(*thread, &String::from_utf8_lossy(&stat)).is_some_and(|it| states.contains(&it.state))
+            Process::parse(*thread, &String::from_utf8_lossy(&stat))
+                .and_then(|it| it.state)
+                .is_some_and(|it| states.contains(&it))
         })
     }
 
@@ -69,12 +64,12 @@ impl Process {
     pub(super) fn stop(&self) -> bool {
         // The thread that gets the signal stops the others. The kernel prefers the first thread, even while that is
         // blocked on a disk.
-        let other = (self.state == 'D' && self.threads > 1).then(|| self.thread_in(&['R', 'S'])).flatten();
+        let other = (self.state == Some('D') && self.threads > 1).then(|| self.thread_in(&['R', 'S'])).flatten();
         other.is_some_and(|thread| kill_process(thread, Signal::STOP).is_ok()) || self.signal(Signal::STOP)
     }
 
     /// Returns false if the process exists and has not got the signal.
-    pub(super) fn signal(&self, signal: Signal) -> bool {
+    pub(crate) fn signal(&self, signal: Signal) -> bool {
         // Before the descriptor is open, the process can end and another one can get its number.
         let sent = pidfd_open(self.id, PidfdFlags::empty()).and_then(|descriptor| match Process::read(self.id) {
             Ok(Some(now)) if now.started == self.started => pidfd_send_signal(descriptor, signal),
@@ -83,13 +78,17 @@ impl Process {
         });
         matches!(sent, Ok(()) | Err(Errno::SRCH))
     }
+}
 
-    /// Its children at present. There are none if the kernel lacks `CONFIG_PROC_CHILDREN`.
-    pub(super) fn children(&self) -> Vec<Pid> {
-        let lists =
-            threads(self.id).filter_map(|it| fs::read_to_string(format!("/proc/{}/task/{it}/children", self.id)).ok());
-        lists.collect::<String>().split_whitespace().filter_map(pid).collect()
-    }
+/// The children of a process at present. There are none unless the kernel [`lists_children`].
+pub(super) fn children(parent: Pid) -> Vec<Pid> {
+    let lists = threads(parent).filter_map(|it| fs::read_to_string(format!("/proc/{parent}/task/{it}/children")).ok());
+    lists.collect::<String>().split_whitespace().filter_map(pid).collect()
+}
+
+/// Whether the kernel has `CONFIG_PROC_CHILDREN`.
+pub(super) fn lists_children() -> bool {
+    fs::exists("/proc/thread-self/children").unwrap_or(false)
 }
 
 /// The numbers of all processes.

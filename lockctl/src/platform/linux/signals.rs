@@ -4,8 +4,13 @@ use std::io;
 
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use rustix_libc_wrappers::process::SignalExt;
+
+use crate::platform::processes::Sender;
+
+/// Whether this system names the sender of a signal.
+pub(crate) const HAS_SENDERS: bool = true;
 
 /// Signals that are blocked, read one by one.
 #[derive(Debug)]
@@ -25,9 +30,13 @@ impl SignalSource {
     }
 
     /// Waits for a signal. Returns `None` if it has no effect.
-    pub(crate) fn next(&self) -> io::Result<Option<Signal>> {
-        let signal = self.descriptor.read_signal()?;
-        Ok(signal.and_then(|signal| effective(signal.ssi_signo, signal.ssi_pid, self.ignored)))
+    pub(crate) fn next(&self) -> io::Result<Option<(Signal, Sender)>> {
+        let Some(info) = self.descriptor.read_signal()? else { return Ok(None) };
+        let sender = match info.ssi_code {
+            nix::libc::SI_KERNEL => Sender::Kernel,
+            _ => info.ssi_pid.try_into().ok().and_then(Pid::from_raw).map_or(Sender::Unknown, Sender::Process),
+        };
+        Ok(effective(info.ssi_signo, info.ssi_pid, self.ignored).map(|signal| (signal, sender)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides when a command is paused, continued or ended.
+//! Decides when a command is paused, continued or ended (P1, P2).
 //!
 //! With an outage grace, the command gets no SIGTERM for its lease, and is paused shortly before it would get
 //! SIGKILL. **No process of the command runs after the lease has ended** (L22):
@@ -15,7 +15,7 @@ use super::schedule::{KILL_MARGIN, RENEWALS_PER_LEASE, Schedule};
 /// Longest pause after `lockctl` has got SIGTERM. It covers a failover.
 const PAUSE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 /// Time after which a process that got SIGKILL should have ended, however much memory it used.
-pub(crate) const DYING_MAX: Duration = Duration::from_secs(5);
+const DYING_MAX: Duration = Duration::from_secs(5);
 /// Longest time between two looks at the deadline, so that `lockctl` notices soon that the machine
 /// was suspended.
 const LOOK_MAX: Duration = Duration::from_secs(1);
@@ -24,17 +24,35 @@ const LOOK_MIN: Duration = Duration::from_millis(5);
 /// Time between two looks during a pause.
 const LOOK_PAUSED: Duration = Duration::from_millis(200);
 
-/// What to do to the command's process group.
+/// Why `lockctl` ends processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The lock is lost, or is about to be lost.
+    Lease,
+    /// The same, and a process of the command cannot be paused.
+    NoPause,
+    /// `lockctl` has got SIGTERM, and the pause has not ended in time.
+    Sigterm,
+    MaxHold,
+    /// They have outlasted the first process for too long. Only this cause keeps the command's exit status.
+    Leftovers,
+}
+
+/// What to do to the command's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Send SIGTERM.
-    Terminate,
+    Terminate(Cause),
     /// Send SIGKILL.
-    Kill,
+    Kill(Cause),
     /// Send SIGSTOP.
     Pause,
     /// Send SIGCONT.
     Continue,
+    /// Report that processes live on after SIGKILL. They keep the lock, because they may still use what it protects.
+    ReportSurvivors,
+    /// Stop waiting for those processes, because the lock is lost.
+    GiveUp,
 }
 
 /// The last step that was taken. Only a pause is ever taken back.
@@ -42,8 +60,8 @@ pub(crate) enum Step {
 enum Stage {
     Running,
     Paused { at: Duration },
-    Terminated { at: Duration },
-    Killed,
+    Terminated { at: Duration, cause: Cause },
+    Killed { at: Duration, cause: Cause },
 }
 
 /// Decides when to take which step to end a command. Times count from the start of the command.
@@ -51,15 +69,20 @@ enum Stage {
 pub(crate) struct Countdown {
     schedule: Schedule,
     stage: Stage,
-    is_held_too_long: bool,
+    /// Time at which the leftovers get SIGTERM. `None` while the first process runs.
+    linger_end: Option<Duration>,
+    /// Whether the end of the first process was an abort (P4).
+    is_aborted: bool,
     /// Time of the first SIGTERM to `lockctl`.
     sigterm_at: Option<Duration>,
-    is_cut_short: bool,
+    /// Last step for processes that live on after SIGKILL.
+    survivor_step: Option<Step>,
 }
 
 impl Countdown {
     pub(crate) fn new(schedule: Schedule) -> Self {
-        Countdown { schedule, stage: Stage::Running, is_held_too_long: false, sigterm_at: None, is_cut_short: false }
+        let stage = Stage::Running;
+        Countdown { schedule, stage, linger_end: None, is_aborted: false, sigterm_at: None, survivor_step: None }
     }
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
@@ -70,42 +93,69 @@ impl Countdown {
         valid_for: Duration,
         can_pause: impl FnOnce() -> bool,
     ) -> Option<Step> {
-        let is_held_too_long = now >= self.schedule.max_hold;
         match self.stage {
-            Stage::Paused { .. } if is_held_too_long => {
-                self.is_held_too_long = true;
-                return self.kill();
+            Stage::Running => self.while_running(now, valid_for, can_pause),
+            Stage::Paused { at } => self.while_paused(at, now, valid_for),
+            Stage::Terminated { cause, .. } => self.until_kill(now, valid_for).is_zero().then(|| self.kill(now, cause)),
+            Stage::Killed { at, .. } => {
+                let step = if valid_for.is_zero() { Step::GiveUp } else { Step::ReportSurvivors };
+                (now >= at + DYING_MAX && self.survivor_step.replace(step) != Some(step)).then_some(step)
             }
-            // With less, the next pause could come before the next renewal.
-            Stage::Paused { .. } if self.until_pause(valid_for) > self.schedule.lease / RENEWALS_PER_LEASE => {
-                return Some(self.enter(Stage::Running, Step::Continue));
-            }
-            Stage::Paused { at } => {
-                self.is_cut_short = self.sigterm_at.is_some_and(|sigterm| now >= sigterm.max(at) + PAUSE_AFTER_SIGTERM);
-                return if self.is_cut_short { self.kill() } else { None };
-            }
-            Stage::Running if self.schedule.pauses && !is_held_too_long => {
-                let is_due = self.until_pause(valid_for).is_zero();
-                // Without time for SIGTERM, the search of `can_pause` would only delay the pause.
-                if !is_due && !self.until_term(now, valid_for).is_zero() || valid_for <= KILL_MARGIN || can_pause() {
-                    return is_due.then(|| self.enter(Stage::Paused { at: now }, Step::Pause));
-                }
-            }
-            _ => {}
         }
-        if self.until_kill(now, valid_for).is_zero() {
-            return self.kill();
-        }
-        if self.until_term(now, valid_for).is_zero() && self.stage == Stage::Running {
-            self.is_held_too_long = is_held_too_long;
-            return Some(self.enter(Stage::Terminated { at: now }, Step::Terminate));
-        }
-        None
     }
 
-    fn enter(&mut self, stage: Stage, step: Step) -> Step {
-        self.stage = stage;
-        step
+    fn while_running(&mut self, now: Duration, valid_for: Duration, can_pause: impl FnOnce() -> bool) -> Option<Step> {
+        let is_term_due = self.until_term(valid_for).is_zero();
+        let is_pause_due = self.schedule.pauses && self.until_pause(valid_for).is_zero();
+        // Without time for SIGTERM, the search of `can_pause` would only delay the pause.
+        let cannot_pause = || valid_for > KILL_MARGIN && !can_pause();
+        let cause = if now >= self.schedule.max_hold {
+            Cause::MaxHold
+        } else if is_term_due && !self.schedule.pauses {
+            Cause::Lease
+        } else if (is_term_due || is_pause_due) && cannot_pause() {
+            Cause::NoPause
+        } else if is_pause_due {
+            self.stage = Stage::Paused { at: now };
+            return Some(Step::Pause);
+        } else if self.linger_end.is_some_and(|end| now >= end) {
+            Cause::Leftovers
+        } else {
+            return None;
+        };
+        Some(self.end(now, valid_for, cause))
+    }
+
+    fn while_paused(&mut self, since: Duration, now: Duration, valid_for: Duration) -> Option<Step> {
+        if now >= self.schedule.max_hold {
+            return Some(self.kill(now, Cause::MaxHold));
+        }
+        // With less, the next pause could come before the next renewal.
+        if self.until_pause(valid_for) > self.schedule.lease / RENEWALS_PER_LEASE {
+            self.stage = Stage::Running;
+            self.linger_end = self.linger_end.map(|end| (end + (now - since)).min(now + self.schedule.linger));
+            return Some(Step::Continue);
+        }
+        // After an abort, no work is left that would be worth the wait.
+        if self.is_aborted {
+            return Some(self.kill(now, Cause::Leftovers));
+        }
+        let is_cut_short = self.sigterm_at.is_some_and(|sigterm| now >= sigterm.max(since) + PAUSE_AFTER_SIGTERM);
+        is_cut_short.then(|| self.kill(now, Cause::Sigterm))
+    }
+
+    /// SIGTERM if there is time for it, and otherwise SIGKILL.
+    fn end(&mut self, now: Duration, valid_for: Duration, cause: Cause) -> Step {
+        if valid_for <= KILL_MARGIN {
+            return self.kill(now, cause);
+        }
+        self.stage = Stage::Terminated { at: now, cause };
+        Step::Terminate(cause)
+    }
+
+    fn kill(&mut self, now: Duration, cause: Cause) -> Step {
+        self.stage = Stage::Killed { at: now, cause };
+        Step::Kill(cause)
     }
 
     /// Time until a pause is due, if no renewal comes.
@@ -114,16 +164,16 @@ impl Countdown {
     }
 
     /// Time until SIGTERM is due, if no renewal comes.
-    fn until_term(&self, now: Duration, valid_for: Duration) -> Duration {
-        valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace).min(self.schedule.max_hold.saturating_sub(now))
+    fn until_term(&self, valid_for: Duration) -> Duration {
+        valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace)
     }
 
     /// Time until SIGKILL is due, if no renewal comes.
     fn until_kill(&self, now: Duration, valid_for: Duration) -> Duration {
         let by_lease = valid_for.saturating_sub(KILL_MARGIN);
         match self.stage {
-            Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now.saturating_sub(at))),
-            Stage::Running | Stage::Paused { .. } | Stage::Killed => by_lease,
+            Stage::Terminated { at, .. } => by_lease.min(self.schedule.grace.saturating_sub(now.saturating_sub(at))),
+            Stage::Running | Stage::Paused { .. } | Stage::Killed { .. } => by_lease,
         }
     }
 
@@ -133,42 +183,58 @@ impl Countdown {
     }
 
     /// A process cannot be paused. It gets SIGTERM if there is time, because only its wrapper can pass that on.
-    pub(crate) fn on_pause_failed(&mut self, now: Duration, valid_for: Duration) -> Option<Step> {
-        match valid_for > KILL_MARGIN {
-            true => Some(self.enter(Stage::Terminated { at: now }, Step::Terminate)),
-            false => self.kill(),
-        }
+    pub(crate) fn on_pause_failed(&mut self, now: Duration, valid_for: Duration) -> Step {
+        self.end(now, valid_for, Cause::NoPause)
+    }
+
+    /// The first process has ended.
+    pub(crate) fn on_exit(&mut self, now: Duration, is_abort: bool) {
+        (self.linger_end, self.is_aborted) = (Some(now + self.schedule.linger), is_abort);
+    }
+
+    /// Ends the wait for lingering processes. The background jobs of a script ignore Ctrl-C itself.
+    pub(crate) fn on_ctrl_c(&mut self, now: Duration) {
+        self.linger_end = self.linger_end.map(|end| end.min(now));
     }
 
     /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a grace.
-    pub(crate) fn on_lost(&mut self) -> Option<Step> {
-        self.kill()
-    }
-
-    fn kill(&mut self) -> Option<Step> {
-        (self.stage != Stage::Killed).then(|| self.enter(Stage::Killed, Step::Kill))
+    pub(crate) fn on_lost(&mut self, now: Duration) -> Option<Step> {
+        match self.has_killed_all() {
+            true => self.on_time(now, Duration::ZERO, || false),
+            false => Some(self.kill(now, self.loss().unwrap_or(Cause::Lease))),
+        }
     }
 
     /// Time until the next call of [`Countdown::on_time`].
     pub(crate) fn look_again(&self, now: Duration, valid_for: Duration) -> Duration {
         let next = match self.stage {
-            Stage::Running if self.schedule.pauses => {
-                let steps =
-                    [self.until_pause(valid_for), self.until_term(now, valid_for), self.until_kill(now, valid_for)];
-                let next = steps.into_iter().filter(|until| !until.is_zero()).min().unwrap_or_default();
-                next.min(self.schedule.max_hold.saturating_sub(now))
+            Stage::Running => {
+                let by_lease = match self.until_term(valid_for) {
+                    until_term if !self.schedule.pauses => until_term,
+                    Duration::ZERO => self.until_pause(valid_for),
+                    until_term => until_term.min(self.until_pause(valid_for)),
+                };
+                let end = self.linger_end.unwrap_or(Duration::MAX).min(self.schedule.max_hold);
+                by_lease.min(end.saturating_sub(now))
             }
-            Stage::Running => self.until_term(now, valid_for),
             Stage::Paused { .. } => LOOK_PAUSED,
             Stage::Terminated { .. } => self.until_kill(now, valid_for),
-            Stage::Killed => LOOK_MAX,
+            Stage::Killed { .. } => LOOK_MAX,
         };
         next.clamp(LOOK_MIN, LOOK_MAX)
     }
 
-    /// Whether a step was taken to end the command because of its lock.
-    pub(crate) fn has_begun(&self) -> bool {
-        !matches!(self.stage, Stage::Running | Stage::Paused { .. })
+    /// The cause, if a step was taken to end the command because of its lock (P1).
+    pub(crate) fn loss(&self) -> Option<Cause> {
+        match self.stage {
+            Stage::Terminated { cause, .. } | Stage::Killed { cause, .. } if cause != Cause::Leftovers => Some(cause),
+            _ => None,
+        }
+    }
+
+    /// Whether the daemons may be left alone. A paused one would never continue.
+    pub(crate) fn spares_daemons(&self) -> bool {
+        self.loss().is_none() && !self.is_paused() && !self.is_aborted
     }
 
     /// Whether the command waits for a renewal.
@@ -181,49 +247,17 @@ impl Countdown {
         matches!(self.stage, Stage::Running | Stage::Terminated { .. }) && valid_for > KILL_MARGIN
     }
 
-    /// Whether the maximum hold was the reason for the first step.
-    pub(crate) fn is_held_too_long(&self) -> bool {
-        self.is_held_too_long
+    pub(crate) fn has_killed(&self) -> bool {
+        matches!(self.stage, Stage::Killed { .. })
     }
 
-    /// Whether SIGTERM to `lockctl` has ended a pause with SIGKILL.
-    pub(crate) fn is_cut_short(&self) -> bool {
-        self.is_cut_short
+    /// Whether the loss of the lock would need no further signal.
+    pub(crate) fn has_killed_all(&self) -> bool {
+        self.has_killed() && self.loss().is_some()
     }
 
-    /// Whether SIGKILL, the last step, was taken.
-    pub(crate) fn is_over(&self) -> bool {
-        self.stage == Stage::Killed
-    }
-}
-
-/// What to do about processes that live on after SIGKILL. They run as another user or hang in the
-/// kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SurvivorStep {
-    /// Report them once and keep the lock: they may still use what it protects.
-    Report,
-    /// Stop waiting for them. The lock is lost, so it cannot be kept for them.
-    GiveUp,
-}
-
-/// Decides about processes that live on after SIGKILL.
-#[derive(Debug, Default)]
-pub(crate) struct Survivors {
-    is_reported: bool,
-}
-
-impl Survivors {
-    /// Returns what to do, if anything. `since_kill` is the time since SIGKILL. `valid_for` is the
-    /// time for which the lock is certainly still held.
-    pub(crate) fn on_time(&mut self, since_kill: Duration, valid_for: Duration) -> Option<SurvivorStep> {
-        if since_kill < DYING_MAX {
-            return None;
-        }
-        if valid_for.is_zero() {
-            return Some(SurvivorStep::GiveUp);
-        }
-        (!std::mem::replace(&mut self.is_reported, true)).then_some(SurvivorStep::Report)
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.survivor_step == Some(Step::GiveUp)
     }
 }
 
@@ -248,11 +282,11 @@ mod tests {
         assert_eq!(countdown.on_time(now, ms(13_500), || true), None);
         assert_eq!(countdown.on_time(now, ms(3251), || true), None);
         assert_eq!(countdown.look_again(now, ms(3251)), LOOK_MIN);
-        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate(Cause::Lease)));
         assert_eq!(countdown.on_time(now, ms(2000), || true), None, "once");
         assert_eq!(countdown.look_again(now, ms(1000)), ms(750));
         assert_eq!(countdown.on_time(now, ms(251), || true), None);
-        assert_eq!(countdown.on_time(now, ms(250), || true), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now, ms(250), || true), Some(Step::Kill(Cause::Lease)));
         assert_eq!(countdown.on_time(now, ms(0), || true), None, "once");
     }
 
@@ -262,38 +296,43 @@ mod tests {
         let (mut countdown, valid_for) = (Countdown::new(schedule.with_max_hold(Some(ms(500)))), ms(13_000));
         assert_eq!(countdown.look_again(ms(400), valid_for), ms(100));
         let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for, || true));
-        assert_eq!(steps, [None, Some(Step::Terminate), None, Some(Step::Kill)]);
-        assert!(countdown.is_held_too_long());
+        assert_eq!(steps, [None, Some(Step::Terminate(Cause::MaxHold)), None, Some(Step::Kill(Cause::MaxHold))]);
     }
 
     #[test]
     fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, Duration::ZERO, || true), Some(Step::Kill));
-        assert!(countdown.has_begun() && countdown.is_over());
+        assert_eq!(countdown.on_time(now, Duration::ZERO, || true), Some(Step::Kill(Cause::Lease)));
+        assert!(countdown.has_killed_all());
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_take_it_back() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, ms(3000), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(3000), || true), Some(Step::Terminate(Cause::Lease)));
         assert_eq!(countdown.on_time(now, ms(13_000), || true), None);
-        assert!(countdown.has_begun());
-        assert_eq!(countdown.on_lost(), Some(Step::Kill));
-        assert_eq!(countdown.on_lost(), None);
+        assert!(countdown.loss().is_some());
+        assert_eq!(countdown.on_lost(now), Some(Step::Kill(Cause::Lease)));
+        assert_eq!(countdown.on_lost(now), None);
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_extend_the_grace() {
         let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
-        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate(Cause::Lease)));
         assert_eq!(countdown.on_time(now + ms(2900), ms(13_000), || true), None);
         assert_eq!(countdown.look_again(now + ms(2900), ms(13_000)), ms(100));
-        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000), || true), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000), || true), Some(Step::Kill(Cause::Lease)));
     }
 
     fn pausing(max_hold: Option<Duration>) -> Countdown {
-        Countdown::new(Schedule::new(ms(15_000), None).expect("long enough").with_pause(true).with_max_hold(max_hold))
+        Countdown::new(
+            Schedule::new(ms(15_000), None)
+                .expect("long enough")
+                .with_linger(ms(5000))
+                .with_pause(true)
+                .with_max_hold(max_hold),
+        )
     }
 
     #[test]
@@ -302,19 +341,19 @@ mod tests {
         assert_eq!(countdown.look_again(now, ms(2000)), ms(750));
         let steps = [3250, 1251, 1250, 0, 4250, 4251, 0].map(|left| countdown.on_time(now, ms(left), || true));
         assert_eq!(steps, [None, None, Some(Step::Pause), None, None, Some(Step::Continue), Some(Step::Pause)]);
-        assert!(!countdown.has_begun() && !countdown.may_run(ms(13_000)));
-        assert_eq!(countdown.on_lost(), Some(Step::Kill));
+        assert!(countdown.loss().is_none() && !countdown.may_run(ms(13_000)));
+        assert_eq!(countdown.on_lost(now), Some(Step::Kill(Cause::Lease)));
     }
 
     #[test]
     fn a_command_that_cannot_be_paused_ends_as_without_an_outage_grace() {
         let mut countdown = pausing(None);
         let steps = [3251, 3250, 250].map(|left| countdown.on_time(ms(7), ms(left), || false));
-        assert_eq!(steps, [None, Some(Step::Terminate), Some(Step::Kill)]);
-        for (left, step) in [(251, Step::Terminate), (250, Step::Kill)] {
+        assert_eq!(steps, [None, Some(Step::Terminate(Cause::NoPause)), Some(Step::Kill(Cause::NoPause))]);
+        for (left, step) in [(251, Step::Terminate(Cause::NoPause)), (250, Step::Kill(Cause::NoPause))] {
             let mut countdown = pausing(None);
             assert_eq!(countdown.on_time(ms(7), ms(1250), || true), Some(Step::Pause));
-            assert_eq!(countdown.on_pause_failed(ms(7), ms(left)), Some(step));
+            assert_eq!(countdown.on_pause_failed(ms(7), ms(left)), step);
         }
     }
 
@@ -325,7 +364,7 @@ mod tests {
             countdown.on_sigterm(ms(sigterm));
             countdown.on_sigterm(ms(14_000));
             let steps = [10_000, end - 1, end].map(|now| countdown.on_time(ms(now), ms(0), || true));
-            assert_eq!((steps, countdown.is_cut_short()), ([Some(Step::Pause), None, Some(Step::Kill)], true));
+            assert_eq!(steps, [Some(Step::Pause), None, Some(Step::Kill(Cause::Sigterm))]);
         }
     }
 
@@ -339,13 +378,17 @@ mod tests {
             let (mut countdown, mut runs, mut is_dead) = (pausing(Some(ms(20_000))), true, false);
             for (second, (left, dice)) in (0..).zip(looks) {
                 let (now, is_lost) = (ms(second * 1000), dice == 0);
-                let step = if is_lost { countdown.on_lost() } else { countdown.on_time(now, ms(left), || dice > 1) };
-                prop_assert!(!is_dead || step.is_none());
+                if dice >= 18 {
+                    countdown.on_exit(now, dice == 19);
+                }
+                let step = if is_lost { countdown.on_lost(now) } else { countdown.on_time(now, ms(left), || dice > 1) };
+                prop_assert!(!is_dead || !matches!(step, Some(Step::Terminate(_) | Step::Pause | Step::Continue)));
                 // SIGTERM comes with SIGCONT.
-                prop_assert!(runs || step != Some(Step::Terminate));
-                runs = step.map_or(runs, |step| matches!(step, Step::Terminate | Step::Continue));
-                is_dead |= step == Some(Step::Kill);
+                prop_assert!(runs || !matches!(step, Some(Step::Terminate(_))));
+                runs = step.map_or(runs, |step| matches!(step, Step::Terminate(_) | Step::Continue));
+                is_dead |= matches!(step, Some(Step::Kill(_)));
                 prop_assert_eq!(runs, countdown.may_run(ms(left)));
+                prop_assert!(!is_lost || !countdown.spares_daemons());
                 prop_assert!(!runs || ms(left) > KILL_MARGIN);
                 prop_assert!(is_dead || !is_lost && (runs || second < 20));
             }
@@ -354,15 +397,22 @@ mod tests {
 
     #[test]
     fn survivors_of_sigkill_are_reported_once_and_given_up_only_when_the_lock_is_lost() {
-        let mut survivors = Survivors::default();
-        assert_eq!(survivors.on_time(DYING_MAX - ms(1), ms(0)), None);
-        assert_eq!(survivors.on_time(DYING_MAX, ms(1)), Some(SurvivorStep::Report));
-        assert_eq!(survivors.on_time(ms(3_600_000), ms(1)), None);
-        assert_eq!(survivors.on_time(ms(3_600_000), ms(0)), Some(SurvivorStep::GiveUp));
+        let mut countdown = countdown(ms(15_000));
+        countdown.on_lost(ms(0));
+        let looks = [(4999, 0), (5000, 1), (9000, 1), (9000, 0)];
+        let steps = looks.map(|(now, left)| countdown.on_time(ms(now), ms(left), || true));
+        assert_eq!(steps, [None, Some(Step::ReportSurvivors), None, Some(Step::GiveUp)]);
     }
 
     #[test]
-    fn the_deadline_is_checked_at_least_once_a_second() {
-        assert_eq!(countdown(ms(3_600_000)).look_again(ms(7), ms(3_000_000)), LOOK_MAX);
+    fn p2_leftovers_end_after_the_linger_time_in_which_a_pause_does_not_count() {
+        let mut countdown = pausing(None);
+        countdown.on_exit(ms(0), false);
+        assert_eq!(countdown.on_time(ms(1000), ms(1250), || true), Some(Step::Pause));
+        assert!(!countdown.spares_daemons());
+        let steps = [61_000, 64_999, 65_000, 68_000].map(|now| countdown.on_time(ms(now), ms(13_000), || true));
+        let ends = [Step::Terminate, Step::Kill].map(|step| Some(step(Cause::Leftovers)));
+        assert_eq!(steps, [Some(Step::Continue), None, ends[0], ends[1]]);
+        assert!(countdown.spares_daemons() && countdown.loss().is_none());
     }
 }

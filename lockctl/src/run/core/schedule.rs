@@ -28,11 +28,13 @@ const RENEWALS_BEFORE_END: u32 = 2;
 /// Spare time below which a failover of the cluster can end the command.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 
-/// The lease, the grace and the maximum hold of one run.
+/// The times of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Schedule {
     pub(super) lease: Duration,
+    /// Time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
+    pub(super) linger: Duration,
     pub(super) max_hold: Duration,
     /// Whether an outage pauses the command instead of ending it.
     pub(super) pauses: bool,
@@ -60,7 +62,7 @@ impl Schedule {
     /// The default `grace` is a fifth of the lease.
     pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
         let grace = grace.unwrap_or(lease / 5);
-        let schedule = Schedule { lease, grace, max_hold: Duration::MAX, pauses: false };
+        let schedule = Schedule { lease, grace, linger: Duration::ZERO, max_hold: Duration::MAX, pauses: false };
         match schedule.spare() {
             Some(_) => Ok(schedule),
             None => Err(TooShort { lease, grace }),
@@ -70,6 +72,11 @@ impl Schedule {
     /// Sets the time from the start of the command to SIGTERM.
     pub(crate) fn with_max_hold(self, max_hold: Option<Duration>) -> Self {
         Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
+    }
+
+    /// Sets the time from the end of the first process to SIGTERM for the others.
+    pub(crate) fn with_linger(self, linger: Duration) -> Self {
+        Schedule { linger, ..self }
     }
 
     /// Lets an outage pause the command.
@@ -105,11 +112,6 @@ impl Schedule {
             let lease = seconds(self.lease);
             format!("with a lease of {lease}, a failover of the cluster can end the command; {remedy} avoids this")
         })
-    }
-
-    /// Time between SIGTERM and SIGKILL.
-    pub(crate) fn grace(&self) -> Duration {
-        self.grace
     }
 }
 

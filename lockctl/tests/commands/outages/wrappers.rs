@@ -15,7 +15,7 @@ use super::pauses::{CONTINUED, PAUSED, is_stopped, processes_with, status};
 use super::{Run, WORK, resume, serving};
 use crate::fake::Cluster;
 use crate::http::caller::Process;
-use crate::program::{Lines, PATIENCE, endpoints, exit_of, pid_in, runs, until};
+use crate::program::{Lines, PATIENCE, endpoints, exit_of, in_parallel, pid_in, runs, until};
 use crate::server::Server;
 
 const PAUSING: &str = "--lease 10s --outage-grace 2m";
@@ -158,7 +158,7 @@ fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
 fn l22_a_worker_ends_if_its_script_answers_a_signal_with_a_success() {
     let server = serving();
     for (lock, with) in [("a", Signal::TERM), ("b", Signal::USR1)] {
-        let mut run = Run::spawn_with(&server, &format!("{lock} -- sh trap.sh"), |_, dir| {
+        let mut run = Run::spawn_with(&server, &format!("--linger 0 {lock} -- sh trap.sh"), |_, dir| {
             let script = r#"trap 'exit 0' TERM USR1; setsid -fw "$@" & wait"#;
             fs::write(dir.path().join("trap.sh"), script).expect("written");
         });
@@ -181,17 +181,36 @@ fn l22_an_orphan_in_another_session_is_paused_and_ends_with_the_lock() {
 }
 
 #[test]
-fn a_daemon_survives_only_a_status_below_that_of_a_timeout() {
+fn l22_lingering_processes_are_paused_and_ended_with_their_daemons() {
+    let causes = ["--lease 3s --outage-grace 3s", "--lease 3s", "--lease 1m --max-hold 3s"];
+    in_parallel(&causes, |options| {
+        let server = serving();
+        let mut run = Run::spawn_with(&server, &format!("--linger 1h {options} a -- sh leave.sh"), |_, dir| {
+            let script = r#"setsid -f sh -c 'echo $$ > pid; exec sleep 60'; "$@" &"#;
+            fs::write(dir.path().join("leave.sh"), script).expect("written");
+        });
+        let all = [run.started(), pid_in(&run.file("pid"))];
+        if options.contains("--outage-grace") {
+            run.pause(&server, all[0]);
+        } else if !options.contains("--max-hold") {
+            signal(server.cluster.pid(1), Signal::STOP);
+        }
+        assert_eq!((run.exit(), all.map(runs)), (Some(76), [false; 2]), "{options}");
+    });
+}
+
+#[test]
+fn p4_a_daemon_survives_each_status_but_that_of_a_timeout_or_signal() {
     let server = serving();
-    for status in [0, 123, 124] {
-        let mut run = Run::spawn_with(&server, "a -- sh daemon.sh", |_, dir| {
+    for (status, survives) in [(0, true), (124, false), (128, true), (137, false), (255, true)] {
+        let mut run = Run::spawn_with(&server, "--linger 0 a -- sh daemon.sh", |_, dir| {
             let script = format!(r#"setsid -f "$@"; until [ -e work ]; do sleep 0.02; done; exit {status}"#);
             fs::write(dir.path().join("daemon.sh"), script).expect("written");
         });
         let daemon = run.started();
-        assert_eq!((run.exit(), runs(daemon)), (Some(status), status < 124));
+        assert_eq!((run.exit(), runs(daemon)), (Some(status), survives));
         run.end_work();
-        assert_eq!(run.stderr.next().is_some_and(|line| line.contains("without the lock")), status == 123);
+        assert_eq!(run.stderr.next().is_some_and(|line| line.contains(&daemon.to_string())), status != 0);
     }
 }
 
@@ -199,7 +218,7 @@ fn a_daemon_survives_only_a_status_below_that_of_a_timeout() {
 fn an_aborted_command_takes_its_orphans_along_but_no_inherited_child() {
     let (server, dir) = (serving(), tempfile::tempdir().expect("a directory"));
     let script = r#"setsid sh -c 'until [ -s orphan ]; do sleep 0.02; done; (sleep 20 &); echo $$ > inherited; exec sleep 20' &
-exec "$0" run a -- sh -c 'env -i setsid -f sh -c "echo \$\$ > orphan; exec sleep 20"; until [ -s inherited ]; do sleep 0.02; done; exit 124'"#;
+exec "$0" run --linger 0 a -- sh -c 'env -i setsid -f sh -c "echo \$\$ > orphan; exec sleep 20"; until [ -s inherited ]; do sleep 0.02; done; exit 124'"#;
     let mut command = Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_lockctl")]).current_dir(&dir);
     command.env("LOCK_CONFIG", "/dev/null").env("LOCK_ENDPOINTS", &server.endpoint);
@@ -264,7 +283,7 @@ fn is_watchdog(pid: i32) -> bool {
 fn a_daemon_survives_the_normal_end_of_a_command_that_was_paused_and_reloaded() {
     let server = serving();
     let mut run = Run::spawn_with(&server, &format!("{PAUSING} a -- sh daemon.sh"), |_, dir| {
-        let script = r#"trap 'echo > reloaded' USR1; setsid sh -c 'echo $$ > pid; while [ -e pid ]; do sleep 0.1; done' &
+        let script = r#"trap 'echo > reloaded' USR1; setsid -f sh -c 'echo $$ > pid; while [ -e pid ]; do sleep 0.1; done'
 (trap '' USR1; exec "$@") & until wait $!; do :; done"#;
         fs::write(dir.path().join("daemon.sh"), script).expect("written");
     });
@@ -274,8 +293,6 @@ fn a_daemon_survives_the_normal_end_of_a_command_that_was_paused_and_reloaded() 
     run.says(CONTINUED);
     run.signal(Signal::USR1);
     until("it has reloaded", || run.file("reloaded").exists());
-    // An end within 5 s would count as the effect of the signal.
-    sleep(Duration::from_secs(8));
     run.end_work();
     assert_eq!((run.exit(), runs(daemon), is_stopped(daemon)), (Some(0), true, false));
 }

@@ -1,0 +1,79 @@
+//! Distinguishes daemons from workers whose wrapper has ended (P3). Times count from the start of the command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rustix::process::{Pid, RawPid};
+
+use crate::platform::command_processes::Descendant;
+
+/// Longest expected time from a key to its report.
+const KEY_DELAY: Duration = Duration::from_millis(200);
+
+/// What is known about the sessions of a command.
+#[derive(Debug, Default)]
+pub(crate) struct Daemons {
+    /// Sessions that had their parent at the time of a signal.
+    workers: BTreeSet<RawPid>,
+    /// Time of the first look that has found each session without a parent.
+    detached_at: BTreeMap<RawPid, Duration>,
+}
+
+impl Daemons {
+    pub(crate) fn contains(&self, process: &Descendant) -> bool {
+        detached(process).is_some_and(|session| !self.workers.contains(&session))
+    }
+
+    /// A look has found these processes.
+    pub(crate) fn on_look(&mut self, now: Duration, all: &[Descendant]) {
+        let since = |session| (session, self.detached_at.get(&session).copied().unwrap_or(now));
+        self.detached_at = all.iter().filter_map(detached).map(since).collect();
+    }
+
+    /// `lockctl` is about to send a signal.
+    pub(crate) fn before_signal(&mut self, all: &[Descendant]) {
+        self.workers = sessions(all.iter().filter(|it| !self.contains(it)));
+    }
+
+    /// The terminal has sent a signal, which may already have ended a wrapper. So only earlier looks prove a daemon.
+    pub(crate) fn after_key(&mut self, now: Duration, all: &[Descendant]) {
+        let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at + KEY_DELAY <= now);
+        self.workers = sessions(all.iter().filter(|it| !(self.contains(it) && detached(it).is_some_and(is_older))));
+    }
+}
+
+fn detached(process: &Descendant) -> Option<RawPid> {
+    process.detached_with.map(Pid::as_raw_pid)
+}
+
+fn sessions<'a>(processes: impl Iterator<Item = &'a Descendant>) -> BTreeSet<RawPid> {
+    processes.filter_map(|it| it.process.session).map(Pid::as_raw_pid).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session(id: RawPid, is_detached: bool) -> Descendant {
+        let mut it = Descendant::example(id, 1, id);
+        it.process.session = Pid::from_raw(id);
+        Descendant { detached_with: it.process.session.filter(|_| is_detached), ..it }
+    }
+
+    #[test]
+    fn p3_only_a_session_that_has_its_parent_at_a_signal_stays_a_worker() {
+        let mut daemons = Daemons::default();
+        daemons.before_signal(&[session(2, true), session(3, false)]);
+        daemons.before_signal(&[session(2, true), session(3, true)]);
+        assert_eq!([2, 3, 4].map(|id| daemons.contains(&session(id, true))), [true, false, true]);
+    }
+
+    #[test]
+    fn p3_a_session_that_detaches_just_before_the_report_of_a_key_is_a_worker() {
+        let (mut daemons, all) = (Daemons::default(), [2, 3, 4].map(|id| session(id, true)));
+        daemons.on_look(Duration::ZERO, &all[..1]);
+        daemons.on_look(KEY_DELAY / 2, &all[..2]);
+        daemons.after_key(KEY_DELAY, &all);
+        assert_eq!(all.map(|it| daemons.contains(&it)), [true, false, false]);
+    }
+}

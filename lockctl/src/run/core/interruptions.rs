@@ -1,0 +1,138 @@
+//! Relates the end of the first process to the signals that `lockctl` has seen (P4, P6).
+
+use std::ops::RangeInclusive;
+
+use rustix::process::Signal;
+
+use crate::output::failure::exit;
+
+/// Status of `timeout` after it has signalled its child.
+const TIMED_OUT: u8 = 124;
+/// Statuses with which a shell reports the 64 signals. git's 128 and ssh's 255 are ordinary failures.
+const SIGNALLED: RangeInclusive<u8> = 129..=192;
+
+/// How the first process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Exit {
+    /// The status that a shell would report.
+    pub(crate) status: u8,
+    pub(crate) is_by_signal: bool,
+}
+
+impl Exit {
+    pub(crate) fn by_signal(number: i32) -> Self {
+        Exit { status: exit::SIGNAL.saturating_add(number.try_into().unwrap_or(u8::MAX)), is_by_signal: true }
+    }
+}
+
+/// The way of a signal to the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A process has sent it to `lockctl`.
+    Process,
+    /// The terminal has sent it to `lockctl` and its caller.
+    Terminal,
+    /// The terminal has sent it only to the command, because that had the foreground.
+    LentTerminal,
+}
+
+/// The signals that the command has got, and its end.
+#[derive(Debug, Default)]
+pub(crate) struct Interruptions {
+    /// Without duplicates, the latest last.
+    seen: Vec<(Signal, Origin)>,
+    exit: Option<Exit>,
+}
+
+impl Interruptions {
+    pub(crate) fn on_signal(&mut self, signal: Signal, origin: Origin) {
+        self.seen.retain(|it| *it != (signal, origin));
+        self.seen.push((signal, origin));
+        // The signal cuts off the lingering processes, so the command as a whole ends by it.
+        if let Some(exit) = &mut self.exit
+            && (is_ctrl_c(signal, origin) || exit.status == exit::OK && asks_to_end(signal))
+        {
+            *exit = Exit::by_signal(signal.as_raw());
+        }
+    }
+
+    /// Returns whether this end of the first process is an abort (P4).
+    pub(crate) fn on_exit(&mut self, exit: Exit) -> bool {
+        self.exit = Some(exit);
+        let explains = |signal: Signal| asks_to_end(signal) || Exit::by_signal(signal.as_raw()).status == exit.status;
+        exit.status == TIMED_OUT || SIGNALLED.contains(&exit.status) && !self.seen.iter().any(|it| explains(it.0))
+    }
+
+    /// The exit status of the command. `None` while the first process runs.
+    pub(crate) fn status(&self) -> Option<u8> {
+        self.exit.map(|exit| exit.status)
+    }
+
+    /// The key that `lockctl` must pass on to its caller (P6).
+    pub(crate) fn key_for_caller(&self) -> Option<Signal> {
+        let (key, _) = self.seen.iter().rfind(|(_, origin)| *origin == Origin::LentTerminal)?;
+        (self.status() != Some(exit::OK)).then_some(*key)
+    }
+
+    /// Whether the command has died by Ctrl-C (P6).
+    pub(crate) fn has_died_by_ctrl_c(&self) -> bool {
+        self.exit == Some(Exit::by_signal(Signal::INT.as_raw())) && self.seen.iter().any(|it| is_ctrl_c(it.0, it.1))
+    }
+}
+
+pub(crate) fn is_ctrl_c(signal: Signal, origin: Origin) -> bool {
+    signal == Signal::INT && origin != Origin::Process
+}
+
+/// Other signals can also ask for a reload or a report.
+fn asks_to_end(signal: Signal) -> bool {
+    matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(signal: Signal, origin: Origin) -> Interruptions {
+        let mut it = Interruptions::default();
+        it.on_signal(signal, origin);
+        it
+    }
+
+    fn with(status: u8) -> Exit {
+        Exit { status, is_by_signal: false }
+    }
+
+    #[test]
+    fn p4_only_the_status_of_a_signal_that_lockctl_has_not_seen_is_an_abort() {
+        let aborts = |signal| (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(with(*it)));
+        assert!(aborts(Signal::HUP).eq([124].into_iter().chain(130..=192)));
+        assert!(aborts(Signal::TERM).eq([124]));
+        assert!(Interruptions::default().on_exit(Exit::by_signal(1)));
+    }
+
+    #[test]
+    fn p6_the_caller_gets_a_key_that_it_has_missed_unless_the_command_succeeds() {
+        for (origin, exit, expected) in [
+            (Origin::LentTerminal, Exit::by_signal(2), (Some(Signal::INT), true)),
+            (Origin::LentTerminal, with(130), (Some(Signal::INT), false)),
+            (Origin::LentTerminal, with(0), (None, false)),
+            (Origin::Terminal, Exit::by_signal(2), (None, true)),
+            (Origin::Process, Exit::by_signal(2), (None, false)),
+        ] {
+            let mut it = after(Signal::INT, origin);
+            it.on_exit(exit);
+            assert_eq!((it.key_for_caller(), it.has_died_by_ctrl_c()), expected, "{origin:?} {exit:?}");
+        }
+    }
+
+    #[test]
+    fn a_signal_that_ends_lingering_processes_leaves_no_success() {
+        for (first, signal, status) in [(0, Signal::TERM, 143), (3, Signal::TERM, 3), (0, Signal::USR1, 0)] {
+            let mut it = Interruptions::default();
+            it.on_exit(with(first));
+            it.on_signal(signal, Origin::Process);
+            assert_eq!(it.status(), Some(status));
+        }
+    }
+}

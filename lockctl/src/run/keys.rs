@@ -1,0 +1,75 @@
+//! A process that reports the signals which the terminal sends to the command (P3, P6).
+//!
+//! A terminal signals only its foreground group, so `lockctl` gets no Ctrl-C while the command has the terminal. The
+//! exit status does not show it either: ssh exits with 255 then. So this *listener* joins the command's group. It writes
+//! the number of each such signal to a pipe.
+
+use std::io::{self, stdout};
+use std::process::Child;
+
+use rustix::process::{Pid, Signal, getppid, kill_process};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+
+use crate::output::failure::Failure;
+use crate::platform::processes::Sender;
+use crate::platform::{SignalSource, kill_command_with_parent};
+use crate::process::signals;
+use crate::run::launch;
+
+/// The listener also reports this signal from `lockctl`. Linux delivers the keys first, because their numbers are lower.
+pub(super) const FLUSH: Signal = Signal::URG;
+
+/// The listener, seen from `lockctl`.
+#[derive(Debug)]
+pub(super) struct KeyListener {
+    process: Child,
+    reports: pipe::Receiver,
+}
+
+impl KeyListener {
+    pub(super) fn start(group: Pid) -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        let reports = pipe::Receiver::from_owned_fd(reader.into())?;
+        Ok(KeyListener { process: launch::key_listener(group).stdout(writer).spawn()?, reports })
+    }
+
+    pub(super) fn id(&self) -> Pid {
+        Pid::from_child(&self.process)
+    }
+
+    /// The next key or [`FLUSH`], or `None` if the listener was killed. No report is lost if the future is dropped.
+    pub(super) async fn next(&mut self) -> Option<Signal> {
+        Signal::from_named_raw(self.reports.read_u8().await.ok()?.into())
+    }
+
+    /// Lets [`FLUSH`] follow all keys that were pressed so far.
+    pub(super) fn flush(&self) {
+        kill_process(self.id(), FLUSH).ok();
+    }
+}
+
+impl Drop for KeyListener {
+    fn drop(&mut self) {
+        drop(self.process.kill().and_then(|()| self.process.wait()));
+    }
+}
+
+/// The listener's own work. It inherits that signals are blocked, so it misses none during its start.
+pub(super) fn listen(first: Pid) -> Result<u8, Failure> {
+    kill_command_with_parent().map_err(Failure::system)?;
+    let source = SignalSource::open(&signals::blocked()).map_err(Failure::system)?;
+    loop {
+        let Some((signal, sender)) = source.next().map_err(Failure::system)? else { continue };
+        let is_reported = match sender {
+            Sender::Process(id) if Some(id) == getppid() => signal == FLUSH,
+            _ if signals::is_key(signal, sender) => true,
+            // A nested run can end right after it has passed Ctrl-C on. But `timeout` means only its own children.
+            Sender::Process(id) => signal == Signal::INT && id != first,
+            Sender::Kernel | Sender::Unknown => false,
+        };
+        if is_reported && let Ok(number) = u8::try_from(signal.as_raw()) {
+            rustix::io::write(stdout(), &[number]).map_err(Failure::system)?;
+        }
+    }
+}

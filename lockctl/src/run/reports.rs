@@ -1,0 +1,135 @@
+//! What `lockctl` says about the processes of its command.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lock_client::Loss;
+use serde::Serialize;
+
+use crate::cluster::held_locks::HeldLocks;
+use crate::output::say;
+use crate::output::text::lock_name;
+use crate::platform::command_processes::Descendant;
+use crate::run::core::countdown::Cause;
+use crate::run::core::schedule::KILL_MARGIN;
+
+const OTHER_USER: &str =
+    "the command runs as another user and takes no signals from lockctl: it may continue after the lock is lost";
+pub(super) const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they run as another user or hang in the kernel; lockctl keeps \
+                         the lock while its lease can be renewed";
+pub(super) const SURVIVORS_LEFT: &str =
+    "the lock is lost while processes of the command still run: another client may hold it";
+pub(super) const NO_PAUSE: &str =
+    "a process of the command cannot be paused, for example because it runs as another user or /proc hides it";
+pub(super) const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
+                           command's input and output";
+const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
+pub(super) const WITHOUT_TERMINAL: &str =
+    "the command is stopped because it wants the terminal: redirect its input and output";
+pub(super) const NOT_SUSPENDED: &str = "the command holds a lock, so it is not suspended: it continues";
+pub(super) const SIGNAL_WAITS: &str =
+    "the command is paused: it gets the signal when it continues; SIGTERM ends the pause within 5 s";
+pub(super) const PAUSED: &str = "the lease is not renewed: paused the command until the cluster confirms its lock";
+
+/// A signal with which `lockctl` has ended a process, as `--json` lists it.
+#[derive(Debug, Serialize)]
+pub(super) struct SentSignal {
+    pid: i32,
+    name: String,
+    signal: &'static str,
+}
+
+/// The reports of one run.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// With `--json`, only the final report lists the leftovers.
+    is_json: bool,
+    said: BTreeSet<&'static str>,
+    pub(super) sent: Vec<SentSignal>,
+}
+
+impl Reports {
+    pub(super) fn new(is_json: bool) -> Self {
+        Reports { is_json, ..Reports::default() }
+    }
+
+    pub(super) fn once(&mut self, line: &'static str) {
+        if self.said.insert(line) {
+            say(line);
+        }
+    }
+
+    pub(super) fn sigterm(&mut self, cause: Cause, is_abort: bool, processes: &[&Descendant]) {
+        let (reason, remedy) = match cause {
+            Cause::Leftovers if is_abort => (
+                "a timeout or signal has aborted the command, which ends its daemons, too",
+                "; to keep a daemon, start it with a service manager",
+            ),
+            Cause::Leftovers => (
+                "ending the processes that the command had left running",
+                "; to let them finish, raise --linger, and start a server with 'setsid -f'",
+            ),
+            Cause::MaxHold => ("the maximum hold is over", ""),
+            Cause::Lease | Cause::NoPause | Cause::Sigterm => ("the lease is not renewed", " before the lock is lost"),
+        };
+        self.signal("SIGTERM", cause, processes, reason, remedy);
+    }
+
+    pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
+        let (reason, remedy) = match cause {
+            Cause::Leftovers => ("processes have outlasted the command", "; to let them finish, raise --linger"),
+            _ if held.valid_for() > KILL_MARGIN => ("the grace is over", ""),
+            Cause::Sigterm => ("the pause is cut short", ""),
+            Cause::MaxHold => ("the maximum hold is over", ""),
+            Cause::Lease | Cause::NoPause => ("the lock is lost", ""),
+        };
+        self.signal("SIGKILL", cause, processes, reason, remedy);
+    }
+
+    fn signal(&mut self, signal: &'static str, cause: Cause, processes: &[&Descendant], reason: &str, remedy: &str) {
+        let ours: Vec<_> = processes.iter().copied().filter(|it| it.process.takes_signals()).collect();
+        let sent =
+            |it: &&Descendant| SentSignal { pid: it.process.id.as_raw_pid(), name: it.process.name.clone(), signal };
+        self.sent.extend(ours.iter().map(sent));
+        match cause {
+            _ if processes.is_empty() => {}
+            Cause::Leftovers if self.is_json || ours.is_empty() => {}
+            _ if ours.is_empty() => self.once(OTHER_USER),
+            _ => say(&format!("{reason}: sent {signal} to {}{remedy}", names(ours))),
+        }
+    }
+
+    /// A worker whose wrapper has failed looks like a daemon, so the user must learn of it.
+    pub(super) fn daemons_after_failure(&self, daemons: &[Descendant]) {
+        say(&format!("the command has failed, and its daemons continue without the lock: {}", names(daemons)));
+    }
+
+    /// Explains the status 76. `missed_renewal` says whether a missing renewal has paused or ended the command.
+    pub(super) fn loss(&self, cause: Option<Cause>, held: &HeldLocks, pauses: bool, missed_renewal: bool) {
+        let reason = match cause {
+            Some(Cause::MaxHold) if !held.is_lost() => "the command ran longer than --max-hold",
+            Some(Cause::Sigterm) => "lockctl got SIGTERM while the cluster did not answer, so it ended the command",
+            _ if cause.is_none() || self.said.contains(OTHER_USER) => {
+                "the lease ended before the command did: another client may have held the lock during its last work"
+            }
+            _ if held.valid_for() > KILL_MARGIN => "the lease was not renewed in time, so lockctl ended the command",
+            _ => "the lock was lost, so lockctl ended the command",
+        };
+        let is_outage = match held.loss() {
+            _ if cause.is_some_and(|cause| cause != Cause::Lease) => false,
+            Some(Loss::Forced) => false,
+            // The cluster has served without this client, so no grace would have helped.
+            Some(Loss::SessionLost) if pauses => false,
+            loss => missed_renewal || loss == Some(Loss::LeaseEnded),
+        };
+        say(&format!("{reason}{}", if is_outage { OUTAGE_REMEDY } else { "" }));
+    }
+}
+
+/// For example "gzip (pid 7), sh (pid 5, 6)".
+fn names<'a>(processes: impl IntoIterator<Item = &'a Descendant>) -> String {
+    let mut ids: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for it in processes {
+        ids.entry(&it.process.name).or_default().push(it.process.id.to_string());
+    }
+    ids.iter().map(|(name, ids)| format!("{} (pid {})", lock_name(name), ids.join(", "))).collect::<Vec<_>>().join(", ")
+}
