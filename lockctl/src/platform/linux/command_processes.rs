@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, set_child_subreaper, waitid};
 
-use super::process::{self, session_of};
+use super::process::{self, child_has_ended, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, Process, RUN_ID, group_of};
 
@@ -43,12 +43,8 @@ pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
 fn own_children() -> io::Result<Vec<Pid>> {
     match process::lists_children() {
         true => Ok(process::children(getpid())),
-        false => Ok(process::all()?.into_iter().filter(|id| is_child(*id)).collect()),
+        false => Ok(process::all()?.into_iter().filter(|id| child_has_ended(*id).is_some()).collect()),
     }
-}
-
-fn is_child(process: Pid) -> bool {
-    waitid(WaitId::Pid(process), WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT).is_ok()
 }
 
 /// Reaps orphans that became children of this process. `own` are the children that this process has started.
@@ -71,7 +67,7 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
         command.known_groups.iter().filter(|it| !is_reused(it)).map(|it| (it.id, *it)).collect();
     let (mut descendants, mut ids, mut others) = (Vec::new(), HashSet::new(), Vec::new());
     if let Some(adoption) = &command.adoption {
-        let children = unread.iter().filter(|(id, _)| is_child(*id));
+        let children = unread.iter().filter(|(id, _)| child_has_ended(*id).is_some());
         let children = children.filter_map(|(id, _)| Process::read(*id).ok()?);
         others.extend(children.filter(|it| is_adopted(it, adoption, command.group)).map(|orphan| (orphan, true)));
         unread.retain(|(id, _)| others.iter().all(|(orphan, _)| orphan.id != *id));
@@ -88,6 +84,7 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
                     others.push((process, variables.is_ok_and(|it| inner_run_ids(&it, &command.run_id).is_some())));
                 }
                 // The option `hidepid` of `/proc` hides the processes of other users.
+                Err(error) if is_denied(&error) && child_has_ended(id) == Some(true) => {}
                 Err(error) if is_denied(&error) && !is_known(session) && group_of(id) != Some(command.group) => {}
                 gone_or_error => is_complete &= gone_or_error.is_ok(),
             }

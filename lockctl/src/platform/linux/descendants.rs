@@ -6,6 +6,7 @@ use std::iter::successors;
 use rustix::process::{Pid, getpid};
 
 use super::command_processes::{inner_run_ids, search, variables, walk};
+use super::hidden;
 use super::process::{self, session_of};
 use crate::platform::command_processes::{
     CommandProcesses, Descendant, Found, HOLDS_FOR, Kind, Process, WATCHDOG_NAME, group_of, is_lockctl,
@@ -14,7 +15,8 @@ use crate::platform::processes::pid;
 
 /// Finds the processes of the command, and updates [`CommandProcesses::known_groups`].
 pub(crate) fn find(command: &mut CommandProcesses) -> Found {
-    let (processes, is_complete) = search(command);
+    let (mut processes, is_complete) = search(command);
+    processes.extend(hidden::below(&processes, command));
     let mut descendants = running(&processes);
     descendants.retain(|it| !holds_for_acquire(&it.process));
     let ids: HashSet<Pid> = descendants.iter().map(|it| it.process.id).collect();

@@ -3,6 +3,7 @@
 mod callers;
 mod command_processes;
 mod descendants;
+mod hidden;
 mod pause;
 mod process;
 mod signals;

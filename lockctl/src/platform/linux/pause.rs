@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, getpid};
 
 use super::descendants::find;
+use super::hidden;
 use super::process::session_of;
 use crate::platform::command_processes::{CommandProcesses, Descendant, Kind, Process, group_of};
 
@@ -49,10 +50,14 @@ impl Signalled {
     }
 }
 
-/// Whether this process may signal all processes of the command.
+/// Whether this process can see and signal all processes of the command.
 pub(crate) fn can_pause(command: &CommandProcesses) -> bool {
     let found = find(&mut command.clone());
-    found.is_complete && found.descendants.iter().all(|descendant| descendant.process.takes_signals())
+    found.is_complete && !hidden::are_undetectable() && found.descendants.iter().all(|it| is_pausable(&it.process))
+}
+
+fn is_pausable(process: &Process) -> bool {
+    process.takes_signals() && !process.is_hidden()
 }
 
 /// Stops the included processes. After the `deadline`, it does not wait for a parent any more. A process with a
@@ -63,7 +68,7 @@ pub(crate) fn pause(
     deadline: Instant,
     is_included: impl Fn(&Descendant) -> bool,
 ) -> Option<Signalled> {
-    let (mut known, mut is_complete, mut has_failed) = (HashSet::new(), false, false);
+    let (mut known, mut is_complete, mut has_failed) = (HashSet::new(), false, hidden::are_undetectable());
     for search in 0..SEARCHES_MAX {
         // This signal keeps no order. But it needs no search, and reaches processes that fork faster than a search runs.
         let is_group_stopped = is_complete || search >= SEARCHES_MAX / 2 || Instant::now() >= deadline;
@@ -81,7 +86,7 @@ pub(crate) fn pause(
                 // A thread in another state is stopped, or is blocked outside of `wait`.
                 wait_until(deadline, || !parent.has_thread_in(&['R', 'S']));
             }
-            has_failed |= !process.takes_signals() || !process.is_stopped() && !process.stop();
+            has_failed |= !is_pausable(process) || !process.is_stopped() && !process.stop();
         }
         is_complete = known.len() == known_before;
         if is_complete && is_group_stopped {

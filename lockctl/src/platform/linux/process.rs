@@ -4,9 +4,11 @@ use std::{fs, io};
 
 use nix::unistd::getsid;
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, pidfd_open, pidfd_send_signal, waitid,
+};
 
-use crate::platform::command_processes::Process;
+use crate::platform::command_processes::{Process, group_of};
 use crate::platform::processes::pid;
 
 impl Process {
@@ -36,6 +38,10 @@ impl Process {
     /// Whether it only waits to be reaped. A process whose first thread has ended has the same state.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.state, Some('Z' | 'X')) && self.threads <= 1
+    }
+
+    pub(super) fn is_hidden(&self) -> bool {
+        self.state.is_none()
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -73,6 +79,9 @@ impl Process {
         // Before the descriptor is open, the process can end and another one can get its number.
         let sent = pidfd_open(self.id, PidfdFlags::empty()).and_then(|descriptor| match Process::read(self.id) {
             Ok(Some(now)) if now.started == self.started => pidfd_send_signal(descriptor, signal),
+            Ok(None) | Err(_) if self.is_hidden() && group_of(self.id) == self.group => {
+                pidfd_send_signal(descriptor, signal)
+            }
             Ok(_) => Ok(()),
             Err(_) => Err(Errno::IO),
         });
@@ -84,6 +93,12 @@ impl Process {
 pub(super) fn children(parent: Pid) -> Vec<Pid> {
     let lists = threads(parent).filter_map(|it| fs::read_to_string(format!("/proc/{parent}/task/{it}/children")).ok());
     lists.collect::<String>().split_whitespace().filter_map(pid).collect()
+}
+
+/// Whether a child of this process waits to be reaped. `None` for any other process.
+pub(super) fn child_has_ended(id: Pid) -> Option<bool> {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    Some(waitid(WaitId::Pid(id), options).ok()?.is_some())
 }
 
 /// Whether the kernel has `CONFIG_PROC_CHILDREN`.

@@ -302,19 +302,26 @@ fn l22_a_worker_that_becomes_root_gets_sigterm_instead_of_a_pause() {
     if !is_usable("sudo for nobody") {
         return;
     }
-    let (cluster, dir) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("it is ours");
-    // Only this test's mount namespace has the rule.
-    let script = format!(
-        "mount -t tmpfs -o mode=755 none /etc/sudoers.d && echo 'nobody ALL=NOPASSWD: ALL' > /etc/sudoers.d/test && \
-         exec setpriv --reuid nobody --regid nogroup --clear-groups \"$0\" run {PAUSING} a -- sudo sh -c \"$1\""
-    );
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", &script, env!("CARGO_BIN_EXE_lockctl"), WORK]).current_dir(&dir);
-    command.env("LOCK_CONFIG", "/dev/null").env("LOCK_ENDPOINTS", endpoints(&cluster));
-    let mut lockctl = Process(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("it starts"));
-    let said = Lines::of(lockctl.0.stdout.take());
-    let worker = said.next().expect("the work begins").parse().expect("a process id");
-    cluster.control.freeze.store(true, Ordering::SeqCst);
-    assert_eq!((said.next().as_deref(), exit_of(&mut lockctl.0), runs(worker)), (Some("terminated"), Some(76), false));
+    let cases = [(0, "sudo"), (1, "sudo"), (2, "sudo"), (2, "flock file sudo")];
+    in_parallel(&cases, |(hidepid, wrapper)| {
+        let (cluster, dir) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("it is ours");
+        // Only this test's mount namespace has the rule.
+        let script = format!(
+            "mount -t tmpfs -o mode=755 none /etc/sudoers.d && echo 'nobody ALL=NOPASSWD: ALL' > /etc/sudoers.d/test && \
+         mount -t proc -o hidepid={hidepid} proc /proc && \
+         exec setpriv --reuid nobody --regid nogroup --clear-groups \"$0\" run {PAUSING} a -- {wrapper} sh -c \"$1\""
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", &script, env!("CARGO_BIN_EXE_lockctl"), WORK]).current_dir(&dir);
+        command.env("LOCK_CONFIG", "/dev/null").env("LOCK_ENDPOINTS", endpoints(&cluster));
+        let mut lockctl = Process(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("it starts"));
+        let said = Lines::of(lockctl.0.stdout.take());
+        let worker = said.next().expect("the work begins").parse().expect("a process id");
+        cluster.control.freeze.store(true, Ordering::SeqCst);
+        assert_eq!(
+            (said.next().as_deref(), exit_of(&mut lockctl.0), runs(worker)),
+            (Some("terminated"), Some(76), false)
+        );
+    });
 }
