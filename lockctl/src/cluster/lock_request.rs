@@ -67,7 +67,7 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) ticket: Option<&'a Ticket>,
     /// Whether a spent ticket is a failure. Otherwise the request then waits for the lock.
     pub(crate) must_claim: bool,
-    /// The wait is not reported, except at a terminal.
+    /// A lock in use causes no message. Only a terminal shows the wait.
     pub(crate) is_quiet: bool,
 }
 
@@ -222,6 +222,10 @@ pub(super) async fn in_session<T>(
             Err(NotAcquired::Unanswered(_)) if !request.patience(waiting.elapsed()).is_zero() => {
                 waiting.show_outage("");
                 session = Some(client);
+            }
+            Err(NotAcquired::InUse(failure)) if request.is_quiet => {
+                close(&client).await;
+                return Err(Failure::quiet(failure.exit));
             }
             Err(NotAcquired::Unanswered(failure) | NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {
                 close(&client).await;

@@ -71,14 +71,11 @@ pub(crate) struct OnceOptions {
     /// Count the period as done only if the command succeeds, so that another call can try again
     #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) retry_failed: bool,
-    /// Do not report a skip if this period has its run
-    #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
-    pub(crate) quiet: bool,
 }
 
 /// Options with which a run holds something other than a plain exclusive lock.
-const NOT_PASSED: [&str; 9] =
-    ["shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed", "quiet"];
+const NOT_PASSED: [&str; 8] =
+    ["shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed"];
 
 /// The options of `run` that pass a lock from one run to the next.
 #[derive(Clone, Debug, Args)]
@@ -173,6 +170,10 @@ pub(crate) struct Run {
     /// End the command after this time, as if the lock were lost [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
+    /// Do not report that the lock is in use. For a scheduled job: do not report a skip if this period
+    /// has its run
+    #[arg(long)]
+    pub(crate) quiet: bool,
     /// Names of the locks, or one name with --limit, --schedule or --once-per
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,

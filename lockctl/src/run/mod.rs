@@ -67,7 +67,7 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     request.ticket = ticket.as_ref();
     request.must_claim = options.tickets.claim.is_some() || options.tickets.claim_env.is_some();
     request.outage_grace = options.outage_grace.unwrap_or(common.default_outage_grace);
-    request.is_quiet = options.once.quiet;
+    request.is_quiet = options.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
     if let Err(failure) = program::check(program) {
         let Some(once) = once else { return Err(failure) };
@@ -224,7 +224,7 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
             slot: None,
             once,
         });
-    } else if !(options.once.quiet && skip.has_run_of(period)) {
+    } else if !(options.quiet && skip.has_run_of(period)) {
         names.iter().for_each(|name| say(&once::skipped(name, period, skip)));
     }
     exit

@@ -63,6 +63,18 @@ fn a_run_that_gives_up_names_the_holder() {
 }
 
 #[test]
+fn a_quiet_run_reports_an_outage_but_no_lock_in_use() {
+    let cluster = Cluster::start(1);
+    let _held = held_elsewhere(&cluster, "l");
+    for limit in ["--try", "--wait=1500ms"] {
+        let line = ["run", "--quiet", limit, "l", "--", "true"];
+        assert_eq!(output(&endpoints(&cluster), &line), (75, String::new(), String::new()));
+    }
+    let (exit, _, stderr) = output(NO_SERVER, &["run", "--connect-timeout=1s", "--quiet", "--try", "l", "--", "true"]);
+    assert!(exit == 69 && !stderr.is_empty(), "{exit}");
+}
+
+#[test]
 fn a_waiting_run_leaves_the_queue_on_sigterm_and_starts_when_the_lock_is_free() {
     let cluster = Cluster::start(1);
     let (client, guard) = held_elsewhere(&cluster, "l");
