@@ -19,6 +19,7 @@ use lock_client::{
     PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket,
 };
 
+use crate::cluster::first_free::try_any;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::nesting;
 use crate::cluster::session::{close, connect_patiently};
@@ -321,21 +322,16 @@ async fn acquire_in(
 ) -> Result<Vec<LockGuard>, NotAcquired> {
     // A request in all queues would be granted each free lock, and keep it from others for a moment.
     if request.takes_any || (request.names.len(), request.limit) == (1, WaitLimit::Try) {
-        for name in request.names {
-            // Each try of a lock in use takes time. The queues find a free one among the others at once.
-            if matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit) {
-                break;
+        // After that, the queues find a free lock at once.
+        let is_overdue = || matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit);
+        match try_any(client, request.names, request.mode, is_overdue).await {
+            Ok(Some(guard)) => return Ok(vec![guard]),
+            Err(AcquireError::Timeout { reason, .. }) if request.limit == WaitLimit::Try => {
+                return Err(NotAcquired::Unanswered(waiting.unanswered(reason)));
             }
-            match client.try_acquire(name.as_str(), request.mode).await {
-                Ok(Some(guard)) => return Ok(vec![guard]),
-                Ok(None) => {}
-                Err(AcquireError::Timeout { reason, .. }) if request.limit == WaitLimit::Try => {
-                    return Err(NotAcquired::Unanswered(waiting.unanswered(reason)));
-                }
-                // It waits for the end of the outage in the queues.
-                Err(AcquireError::Timeout { .. }) => break,
-                Err(error) => return Err(error.into()),
-            }
+            // It waits for the end of an outage in the queues.
+            Ok(None) | Err(AcquireError::Timeout { .. }) => {}
+            Err(error) => return Err(error.into()),
         }
         if request.limit == WaitLimit::Try {
             return Err(NotAcquired::InUse(waiting.in_use(client).await));

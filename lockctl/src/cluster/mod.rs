@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 mod differences;
 pub(crate) mod expiry;
+mod first_free;
 pub(crate) mod held_locks;
 pub(crate) mod level;
 pub(crate) mod listings;

@@ -45,7 +45,7 @@ if the runs around it hold what it needs. Other nested runs can block each
 other, which 'lockctl deadlocks' shows.
 
 With --any, one lock is enough, and LOCK_NAME tells the command which. lockctl
-tries the locks in the given order, for 0.1 s each, and then waits for all.
+takes the first one without a holder, or else waits for all.
 
 With --value, others see the text while the lock is held, for example the
 address of a leader.

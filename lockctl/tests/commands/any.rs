@@ -39,6 +39,18 @@ fn the_command_gets_the_first_free_lock_and_its_name() {
 }
 
 #[test]
+fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_cached() {
+    let (server, client) = Server::serving();
+    assert!(["a", "b"].iter().all(|name| client.acquire_cached(name, Mode::Exclusive).is_none()));
+    drop(["a", "b"].map(|name| client.acquire(name, Mode::Exclusive).expect("the lock")));
+    assert_eq!(server.text(&words("run --try --any a --any b --any c -- printenv LOCK_NAME")), "c\n");
+    let any = Job::spawn(&server, "--try --any a --any b");
+    any.started();
+    server.text(&words("run --wait 10s --any a --any b -- true"));
+    any.end(0);
+}
+
+#[test]
 fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together() {
     let (server, client) = Server::serving();
     let both = Job::spawn(&server, "a b");

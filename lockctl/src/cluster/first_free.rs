@@ -1,0 +1,51 @@
+//! Takes one of several locks without a wait for their holders.
+//!
+//! A try of a lock in use takes [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one after
+//! the other, because each would keep its lock from other clients for a moment.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode};
+
+use crate::cluster::listings::lock_with_values;
+
+/// Longest wait for the holders of the locks. They only decide the order of the tries.
+const LISTING_MAX: Duration = Duration::from_secs(1);
+
+/// Tries the locks without a holder in the given order, and then the others, which a client may only have cached.
+/// Returns `None` if all are in use, or as soon as the request `is_overdue`.
+pub(super) async fn try_any(
+    client: &LockClient,
+    names: &[LockName],
+    mode: Mode,
+    is_overdue: impl Fn() -> bool,
+) -> Result<Option<LockGuard>, AcquireError> {
+    let are_held = join_all(names.iter().map(async |name| names.len() > 1 && is_held(client, name, mode).await)).await;
+    let (held, free): (Vec<_>, Vec<_>) = names.iter().zip(are_held).partition(|(_, is_held)| *is_held);
+    for (name, _) in free.into_iter().take_while(|_| !is_overdue()) {
+        if let Some(guard) = client.try_acquire(name.as_str(), mode).await? {
+            return Ok(Some(guard));
+        }
+    }
+    // A second grant must not stay cached.
+    let client = client.with_cache_mode(CacheMode::Never);
+    let mut tries: FuturesUnordered<_> = held.iter().map(|(name, _)| client.try_acquire(name.as_str(), mode)).collect();
+    while !is_overdue()
+        && let Some(tried) = tries.next().await
+    {
+        if let Some(guard) = tried? {
+            return Ok(Some(guard));
+        }
+    }
+    Ok(None)
+}
+
+/// False if that is unknown, for example because the access rules hide it.
+async fn is_held(client: &LockClient, name: &LockName, mode: Mode) -> bool {
+    let Ok(Ok(lock)) = tokio::time::timeout(LISTING_MAX, lock_with_values(&client.operator(), name)).await else {
+        return false;
+    };
+    !lock.waiters.is_empty() || lock.holders.iter().any(|it| [it.holder.mode, mode].contains(&Mode::Exclusive))
+}
