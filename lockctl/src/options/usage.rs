@@ -21,6 +21,14 @@ const OTHER_NAMES: [(&str, &str); 8] = [
     ("ls", "'lockctl locks'"),
     ("exec", "'lockctl run NAME -- COMMAND'"),
 ];
+/// Options of `flock`, with what to write instead.
+const FLOCK_OPTIONS: [(&[&str], &str); 5] = [
+    (&["-n", "--nb", "--nonblock"], "write --try"),
+    (&["-w"], "write --wait with a unit, such as --wait 30s"),
+    (&["-s"], "write --shared"),
+    (&["-x", "-e", "--exclusive"], "write nothing, because a lock is exclusive by default"),
+    (&["-E", "--conflict-exit-code"], "test for the status 75"),
+];
 
 /// One line for an error that the parser found in `arguments`.
 pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
@@ -54,7 +62,24 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     }
     let has_dashes = arguments.iter().any(|argument| argument == "--");
     let is_incomplete = unknown.is_some() || error.kind() == ErrorKind::MissingRequiredArgument;
+    let run = known.find_subcommand("run").into_iter().flat_map(clap::Command::get_arguments);
+    let options_of_run: Vec<_> = run.filter_map(|it| Some(format!("--{}", it.get_long()?))).collect();
+    let lacks_token = error.get(ContextKind::InvalidArg).is_some_and(|it| it.to_string().contains("--token"));
     let remedy = match &unknown {
+        Some(word) if command == "acquire" && options_of_run.contains(word) => {
+            return format!("only 'run' has the option {word}: lockctl run {word} ... NAME -- COMMAND");
+        }
+        Some(word) if command == "acquire" && !word.starts_with('-') => {
+            Some("for a command or several locks, write: lockctl run NAME... -- COMMAND".to_owned())
+        }
+        Some(word) if command == "release" && !word.starts_with('-') => Some(
+            "'release' takes one name and no token; for the lock of another program, write: \
+             lockctl force-release NAME --token TOKEN"
+                .to_owned(),
+        ),
+        None if command == "force-release" && lacks_token => {
+            Some("'lockctl inspect NAME' shows the token of the holder".to_owned())
+        }
         _ if command == "run" && !has_dashes && is_incomplete => {
             Some("write '--' before the command: lockctl run NAME -- COMMAND".to_owned())
         }
@@ -71,6 +96,10 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
         }
         _ => None,
     };
+    let as_in_flock = FLOCK_OPTIONS
+        .iter()
+        .find(|(names, _)| matches!(command, "run" | "acquire") && names.contains(&unknown.as_deref().unwrap_or("")))
+        .map(|(_, instead)| format!("; for this option of flock, {instead}"));
     let cause = match unknown {
         Some(argument) if !argument.starts_with('-') => format!("unexpected argument '{argument}'"),
         // Without the dashes, the option probably belongs to the command that is to run.
@@ -84,7 +113,7 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
         },
     };
     let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
-    format!("{cause}{remedy}; see '{path} --help'")
+    format!("{cause}{}{remedy}; see '{path} --help'", as_in_flock.unwrap_or_default())
 }
 
 /// The option and its value, if the parser has read that value as the `unknown` short option.
@@ -134,8 +163,8 @@ mod tests {
             (&["run", "mylock", "./job.sh"], "write '--' before the command"),
             (&["run", "mylock", "./job.sh", "--fast"], "unknown option '--fast'; write '--' before the command"),
             (
-                &["run", "-x", "--", "true"],
-                "unknown option '-x'; for a lock of that name write: lockctl run -- -x -- COMMAND",
+                &["run", "-y", "--", "true"],
+                "unknown option '-y'; for a lock of that name write: lockctl run -- -y -- COMMAND",
             ),
             (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
@@ -154,6 +183,11 @@ mod tests {
             (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
             (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME'"),
             (&["--json", "unlock", "a"], "write 'lockctl release NAME'"),
+            (&["run", "-n", "a", "--", "true"], "for this option of flock, write --try"),
+            (&["acquire", "a", "--", "./job"], "lockctl run NAME... -- COMMAND"),
+            (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),
+            (&["release", "a", "17"], "takes one name and no token"),
+            (&["force-release", "a"], "'lockctl inspect NAME' shows the token"),
             (&["version"], "write 'lockctl --version'"),
             (&["--nonsense"], "'--nonsense'"),
             (&["nonsense"], "see 'lockctl --help'"),

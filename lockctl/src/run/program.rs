@@ -13,6 +13,9 @@ use crate::output::failure::{Failure, exit};
 /// The kernel reads this much of the first line of a script.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
 const WINDOWS_LINE_ENDS: &str = "its lines end with CR LF, as on Windows: save it with LF";
+/// Words that only a shell can execute.
+const SHELL_WORDS: [&str; 12] =
+    ["cd", "eval", "exec", "exit", "export", "for", "if", "set", "source", "ulimit", "umask", "while"];
 
 /// Fails unless the kernel and `execvp` will find the command.
 pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
@@ -78,7 +81,15 @@ fn state(file: &Path) -> FileState {
 }
 
 fn not_found(command: &OsStr, why: &str) -> Failure {
-    Failure::new(exit::NOT_FOUND, format!("{}: command not found: {why}", command.display()))
+    let command = command.to_string_lossy();
+    let remedy = if command.starts_with('-') {
+        "; write '--' before the command, not before its options: lockctl run NAME -- COMMAND OPTIONS"
+    } else if SHELL_WORDS.contains(&&*command) || command.contains(|it| " \t\n=;&|<>$~*".contains(it)) {
+        "; for a line of the shell, write: lockctl run NAME -- sh -c 'LINE'"
+    } else {
+        ""
+    };
+    Failure::new(exit::NOT_FOUND, format!("{command}: command not found: {why}{remedy}"))
 }
 
 fn not_executable(command: &OsStr) -> Failure {
@@ -144,6 +155,13 @@ mod tests {
         assert_eq!(exit_of(directory.path().join("bad").as_ref()), Some(126));
         assert_eq!(exit_of(directory.path().join("none").as_ref()), Some(127));
         assert_eq!(exit_of(path), Some(126), "a directory");
+    }
+
+    #[test]
+    fn a_line_of_the_shell_or_an_option_in_place_of_the_command_names_its_remedy() {
+        let line = |command: &str| check_in(command.as_ref(), Some("/none".as_ref())).expect_err("not found").line;
+        assert!(["./job && echo", "cd", "FOO=1"].iter().all(|command| line(command).contains("sh -c")));
+        assert!(line("-v").contains("not before its options") && line("job").ends_with("contains it"));
     }
 
     #[test]
