@@ -1,0 +1,38 @@
+"""The intended differences between flock and lockctl run. docs/guides/coming-from-flock.md lists them for users."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from trial import Case, Observed
+
+
+def expected(case: Case, under_flock: Callable[[Case], Observed]) -> Observed:
+    """What the script must do under lockctl."""
+    script, it = case.script, under_flock(case)
+    is_signalled = case.ending not in ("success", "failure")
+    assert case.ending != "success" or it.status == 0, f"the script fails under flock: {it.output}"
+    assert it.survivors >= set(script.daemons.split()), f"the script has not started its daemons: {it.output}"
+
+    # flock dies alone, and its script keeps the lock. Only lockctl can renew its lease, so it forwards the signal.
+    if case.ending == "SIGTERM to the process":
+        it = replace(under_flock(replace(case, ending="SIGTERM to the group")), status=it.status)
+
+    # flock dies by a signal at once. lockctl must stay until the script has ended, and reports how that has ended.
+    # bash goes on after each program that has handled Ctrl-C. dash gets no Ctrl-C that the script has turned into a
+    # success, as psql does after it has cancelled a query.
+    if (status := script.handles_signals_with) is not None:
+        goes_on = case.shell == "bash" or (status, case.terminal) == (0, "terminal")
+        if case.ending == "SIGTERM to the process" or case.ending == "Ctrl-C" and goes_on:
+            it = replace(it, status=status)
+    elif (case.shell, case.ending) == ("bash", "Ctrl-C") and script.program_handles_signals_with is not None:
+        it = replace(it, status=script.program_handles_signals_with)
+
+    # Apart from daemons, no process runs after the release. Under flock, such a process would keep the lock.
+    it = replace(it, survivors=it.survivors - set(script.leftovers.split()))
+    if script.has_own_group and is_signalled:
+        it = replace(it, files={"step": "cleaned up\n"}, signals={"step": "SIGTERM\n"})
+
+    # After `timeout su -c WORKER`, the worker looks like a daemon. It must not go on without the lock.
+    if script.fails_by_abort and case.ending == "failure":
+        it = replace(it, survivors=set())
+    return it
