@@ -16,10 +16,13 @@ The command gets these variables:
 It inherits all other variables, also LOCK_CREDENTIALS with its private key.
 
 If the lease cannot be renewed, lockctl ends the command before another client
-can get the lock: first with SIGTERM, and after --grace with SIGKILL. Processes
-that the command leaves running are ended before the lock is released. Signals
-to lockctl are forwarded to the command. Ctrl-Z does not suspend it, because it
-would lose the lock. --max-hold ends the command in the same way.
+can get the lock: first with SIGTERM, and after --grace with SIGKILL. --max-hold
+ends the command in the same way. Signals to lockctl are forwarded to the
+command. Ctrl-Z does not suspend it, because it would lose the lock.
+
+After the command's first process has ended, its other processes get the time of
+--linger under the lock. lockctl then ends and names them, but sends no process
+a second SIGTERM.
 
 With --outage-grace, lockctl pauses the command instead (SIGSTOP). It continues
 the command when the cluster confirms the same lock. If the lock is lost, or
@@ -33,7 +36,11 @@ Without --wait, it waits for its --outage-grace, and with a ticket for 1h. After
 the command, lockctl tries to report the outcome and to release the lock until
 the lease and --outage-grace are over, or until a signal arrives.
 
-The command includes all its descendants. Only daemons survive its normal end.
+The command includes its descendants on this host, but no work behind ssh,
+docker or systemd-run. A daemon, such as that of 'setsid -f', outlives the lock.
+It ends if the lock is lost, or if the command ends with the status of timeout
+(124) or of a signal that lockctl has not seen (129 to 192).
+
 Only root can end processes of another user: write
 'sudo lockctl run ...', not 'lockctl run ... sudo'. lockctl cannot act while it
 is stopped or its host is suspended. If two writers at once would do damage,
