@@ -25,7 +25,7 @@ from scripts import Script
 
 PR_SET_CHILD_SUBREAPER = 36
 PATIENCE_S = 40
-# Age from which lockctl knows a daemon at Ctrl-C, with a margin for a busy machine.
+# Age from which lockctl knows a daemon at a signal, with a margin for a busy machine.
 DAEMON_AGE_S = 1.5
 
 

@@ -140,7 +140,7 @@ impl Process {
 
 /// Whether a process with this name is a `lockctl`.
 pub(crate) fn is_lockctl(name: &str) -> bool {
-    name.starts_with("lockctl")
+    name == "lockctl"
 }
 
 impl CommandProcesses {

@@ -34,8 +34,8 @@ const RESUMING: Duration = Duration::from_secs(5);
 const RESUMING_POLL: Duration = Duration::from_millis(200);
 /// Shortest time between two looks at the processes. They change most after the start and the end of the first one.
 const LOOK_MIN: Duration = Duration::from_millis(10);
-/// Longest time between two such looks at a terminal. A key spares only the daemons that a look has found (P3).
-const LOOK_MAX_AT_TERMINAL: Duration = Duration::from_millis(250);
+/// Longest time between two such looks. A signal spares only the daemons that a look has found (P3).
+const LOOK_MAX: Duration = Duration::from_millis(250);
 /// Shortest time that the parents get to stop before their children, if the pause is overdue.
 const PAUSING_MIN: Duration = Duration::from_millis(20);
 
@@ -174,7 +174,7 @@ impl Supervisor<'_> {
     fn until_next_look(&self) -> Duration {
         let limits = [
             Some(LOOK_MIN + self.changed_at.elapsed() / 2),
-            self.command.keys.is_some().then_some(LOOK_MAX_AT_TERMINAL),
+            Some(LOOK_MAX),
             self.is_resuming().then_some(RESUMING_POLL),
             self.wants_terminal.then_some(TERMINAL_POLL),
         ];
@@ -312,10 +312,10 @@ impl Supervisor<'_> {
         if is_ctrl_c(signal, origin) {
             self.countdown.on_ctrl_c(now);
         }
+        self.daemons.after_signal(now, &all);
         if origin == Origin::LentTerminal {
-            return self.daemons.after_key(now, &all);
+            return;
         }
-        self.daemons.before_signal(&all);
         self.command.signal_group(signal);
         if signal == Signal::TERM {
             self.countdown.on_sigterm(now);

@@ -7,8 +7,8 @@ use rustix::process::{Pid, RawPid};
 
 use crate::platform::command_processes::Descendant;
 
-/// Longest expected time from a key to its report.
-const KEY_DELAY: Duration = Duration::from_millis(200);
+/// Longest expected time from a signal to the moment at which `lockctl` acts on it.
+const SIGNAL_LATENCY: Duration = Duration::from_millis(200);
 
 /// What is known about the sessions of a command.
 #[derive(Debug, Default)]
@@ -30,14 +30,15 @@ impl Daemons {
         self.detached_at = all.iter().filter_map(detached).map(since).collect();
     }
 
-    /// `lockctl` is about to send a signal.
+    /// `lockctl` is about to send a signal of its own.
     pub(crate) fn before_signal(&mut self, all: &[Descendant]) {
         self.workers = sessions(all.iter().filter(|it| !self.contains(it)));
     }
 
-    /// The terminal has sent a signal, which may already have ended a wrapper. So only earlier looks prove a daemon.
-    pub(crate) fn after_key(&mut self, now: Duration, all: &[Descendant]) {
-        let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at + KEY_DELAY <= now);
+    /// A signal has come from outside. A terminal or systemd signals the wrappers, too, which may have ended already.
+    /// So only earlier looks prove a daemon.
+    pub(crate) fn after_signal(&mut self, now: Duration, all: &[Descendant]) {
+        let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at + SIGNAL_LATENCY <= now);
         self.workers = sessions(all.iter().filter(|it| !(self.contains(it) && detached(it).is_some_and(is_older))));
     }
 }
@@ -69,11 +70,11 @@ mod tests {
     }
 
     #[test]
-    fn p3_a_session_that_detaches_just_before_the_report_of_a_key_is_a_worker() {
+    fn p3_a_session_that_detaches_just_before_a_signal_from_outside_is_a_worker() {
         let (mut daemons, all) = (Daemons::default(), [2, 3, 4].map(|id| session(id, true)));
         daemons.on_look(Duration::ZERO, &all[..1]);
-        daemons.on_look(KEY_DELAY / 2, &all[..2]);
-        daemons.after_key(KEY_DELAY, &all);
+        daemons.on_look(SIGNAL_LATENCY / 2, &all[..2]);
+        daemons.after_signal(SIGNAL_LATENCY, &all);
         assert_eq!(all.map(|it| daemons.contains(&it)), [true, false, false]);
     }
 }

@@ -59,7 +59,12 @@ impl Interruptions {
     /// Returns whether this end of the first process is an abort (P4).
     pub(crate) fn on_exit(&mut self, exit: Exit) -> bool {
         self.exit = Some(exit);
-        let explains = |signal: Signal| asks_to_end(signal) || Exit::by_signal(signal.as_raw()).status == exit.status;
+        // A script often has one trap for all requests to end, and so reports another one than it has got.
+        let reported = Signal::from_named_raw(i32::from(exit.status) - i32::from(exit::SIGNAL));
+        let explains = |seen: Signal| {
+            Exit::by_signal(seen.as_raw()).status == exit.status
+                || asks_to_end(seen) && reported.is_some_and(asks_to_end)
+        };
         exit.status == TIMED_OUT || SIGNALLED.contains(&exit.status) && !self.seen.iter().any(|it| explains(it.0))
     }
 
@@ -107,7 +112,7 @@ mod tests {
     fn p4_only_the_status_of_a_signal_that_lockctl_has_not_seen_is_an_abort() {
         let aborts = |signal| (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(with(*it)));
         assert!(aborts(Signal::HUP).eq([124].into_iter().chain(130..=192)));
-        assert!(aborts(Signal::TERM).eq([124]));
+        assert!(aborts(Signal::TERM).eq([124, 129].into_iter().chain(132..=142).chain(144..=192)));
         assert!(Interruptions::default().on_exit(Exit::by_signal(1)));
     }
 

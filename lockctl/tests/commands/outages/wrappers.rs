@@ -169,6 +169,21 @@ fn l22_a_worker_ends_if_its_script_answers_a_signal_with_a_success() {
 }
 
 #[test]
+fn p3_a_worker_ends_if_a_signal_reaches_its_wrapper_before_lockctl() {
+    let server = serving();
+    let mut run = Run::spawn_with(&server, "--lease 1m a -- sh wrapper.sh", |_, dir| {
+        fs::write(dir.path().join("wrapper.sh"), r#"setsid -fw "$@"; sleep 60"#).expect("written");
+    });
+    let worker = run.started();
+    let wrapper: i32 = status(worker)[1].parse().expect("its parent");
+    run.signal(Signal::STOP);
+    signal(wrapper.unsigned_abs(), Signal::TERM);
+    until("the wrapper has ended", || !runs(wrapper));
+    [Signal::TERM, Signal::CONT].into_iter().for_each(|with| run.signal(with));
+    assert_eq!((run.exit(), runs(worker)), (Some(143), false));
+}
+
+#[test]
 fn l22_an_orphan_in_another_session_is_paused_and_ends_with_the_lock() {
     let server = serving();
     let mut run = Run::spawn_with(&server, "--lease 3s --outage-grace 3s a -- sh orphan.sh", |_, dir| {
