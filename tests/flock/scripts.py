@@ -103,7 +103,11 @@ SCRIPTS = [
     Script("server below su", "su nobody -s /bin/sh -c 'nohup sleep 600 > log &'; step", "root", daemons="sleep"),
     Script("server with nohup", "(trap '' INT; nohup sleep 600 > log &); step", leftovers="sleep"),
     Script("timeout that expires", "timeout -s INT 0.1 sleep 9 || echo $? > out/log; step"),
-    Script("step in its own session", "setsid -fw step; echo next > out/log", has_own_group=True),
+    Script(
+        "step in its own session",
+        "case $ENDING in SIGTERM*) export CLEANUP=4; esac; setsid -fw step; echo next > out/log",
+        has_own_group=True,
+    ),
     Script("daemon and a timeout", "setsid -f sleep 600; FAILURE=124 step", daemons="sleep", fails_by_abort=True),
     Script("program that interrupts itself", "step || kill -INT $$"),
 ]

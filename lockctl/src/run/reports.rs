@@ -58,9 +58,9 @@ impl Reports {
         }
     }
 
-    pub(super) fn sigterm(&mut self, cause: Cause, is_abort: bool, processes: &[&Descendant]) {
+    pub(super) fn sigterm(&mut self, cause: Cause, includes_daemons: bool, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
-            Cause::Leftovers if is_abort => (
+            Cause::Leftovers if includes_daemons => (
                 "a timeout or signal has aborted the command, which ends its daemons, too",
                 "; to keep a daemon, start it with a service manager",
             ),
@@ -71,7 +71,14 @@ impl Reports {
             Cause::MaxHold => ("the maximum hold is over", ""),
             Cause::Lease | Cause::NoPause | Cause::Sigterm => ("the lease is not renewed", " before the lock is lost"),
         };
+        if processes.is_empty() && cause != Cause::Leftovers {
+            say(&format!("{reason}: the command has already got SIGTERM"));
+        }
         self.signal("SIGTERM", cause, processes, reason, remedy);
+    }
+
+    pub(super) fn missed_sigterm(&mut self, processes: &[&Descendant]) {
+        self.signal("SIGTERM", Cause::Leftovers, processes, "the command has ended after SIGTERM", "");
     }
 
     pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {

@@ -193,12 +193,23 @@ impl Supervisor<'_> {
         }
         let found = self.command.search();
         let (spared, rest) = self.on_look(found.descendants);
+        self.complete_sigterm(&rest);
         // An orphan that has ended during the search can have left a child that the search has missed.
         let has_ended = found.is_complete && rest.is_empty() && !self.command.reap_orphans();
         if has_ended && !spared.is_empty() && self.interruptions.status() != Some(exit::OK) {
             self.reports.daemons_after_failure(&spared);
         }
         Ok(has_ended)
+    }
+
+    /// Passes a forwarded SIGTERM on to the lingering processes that it has missed (P5).
+    fn complete_sigterm(&mut self, rest: &[Descendant]) {
+        let missed = self.sigterms.select_missed(rest);
+        if !missed.is_empty() && self.countdown.may_run(self.held.valid_for()) {
+            self.reports.missed_sigterm(&missed);
+            missed.iter().rev().for_each(|it| _ = it.process.signal(Signal::TERM));
+            self.sigterms.on_sent(&missed);
+        }
     }
 
     async fn on_exit(&mut self, exit: Exit) {
@@ -278,6 +289,7 @@ impl Supervisor<'_> {
         let selected = self.sigterms.select(&rest, cause == Cause::Leftovers);
         self.reports.sigterm(cause, selected.iter().any(|it| self.daemons.contains(it)), &selected);
         self.command.terminate(&rest, &selected);
+        self.sigterms.on_sent(&selected);
         // A stopped process sees the signal only when it continues.
         self.command.resume_all(Duration::ZERO, || self.countdown.may_run(self.held.valid_for()));
         self.changed_at = Instant::now();
@@ -319,7 +331,7 @@ impl Supervisor<'_> {
         self.command.signal_group(signal);
         if signal == Signal::TERM {
             self.countdown.on_sigterm(now);
-            self.sigterms.on_forwarded(all.iter().filter(|it| it.process.group == Some(self.command.group())));
+            self.sigterms.on_forwarded(&all, self.command.group());
         }
         // A stopped process sees the signal only when it continues.
         self.resume_soon(Resume::Group);

@@ -2,17 +2,43 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rustix::process::RawPid;
+use rustix::process::{Pid, RawPid};
 
 use crate::platform::command_processes::{Descendant, Kind};
 
-/// The processes that have got a forwarded SIGTERM, by number and start time.
+/// Processes by number and start time.
 #[derive(Debug, Default)]
-pub(crate) struct Sigterms(BTreeSet<(RawPid, u64)>);
+pub(crate) struct Sigterms {
+    /// Processes that have got SIGTERM.
+    reached: BTreeSet<(RawPid, u64)>,
+    /// Processes that were outside the group when `lockctl` forwarded SIGTERM.
+    missed: BTreeSet<(RawPid, u64)>,
+}
 
 impl Sigterms {
-    pub(crate) fn on_forwarded<'a>(&mut self, group: impl Iterator<Item = &'a Descendant>) {
-        self.0.extend(group.map(identity));
+    pub(crate) fn on_forwarded(&mut self, all: &[Descendant], group: Pid) {
+        for it in all {
+            let set = if it.process.group == Some(group) { &mut self.reached } else { &mut self.missed };
+            set.insert(identity(it));
+        }
+    }
+
+    pub(crate) fn on_sent(&mut self, processes: &[&Descendant]) {
+        self.reached.extend(processes.iter().copied().map(identity));
+    }
+
+    /// Selects the processes that a forwarded SIGTERM has missed, with their descendants. It skips those below a
+    /// process that has got the signal, because that can pass it on, as `sudo` does. `all` lists parents first.
+    pub(crate) fn select_missed<'a>(&self, all: &'a [Descendant]) -> Vec<&'a Descendant> {
+        let mut decided = BTreeMap::new();
+        let is_selected = |it: &&Descendant| {
+            let by_parent = it.process.parent.and_then(|parent| decided.get(&parent.as_raw_pid()).copied());
+            let is_missed = by_parent.unwrap_or(self.missed.contains(&identity(it)));
+            let is_selected = is_missed && !self.reached.contains(&identity(it)) && !it.kind.is_nested();
+            decided.insert(it.process.id.as_raw_pid(), is_selected);
+            is_selected
+        };
+        all.iter().filter(is_selected).collect()
     }
 
     /// Selects the processes that need SIGTERM. `all` lists parents first.
@@ -24,7 +50,7 @@ impl Sigterms {
         for it in all {
             let ending_parent = it.process.parent.and_then(|parent| ending.get(&parent.as_raw_pid()));
             let is_cleanup = ending_parent.is_some_and(|group| *group == it.process.group || it.kind.is_nested());
-            if self.0.contains(&identity(it)) || spares_cleanup && is_cleanup {
+            if self.reached.contains(&identity(it)) || spares_cleanup && is_cleanup {
                 ending.insert(it.process.id.as_raw_pid(), it.process.group);
             } else if it.kind != Kind::NestedGroup {
                 selected.push(it);
@@ -43,11 +69,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn p5_a_worker_in_another_group_gets_sigterm_once_when_its_wrapper_has_ended() {
+        let all = [Descendant::example(2, 1, 2), Descendant::example(3, 2, 3), Descendant::example(4, 3, 3)];
+        let mut sigterms = Sigterms::default();
+        sigterms.on_forwarded(&all[..2], all[0].process.id);
+        let selected = sigterms.select_missed(&all[1..]);
+        assert_eq!((sigterms.select_missed(&all).len(), selected.len()), (0, 2));
+        sigterms.on_sent(&selected);
+        assert!(sigterms.select_missed(&all[1..]).is_empty());
+    }
+
+    #[test]
     fn p5_sigterm_goes_only_to_processes_that_get_no_other() {
         let [script, cleanup, other_group, orphan, nested] = [(2, 1, 2), (3, 2, 2), (4, 2, 4), (5, 1, 2), (6, 5, 6)]
             .map(|(id, parent, group)| Descendant::example(id, parent, group));
         let mut sigterms = Sigterms::default();
-        sigterms.on_forwarded([&script].into_iter());
+        sigterms.on_sent(&[&script]);
         let all = [script, cleanup, other_group, orphan, Descendant { kind: Kind::NestedGroup, ..nested }];
         let selected = |spares| sigterms.select(&all, spares).into_iter().map(|it| identity(it).0).collect::<Vec<_>>();
         assert_eq!((selected(true), selected(false)), (vec![4, 5], vec![3, 4, 5]));
