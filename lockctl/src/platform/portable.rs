@@ -96,8 +96,8 @@ pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
 }
 
 /// Does nothing: the system gives orphans to its own first process.
-pub(crate) fn reap_orphans(_: &[Pid]) -> bool {
-    false
+pub(crate) fn reap_orphans(_: &[Pid]) -> Vec<Option<Pid>> {
+    Vec::new()
 }
 
 /// Finds the running processes of the command's group.

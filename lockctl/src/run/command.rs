@@ -173,8 +173,8 @@ impl RunningCommand {
         stopped(self.group())
     }
 
-    /// Reaps orphans that became children of this process. Returns whether one had ended.
-    pub(super) fn reap_orphans(&self) -> bool {
+    /// Reaps orphans that became children of this process. Returns the session of each.
+    pub(super) fn reap_orphans(&self) -> Vec<Option<Pid>> {
         let own = [self.group(), self.watchdog.id()].into_iter().chain(self.keys.as_ref().map(KeyListener::id));
         platform::reap_orphans(&own.collect::<Vec<_>>())
     }

@@ -194,8 +194,9 @@ impl Supervisor<'_> {
         let found = self.command.search();
         let (spared, rest) = self.on_look(found.descendants);
         self.complete_sigterm(&rest);
+        let is_spared = |session| spared.iter().any(|it| it.process.session == session);
         // An orphan that has ended during the search can have left a child that the search has missed.
-        let has_ended = found.is_complete && rest.is_empty() && !self.command.reap_orphans();
+        let has_ended = found.is_complete && rest.is_empty() && self.command.reap_orphans().into_iter().all(is_spared);
         if has_ended && !spared.is_empty() && self.interruptions.status() != Some(exit::OK) {
             self.reports.daemons_after_failure(&spared);
         }

@@ -48,10 +48,13 @@ fn own_children() -> io::Result<Vec<Pid>> {
 }
 
 /// Reaps orphans that became children of this process. `own` are the children that this process has started.
-/// Returns whether one had ended.
-pub(crate) fn reap_orphans(own: &[Pid]) -> bool {
-    let reap = |orphan| waitid(WaitId::Pid(orphan), WaitIdOptions::EXITED | WaitIdOptions::NOHANG).ok()?;
-    own_children().unwrap_or_default().into_iter().filter(|child| !own.contains(child)).filter_map(reap).count() > 0
+/// Returns the session of each.
+pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
+    let reap = |orphan| {
+        let session = session_of(orphan);
+        waitid(WaitId::Pid(orphan), WaitIdOptions::EXITED | WaitIdOptions::NOHANG).ok()?.map(|_| session)
+    };
+    own_children().unwrap_or_default().into_iter().filter(|child| !own.contains(child)).filter_map(reap).collect()
 }
 
 /// Applies the rule of [`CommandProcesses`] until it adds no process, and updates its known groups. The result includes

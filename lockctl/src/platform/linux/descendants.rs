@@ -61,6 +61,7 @@ fn assign_kinds(descendants: &mut [Descendant], above: &HashMap<Pid, Pid>, comma
             String::from_utf8_lossy(&arguments).split('\0').collect::<Vec<_>>()[..]
         {
             it.kind = Kind::Helper;
+            // Only a watchdog has a number here. The other helpers have a flag.
             let group = pid(group).filter(|group| *group != command.group);
             runs.extend(group.map(|group| NestedRun { watchdog: it.process.clone(), group, run_id: run_id.into() }));
         }
