@@ -135,6 +135,11 @@ fn in_group(processes: &str, group: Pid) -> Vec<Descendant> {
     processes.lines().filter_map(parse).collect()
 }
 
+/// False, because only an unsafe call shows that.
+pub(crate) fn is_ignored(_: Signal) -> bool {
+    false
+}
+
 /// `sigwait` does not name the sender of a signal.
 pub(crate) const HAS_SENDERS: bool = false;
 

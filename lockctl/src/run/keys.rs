@@ -7,7 +7,8 @@
 use std::io::{self, stdout};
 use std::process::Child;
 
-use rustix::process::{Pid, Signal, getppid, kill_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, getppid, kill_process, test_kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
@@ -56,7 +57,7 @@ impl Drop for KeyListener {
 }
 
 /// The listener's own work. It inherits that signals are blocked, so it misses none during its start.
-pub(super) fn listen(first: Pid) -> Result<u8, Failure> {
+pub(super) fn listen() -> Result<u8, Failure> {
     kill_command_with_parent().map_err(Failure::system)?;
     let source = SignalSource::open(&signals::blocked()).map_err(Failure::system)?;
     loop {
@@ -64,9 +65,10 @@ pub(super) fn listen(first: Pid) -> Result<u8, Failure> {
         let is_reported = match sender {
             Sender::Process(id) if Some(id) == getppid() => signal == FLUSH,
             _ if signals::is_key(signal, sender) => true,
-            // A nested run can end right after it has passed Ctrl-C on. But `timeout` means only its own children.
-            Sender::Process(id) => signal == Signal::INT && id != first,
-            Sender::Kernel | Sender::Unknown => false,
+            // A nested run can end right after it has passed Ctrl-C on.
+            Sender::Process(id) => signal == Signal::INT && test_kill_process(id) == Err(Errno::SRCH),
+            Sender::Kernel => signal == Signal::TSTP,
+            Sender::Unknown => false,
         };
         if is_reported && let Ok(number) = u8::try_from(signal.as_raw()) {
             rustix::io::write(stdout(), &[number]).map_err(Failure::system)?;

@@ -11,6 +11,7 @@ use crate::cluster::held_locks::HeldLocks;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::say;
 use crate::platform::command_processes::Descendant;
+use crate::platform::is_ignored;
 use crate::process::signals::{Children, Request, Signals, stop_without_terminal};
 use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
@@ -59,12 +60,13 @@ pub(super) async fn supervise(
     reports: &mut Reports,
 ) -> Result<Outcome, Failure> {
     let children = Children::listen().map_err(|error| Failure::system(format!("no SIGCHLD: {error}")))?;
-    let terminal = Terminal::of_this_process();
+    let mut terminal = Terminal::of_this_process();
     if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
         stop_without_terminal().map_err(|error| Failure::system(format!("no signals from the terminal: {error}")))?;
     }
     let command = RunningCommand::start(command, environment, terminal.is_some())?;
-    if let Some(terminal) = terminal.as_ref().filter(|terminal| terminal.is_unshared()) {
+    // A script starts its background jobs with SIGINT ignored. With the terminal, such a job would swallow Ctrl-C.
+    if let Some(terminal) = terminal.as_mut().filter(|terminal| terminal.is_unshared() && !is_ignored(Signal::INT)) {
         terminal.lend(command.group());
     }
     let mut supervisor = Supervisor {
@@ -155,7 +157,7 @@ impl Supervisor<'_> {
                     self.on_stopped();
                 }
                 request = signals.next() => self.on_request(request),
-                Some(key) = next_key(&mut self.command.keys) => self.on_signal(key, Origin::LentTerminal),
+                Some(key) = next_key(&mut self.command.keys) => self.on_key(key),
                 () = self.held.lost(), if !self.countdown.has_killed_all() => {}
                 () = tokio::time::sleep(wait) => {}
             }
@@ -218,7 +220,7 @@ impl Supervisor<'_> {
         let deadline = Instant::now() + self.countdown.look_again(self.now(), self.held.valid_for());
         self.command.keys.iter().for_each(KeyListener::flush);
         while let Ok(Some(key)) = tokio::time::timeout_at(deadline.into(), next_key(&mut self.command.keys)).await {
-            self.on_signal(key, Origin::LentTerminal);
+            self.on_key(key);
         }
         let is_abort = self.interruptions.on_exit(exit);
         self.countdown.on_exit(self.now(), is_abort);
@@ -318,6 +320,16 @@ impl Supervisor<'_> {
         self.due_resume = self.due_resume.max(Some(which));
     }
 
+    /// The terminal has signalled the command's group.
+    fn on_key(&mut self, key: Signal) {
+        if key == Signal::TSTP {
+            self.resume_soon(Resume::Group);
+            self.reports.once(reports::NOT_SUSPENDED);
+        } else if self.terminal.as_ref().is_some_and(|terminal| terminal.was_lent) {
+            self.on_signal(key, Origin::LentTerminal);
+        }
+    }
+
     /// Forwards a signal, unless the command has it from the terminal.
     fn on_signal(&mut self, signal: Signal, origin: Origin) {
         let (now, all) = (self.now(), self.command.search().descendants);
@@ -364,8 +376,7 @@ impl Supervisor<'_> {
     fn on_stopped(&mut self) {
         match self.command.stopped() {
             Some(Signal::TSTP) if self.terminal.as_ref().is_some_and(|terminal| terminal.has(self.command.group())) => {
-                self.resume_soon(Resume::Group);
-                self.reports.once(reports::NOT_SUSPENDED);
+                self.on_key(Signal::TSTP)
             }
             Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,
             _ => {}
@@ -373,7 +384,7 @@ impl Supervisor<'_> {
     }
 
     fn offer_terminal(&mut self) {
-        if self.terminal.as_ref().is_some_and(|terminal| terminal.lend(self.command.group())) {
+        if self.terminal.as_mut().is_some_and(|terminal| terminal.lend(self.command.group())) {
             self.wants_terminal = false;
             self.resume_soon(Resume::Group);
         } else {

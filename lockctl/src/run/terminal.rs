@@ -31,13 +31,15 @@ pub(crate) fn resume_pipeline() {
 pub(crate) struct Terminal {
     device: File,
     own_group: Pid,
+    /// Whether the command has ever had it.
+    pub(crate) was_lent: bool,
 }
 
 impl Terminal {
     /// Returns `None` if no terminal controls this process. Also returns `None` if its process group
     /// belongs to another PID namespace, because it could not take the terminal back.
     pub(crate) fn of_this_process() -> Option<Self> {
-        Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: group_of(getpid())? })
+        Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: group_of(getpid())?, was_lent: false })
     }
 
     /// Whether no other program of a pipeline can need the terminal.
@@ -56,8 +58,10 @@ impl Terminal {
     }
 
     /// Gives the terminal to `group`. Returns false if this process's job does not have it.
-    pub(crate) fn lend(&self, group: Pid) -> bool {
-        self.has(group) || self.has(self.own_group) && tcsetpgrp(&self.device, group).is_ok()
+    pub(crate) fn lend(&mut self, group: Pid) -> bool {
+        let is_lent = self.has(group) || self.has(self.own_group) && tcsetpgrp(&self.device, group).is_ok();
+        self.was_lent |= is_lent;
+        is_lent
     }
 
     /// Takes the terminal back, if `group` has it. Then passes on a key that this process's job has missed.

@@ -83,7 +83,7 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let mut processes =
         CommandProcesses { group, run_id: options.run_id.clone(), known_groups: Vec::new(), adoption: None };
     if options.keys {
-        return keys::listen(group);
+        return keys::listen();
     }
     if options.anchor {
         signals::block()?;

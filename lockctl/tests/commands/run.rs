@@ -144,6 +144,32 @@ fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
 }
 
 #[test]
+#[cfg(not(plumeria_portable))]
+fn a_lingering_process_continues_after_ctrl_z() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    fs::write(directory.path().join("job"), "echo $$ > pid; head -n 1 /dev/tty > log &").expect("written");
+    let job = format!("exec env --default-signal {} run --linger 1m l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
+    let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
+    let first = pid_in(&directory.path().join("pid"));
+    until("the first process has ended", || !runs(first));
+    keyboard.write_all(b"\x1ahello\n").expect("it listens");
+    assert_eq!(exit_of(&mut terminal), Some(0));
+    assert_eq!(fs::read_to_string(directory.path().join("log")).expect("text"), "hello\n");
+}
+
+#[test]
+#[cfg(not(plumeria_portable))]
+fn a_background_job_of_a_script_leaves_the_terminal_to_that_script() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let job = format!("{} run l -- cp /proc/self/stat . < /dev/tty & wait", env!("CARGO_BIN_EXE_lockctl"));
+    let (mut terminal, _keyboard) = in_terminal(&cluster, directory.path(), &job);
+    assert_eq!(exit_of(&mut terminal), Some(0));
+    let stat = fs::read_to_string(directory.path().join("stat")).expect("text");
+    let [group, foreground] = [4, 7].map(|field| stat.split(' ').nth(field));
+    assert_ne!(group, foreground);
+}
+
+#[test]
 fn a_stopped_command_gets_forwarded_signals() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");

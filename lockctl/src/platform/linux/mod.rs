@@ -15,7 +15,7 @@ pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program
 pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
 pub(crate) use self::descendants::{find, find_quickly};
 pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause};
-pub(crate) use self::signals::{HAS_SENDERS, SignalSource};
+pub(crate) use self::signals::{HAS_SENDERS, SignalSource, is_ignored};
 pub(crate) use self::sockets::{bind, connect, socket_names};
 
 /// The directory that lists the open files of this process.

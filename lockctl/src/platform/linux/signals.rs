@@ -40,6 +40,12 @@ impl SignalSource {
     }
 }
 
+/// Whether this process ignores the signal.
+pub(crate) fn is_ignored(signal: Signal) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    ignored(&status).is_some_and(|mask| mask & bit(signal) != 0)
+}
+
 fn effective(number: u32, sender: u32, ignored: u64) -> Option<Signal> {
     let signal = Signal::from_raw(i32::try_from(number).ok()?)?;
     // This process can cause SIGXFSZ itself when it writes output. That is not a request to end.
