@@ -22,9 +22,10 @@ const OTHER_NAMES: [(&str, &str); 8] = [
     ("exec", "'lockctl run NAME -- COMMAND'"),
 ];
 /// Options of `flock`, with what to write instead.
-const FLOCK_OPTIONS: [(&[&str], &str); 5] = [
+const FLOCK_OPTIONS: [(&[&str], &str); 6] = [
     (&["-n", "--nb", "--nonblock"], "write --try"),
     (&["-w"], "write --wait with a unit, such as --wait 30s"),
+    (&["-c", "--command"], "write: -- sh -c 'LINE'"),
     (&["-s"], "write --shared"),
     (&["-x", "-e", "--exclusive"], "write nothing, because a lock is exclusive by default"),
     (&["-E", "--conflict-exit-code"], "test for the status 75"),
@@ -46,6 +47,10 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     if let Some((name, instead)) = OTHER_NAMES.iter().find(|(name, _)| typed.as_deref() == Some(name)) {
         return format!("there is no command '{name}'; write {instead}");
     }
+    let has_dashes = arguments.iter().any(|argument| argument == "--");
+    if let Some(name) = typed.filter(|_| has_dashes) {
+        return format!("there is no command {}; write 'lockctl run NAME -- COMMAND'", quoted(&name));
+    }
     let unknown = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(argument)) => Some(argument.to_string()),
         _ => None,
@@ -60,7 +65,6 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
         };
         return format!("{cause}; see '{path} --help'");
     }
-    let has_dashes = arguments.iter().any(|argument| argument == "--");
     let is_incomplete = unknown.is_some() || error.kind() == ErrorKind::MissingRequiredArgument;
     let run = known.find_subcommand("run").into_iter().flat_map(clap::Command::get_arguments);
     let options_of_run: Vec<_> = run.filter_map(|it| Some(format!("--{}", it.get_long()?))).collect();
@@ -96,9 +100,12 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
         }
         _ => None,
     };
+    // In `run NAME ./job -s`, the option belongs to the job.
+    let before = arguments.iter().skip_while(|it| *it != command).take_while(|it| it.to_str() != unknown.as_deref());
+    let takes_flock_options = command == "acquire" || command == "run" && (has_dashes || before.count() <= 2);
     let as_in_flock = FLOCK_OPTIONS
         .iter()
-        .find(|(names, _)| matches!(command, "run" | "acquire") && names.contains(&unknown.as_deref().unwrap_or("")))
+        .find(|(names, _)| takes_flock_options && names.contains(&unknown.as_deref().unwrap_or("")))
         .map(|(_, instead)| format!("; for this option of flock, {instead}"));
     let cause = match unknown {
         Some(argument) if !argument.starts_with('-') => format!("unexpected argument '{argument}'"),
@@ -188,6 +195,9 @@ mod tests {
             (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),
             (&["release", "a", "17"], "takes one name and no token"),
             (&["force-release", "a"], "'lockctl inspect NAME' shows the token"),
+            (&["run", "a", "-c", "echo a"], "sh -c 'LINE'"),
+            (&["run", "a", "./job", "-s"], "unknown option '-s'; write '--' before"),
+            (&["a", "--", "true"], "no command 'a'; write 'lockctl run"),
             (&["version"], "write 'lockctl --version'"),
             (&["--nonsense"], "'--nonsense'"),
             (&["nonsense"], "see 'lockctl --help'"),

@@ -83,7 +83,9 @@ fn state(file: &Path) -> FileState {
 fn not_found(command: &OsStr, why: &str) -> Failure {
     let command = command.to_string_lossy();
     let remedy = if command.starts_with('-') {
-        "; write '--' before the command, not before its options: lockctl run NAME -- COMMAND OPTIONS"
+        "; write '--' directly before the command: lockctl run [OPTIONS] NAME -- COMMAND [ARGUMENTS]"
+    } else if Path::new(&*command).is_file() {
+        "; for the file in this directory, write './' before its name"
     } else if SHELL_WORDS.contains(&&*command) || command.contains(|it| " \t\n=;&|<>$~*".contains(it)) {
         "; for a line of the shell, write: lockctl run NAME -- sh -c 'LINE'"
     } else {
@@ -161,7 +163,7 @@ mod tests {
     fn a_line_of_the_shell_or_an_option_in_place_of_the_command_names_its_remedy() {
         let line = |command: &str| check_in(command.as_ref(), Some("/none".as_ref())).expect_err("not found").line;
         assert!(["./job && echo", "cd", "FOO=1"].iter().all(|command| line(command).contains("sh -c")));
-        assert!(line("-v").contains("not before its options") && line("job").ends_with("contains it"));
+        assert!(line("-v").contains("directly before") && line("job").ends_with("contains it"));
     }
 
     #[test]
