@@ -1,4 +1,4 @@
-"""The intended differences between flock and lockctl run. docs/guides/coming-from-flock.md lists them for users."""
+"""The intended differences that the scripts show. docs/guides/coming-from-flock.md lists all for users."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -48,8 +48,8 @@ send LOCK_TOKEN with each read and write, and let the storage refuse a token
 that is smaller than an earlier one.
 
 Name all locks that the command needs. A run inside a run exits with 75 at once
-if the runs around it hold what it needs. Other nested runs can block each
-other, which 'lockctl deadlocks' shows.
+if the runs around it hold what it needs, unless su or sudo is between them.
+Other nested runs can block each other, which 'lockctl deadlocks' shows.
 
 With --any, one lock is enough, and LOCK_NAME tells the command which. lockctl
 takes the first one without a holder, or else waits for all.
