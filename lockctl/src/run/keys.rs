@@ -6,6 +6,7 @@
 
 use std::io::{self, stdout};
 use std::process::Child;
+use std::time::Instant;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getppid, kill_process, test_kill_process};
@@ -19,34 +20,54 @@ use crate::process::signals;
 use crate::run::launch;
 
 /// The listener also reports this signal from `lockctl`. Linux delivers the keys first, because their numbers are lower.
-pub(super) const FLUSH: Signal = Signal::URG;
+const FLUSH: Signal = Signal::URG;
 
 /// The listener, seen from `lockctl`.
 #[derive(Debug)]
 pub(super) struct KeyListener {
     process: Child,
     reports: pipe::Receiver,
+    /// Time of the [`FLUSH`] that has no answer yet.
+    flushed_at: Option<Instant>,
+    /// Time up to which all keys are reported.
+    pub(super) complete_until: Instant,
 }
 
 impl KeyListener {
     pub(super) fn start(group: Pid) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
         let reports = pipe::Receiver::from_owned_fd(reader.into())?;
-        Ok(KeyListener { process: launch::key_listener(group).stdout(writer).spawn()?, reports })
+        let process = launch::key_listener(group).stdout(writer).spawn()?;
+        Ok(KeyListener { process, reports, flushed_at: None, complete_until: Instant::now() })
     }
 
     pub(super) fn id(&self) -> Pid {
         Pid::from_child(&self.process)
     }
 
-    /// The next key or [`FLUSH`], or `None` if the listener was killed. No report is lost if the future is dropped.
-    pub(super) async fn next(&mut self) -> Option<Signal> {
-        Signal::from_named_raw(self.reports.read_u8().await.ok()?.into())
+    /// The next key. Returns `None` if the listener was killed, or when all keys before `until` are reported. No key is
+    /// lost if the future is dropped.
+    pub(super) async fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
+        while until.is_none_or(|until| self.complete_until < until) {
+            if until.is_some() {
+                // A pause of the group has stopped the listener, too.
+                kill_process(self.id(), Signal::CONT).ok();
+                self.flush();
+            }
+            match Signal::from_named_raw(self.reports.read_u8().await.ok()?.into())? {
+                FLUSH => self.complete_until = self.flushed_at.take().unwrap_or(self.complete_until),
+                key => return Some(key),
+            }
+        }
+        None
     }
 
-    /// Lets [`FLUSH`] follow all keys that were pressed so far.
-    pub(super) fn flush(&self) {
-        kill_process(self.id(), FLUSH).ok();
+    /// Asks the listener to confirm that it has reported all keys so far.
+    pub(super) fn flush(&mut self) {
+        if self.flushed_at.is_none() {
+            self.flushed_at = Some(Instant::now());
+            kill_process(self.id(), FLUSH).ok();
+        }
     }
 }
 
@@ -63,7 +84,9 @@ pub(super) fn listen() -> Result<u8, Failure> {
     loop {
         let Some((signal, sender)) = source.next().map_err(Failure::system)? else { continue };
         let is_reported = match sender {
-            Sender::Process(id) if Some(id) == getppid() => signal == FLUSH,
+            // The kernel merges equal signals, and keeps only the first sender.
+            _ if signal == FLUSH => true,
+            Sender::Process(id) if Some(id) == getppid() => false,
             _ if signals::is_key(signal, sender) => true,
             // A nested run can end right after it has passed Ctrl-C on.
             Sender::Process(id) => signal == Signal::INT && test_kill_process(id) == Err(Errno::SRCH),

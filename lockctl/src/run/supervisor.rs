@@ -16,11 +16,11 @@ use crate::process::signals::{Children, Request, Signals, stop_without_terminal}
 use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
-use crate::run::core::interruptions::{Exit, Interruptions, Origin, is_ctrl_c};
+use crate::run::core::interruptions::{Interruptions, Origin, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::core::sigterms::Sigterms;
 use crate::run::ending::Ending;
-use crate::run::keys::{FLUSH, KeyListener};
+use crate::run::keys::KeyListener;
 use crate::run::reports::{self, Reports};
 use crate::run::terminal::{self, Terminal};
 
@@ -157,7 +157,7 @@ impl Supervisor<'_> {
                     self.on_stopped();
                 }
                 request = signals.next() => self.on_request(request),
-                Some(key) = next_key(&mut self.command.keys) => self.on_key(key),
+                Some(key) = next_key(&mut self.command.keys, None) => self.on_key(key),
                 () = self.held.lost(), if !self.countdown.has_killed_all() => {}
                 () = tokio::time::sleep(wait) => {}
             }
@@ -191,7 +191,13 @@ impl Supervisor<'_> {
                 Failure::system(format!("killed the command, which cannot be watched: {error}"))
             })?;
             let Some(exit) = exit else { return Ok(false) };
-            self.on_exit(exit).await;
+            // The report of the key that has ended the process can still be on its way.
+            if !self.catch_up_with_keys().await {
+                return Ok(false);
+            }
+            let is_abort = self.interruptions.on_exit(exit);
+            self.countdown.on_exit(self.now(), is_abort);
+            self.changed_at = Instant::now();
         }
         let found = self.command.search();
         let (spared, rest) = self.on_look(found.descendants);
@@ -215,21 +221,24 @@ impl Supervisor<'_> {
         }
     }
 
-    async fn on_exit(&mut self, exit: Exit) {
-        // The report of the key that has ended the process can still be on its way.
-        let deadline = Instant::now() + self.countdown.look_again(self.now(), self.held.valid_for());
-        self.command.keys.iter().for_each(KeyListener::flush);
-        while let Ok(Some(key)) = tokio::time::timeout_at(deadline.into(), next_key(&mut self.command.keys)).await {
-            self.on_key(key);
+    /// Handles all keys that were pressed so far. Returns false if the countdown cannot wait for that.
+    async fn catch_up_with_keys(&mut self) -> bool {
+        let now = Instant::now();
+        let deadline = now + self.countdown.look_again(self.now(), self.held.valid_for()).min(LOOK_MAX);
+        loop {
+            match tokio::time::timeout_at(deadline.into(), next_key(&mut self.command.keys, Some(now))).await {
+                Ok(Some(key)) => self.on_key(key),
+                end => return end.is_ok(),
+            }
         }
-        let is_abort = self.interruptions.on_exit(exit);
-        self.countdown.on_exit(self.now(), is_abort);
-        self.changed_at = Instant::now();
     }
 
     /// Returns the processes that may outlive the locks, and the others.
     fn on_look(&mut self, all: Vec<Descendant>) -> (Vec<Descendant>, Vec<Descendant>) {
         self.daemons.on_look(self.now(), &all);
+        if all.iter().any(|it| self.daemons.contains(it)) {
+            self.command.keys.iter_mut().for_each(KeyListener::flush);
+        }
         let (spared, rest): (_, Vec<_>) =
             all.into_iter().partition(|it| self.countdown.spares_daemons() && self.daemons.contains(it));
         self.command.watch(&rest);
@@ -337,7 +346,8 @@ impl Supervisor<'_> {
         if is_ctrl_c(signal, origin) {
             self.countdown.on_ctrl_c(now);
         }
-        self.daemons.after_signal(now, &all);
+        let listener = self.command.keys.as_ref().filter(|_| origin == Origin::LentTerminal);
+        self.daemons.after_signal(now, listener.map(|it| it.complete_until.duration_since(self.started)), &all);
         if origin == Origin::LentTerminal {
             return;
         }
@@ -393,7 +403,6 @@ impl Supervisor<'_> {
     }
 }
 
-/// Returns `None` without a listener, and at the end of a flush.
-async fn next_key(listener: &mut Option<KeyListener>) -> Option<Signal> {
-    listener.as_mut()?.next().await.filter(|signal| *signal != FLUSH)
+async fn next_key(listener: &mut Option<KeyListener>, until: Option<Instant>) -> Option<Signal> {
+    listener.as_mut()?.next(until).await
 }

@@ -24,8 +24,8 @@ impl SignalSource {
     pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
         let status = std::fs::read_to_string("/proc/self/status")?;
         let ignored = ignored(&status).ok_or_else(|| io::Error::other("the kernel does not show ignored signals"))?;
-        // The Rust runtime ignores this signal, whatever the caller did.
-        let ignored = ignored & !bit(Signal::PIPE);
+        // The Rust runtime ignores SIGPIPE, whatever the caller did. `lockctl` itself uses SIGURG.
+        let ignored = ignored & !bit(Signal::PIPE) & !bit(Signal::URG);
         Ok(SignalSource { descriptor: SignalFd::with_flags(blocked, SfdFlags::SFD_CLOEXEC)?, ignored })
     }
 

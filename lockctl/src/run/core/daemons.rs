@@ -37,8 +37,10 @@ impl Daemons {
 
     /// A signal has come from outside. A terminal or systemd signals the wrappers, too, which may have ended already.
     /// So only earlier looks prove a daemon.
-    pub(crate) fn after_signal(&mut self, now: Duration, all: &[Descendant]) {
-        let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at + SIGNAL_LATENCY <= now);
+    /// `not_before` is a time at which the signal had certainly not come, if known.
+    pub(crate) fn after_signal(&mut self, now: Duration, not_before: Option<Duration>, all: &[Descendant]) {
+        let earliest = now.saturating_sub(SIGNAL_LATENCY).min(not_before.unwrap_or(now));
+        let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at <= earliest);
         self.workers = sessions(all.iter().filter(|it| !(self.contains(it) && detached(it).is_some_and(is_older))));
     }
 }
@@ -71,10 +73,12 @@ mod tests {
 
     #[test]
     fn p3_a_session_that_detaches_just_before_a_signal_from_outside_is_a_worker() {
-        let (mut daemons, all) = (Daemons::default(), [2, 3, 4].map(|id| session(id, true)));
-        daemons.on_look(Duration::ZERO, &all[..1]);
-        daemons.on_look(SIGNAL_LATENCY / 2, &all[..2]);
-        daemons.after_signal(SIGNAL_LATENCY, &all);
-        assert_eq!(all.map(|it| daemons.contains(&it)), [true, false, false]);
+        for (now, not_before) in [(SIGNAL_LATENCY, None), (SIGNAL_LATENCY * 9, Some(Duration::ZERO))] {
+            let (mut daemons, all) = (Daemons::default(), [2, 3, 4].map(|id| session(id, true)));
+            daemons.on_look(Duration::ZERO, &all[..1]);
+            daemons.on_look(SIGNAL_LATENCY / 2, &all[..2]);
+            daemons.after_signal(now, not_before, &all);
+            assert_eq!(all.map(|it| daemons.contains(&it)), [true, false, false]);
+        }
     }
 }
