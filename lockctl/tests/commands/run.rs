@@ -133,19 +133,25 @@ fn p6_sigint_from_a_process_gives_the_status_130() {
 #[test]
 #[cfg(not(plumeria_portable))]
 fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
-    let script = "trap 'sleep 1; exit 0' INT; setsid -fw sh -c 'echo $$ > pid; exec sleep 60'";
-    fs::write(directory.path().join("job"), script).expect("written");
-    let job = format!("exec env --default-signal=INT {} run --linger 0 l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
-    let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
-    let worker = pid_in(&directory.path().join("pid"));
-    // The report of the key is late, as on a busy host.
-    let is_listener =
-        |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("--keys"));
-    let listener = program::users_of(directory.path()).into_iter().find(is_listener).expect("a listener");
-    test_cluster::signal(listener.unsigned_abs(), Signal::STOP);
-    keyboard.write_all(b"\x03").expect("it listens");
-    assert_eq!((exit_of(&mut terminal), runs(worker)), (Some(0), false));
+    // In some rounds, the wrapper dies while `lockctl` searches for its processes.
+    for round in 0..20 {
+        let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+        let script = "trap '[ -e late ] && sleep 1; exit 0' INT; setsid -fw sh -c 'echo $$ > pid; exec sleep 60'";
+        fs::write(directory.path().join("job"), script).expect("written");
+        let job = format!("exec env --default-signal=INT {} run --linger 0 l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
+        let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
+        let worker = pid_in(&directory.path().join("pid"));
+        if round == 0 {
+            // The report of the key is late, as on a busy host.
+            fs::write(directory.path().join("late"), "").expect("written");
+            let is_listener =
+                |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("--keys"));
+            let listener = program::users_of(directory.path()).into_iter().find(is_listener).expect("a listener");
+            test_cluster::signal(listener.unsigned_abs(), Signal::STOP);
+        }
+        keyboard.write_all(b"\x03").expect("it listens");
+        assert_eq!((exit_of(&mut terminal), runs(worker)), (Some(0), false));
+    }
 }
 
 #[test]

@@ -9,6 +9,9 @@ use super::process::{self, child_has_ended, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, Process, RUN_ID, group_of};
 
+/// Most looks for new orphans in one search. A command can leave orphans faster than the search reads them.
+const ADOPTIONS_MAX: usize = 8;
+
 /// Fails unless `/proc` shows the processes that this one can start.
 pub(crate) fn check_visible() -> Result<(), Failure> {
     let shown = fs::read_link("/proc/self").map_err(|error| Failure::system(format!("/proc/self: {error}")))?;
@@ -69,12 +72,7 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
     let mut groups: HashMap<Pid, GroupId> =
         command.known_groups.iter().filter(|it| !is_reused(it)).map(|it| (it.id, *it)).collect();
     let (mut descendants, mut ids, mut others) = (Vec::new(), HashSet::new(), Vec::new());
-    if let Some(adoption) = &command.adoption {
-        let children = unread.iter().filter(|(id, _)| child_has_ended(*id).is_some());
-        let children = children.filter_map(|(id, _)| Process::read(*id).ok()?);
-        others.extend(children.filter(|it| is_adopted(it, adoption, command.group)).map(|orphan| (orphan, true)));
-        unread.retain(|(id, _)| others.iter().all(|(orphan, _)| orphan.id != *id));
-    }
+    let mut adoptions = 0..ADOPTIONS_MAX;
     loop {
         // Another session can join only through the process that has created it.
         // This saves reading most processes of a large host.
@@ -92,14 +90,22 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
                 gone_or_error => is_complete &= gone_or_error.is_ok(),
             }
         }
+        // This comes after each reading, because a process can lose its parent during the search.
+        if let Some(adoption) = &command.adoption
+            && adoptions.next().is_some()
+        {
+            let children = own_children().inspect_err(|_| is_complete = false).unwrap_or_default();
+            let children =
+                children.into_iter().filter(|id| !ids.contains(id)).filter_map(|id| Process::read(id).ok()?);
+            others.extend(children.filter(|it| is_adopted(it, adoption, command.group)).map(|orphan| (orphan, true)));
+        }
         let known = descendants.len();
         others.retain(|(process, is_certain)| {
             let belongs = *is_certain
                 || process.group == Some(command.group)
                 || process.parent.is_some_and(|parent| ids.contains(&parent))
                 || [process.group, process.session].iter().flatten().any(|id| groups.contains_key(id));
-            if belongs {
-                ids.insert(process.id);
+            if belongs && ids.insert(process.id) {
                 groups.extend(process.own_group().map(|group| (group.id, group)));
                 if let Some(id) = process.session.filter(|_| process.session != own_session) {
                     groups.entry(id).or_insert(GroupId { id, started: 0 });

@@ -15,6 +15,8 @@ const SIGNAL_LATENCY: Duration = Duration::from_millis(200);
 pub(crate) struct Daemons {
     /// Sessions that had their parent at the time of a signal.
     workers: BTreeSet<RawPid>,
+    /// Sessions that were no daemons at the last look.
+    last_workers: BTreeSet<RawPid>,
     /// Time of the first look that has found each session without a parent.
     detached_at: BTreeMap<RawPid, Duration>,
 }
@@ -28,6 +30,7 @@ impl Daemons {
     pub(crate) fn on_look(&mut self, now: Duration, all: &[Descendant]) {
         let since = |session| (session, self.detached_at.get(&session).copied().unwrap_or(now));
         self.detached_at = all.iter().filter_map(detached).map(since).collect();
+        self.last_workers = sessions(all.iter().filter(|it| !self.contains(it)));
     }
 
     /// `lockctl` is about to send a signal of its own.
@@ -42,6 +45,8 @@ impl Daemons {
         let earliest = now.saturating_sub(SIGNAL_LATENCY).min(not_before.unwrap_or(now));
         let is_older = |session| self.detached_at.get(&session).is_some_and(|at| *at <= earliest);
         self.workers = sessions(all.iter().filter(|it| !(self.contains(it) && detached(it).is_some_and(is_older))));
+        // A search can miss a process at the moment in which its parent ends.
+        self.workers.extend(&self.last_workers);
     }
 }
 
@@ -69,6 +74,14 @@ mod tests {
         daemons.before_signal(&[session(2, true), session(3, false)]);
         daemons.before_signal(&[session(2, true), session(3, true)]);
         assert_eq!([2, 3, 4].map(|id| daemons.contains(&session(id, true))), [true, false, true]);
+    }
+
+    #[test]
+    fn p3_a_worker_that_the_search_at_a_signal_misses_stays_a_worker() {
+        let mut daemons = Daemons::default();
+        daemons.on_look(Duration::ZERO, &[session(2, false)]);
+        daemons.after_signal(SIGNAL_LATENCY, None, &[]);
+        assert!(!daemons.contains(&session(2, true)));
     }
 
     #[test]
