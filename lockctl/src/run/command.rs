@@ -137,6 +137,7 @@ impl RunningCommand {
     fn stop_all(&mut self, patience: Duration) -> bool {
         let mut processes = self.processes.clone();
         let stopped = platform::pause(&mut processes, Instant::now() + patience, |_| true);
+        self.keys.iter().for_each(KeyListener::resume);
         self.watched = processes.known_groups;
         self.watchdog.track(&self.watched);
         stopped.map(|stopped| self.signalled = stopped).is_some()

@@ -50,8 +50,7 @@ impl KeyListener {
     pub(super) async fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
         while until.is_none_or(|until| self.complete_until < until) {
             if until.is_some() {
-                // A pause of the group has stopped the listener, too.
-                kill_process(self.id(), Signal::CONT).ok();
+                self.resume();
                 self.flush();
             }
             match Signal::from_named_raw(self.reports.read_u8().await.ok()?.into())? {
@@ -60,6 +59,11 @@ impl KeyListener {
             }
         }
         None
+    }
+
+    /// Continues the listener, which SIGSTOP to the command's group stops, too.
+    pub(super) fn resume(&self) {
+        kill_process(self.id(), Signal::CONT).ok();
     }
 
     /// Asks the listener to confirm that it has reported all keys so far.
@@ -90,7 +94,7 @@ pub(super) fn listen() -> Result<u8, Failure> {
             _ if signals::is_key(signal, sender) => true,
             // A nested run can end right after it has passed Ctrl-C on.
             Sender::Process(id) => signal == Signal::INT && test_kill_process(id) == Err(Errno::SRCH),
-            Sender::Kernel => signal == Signal::TSTP,
+            Sender::Kernel => matches!(signal, Signal::TSTP | Signal::TTIN | Signal::TTOU),
             Sender::Unknown => false,
         };
         if is_reported && let Ok(number) = u8::try_from(signal.as_raw()) {

@@ -65,8 +65,9 @@ pub(super) async fn supervise(
         stop_without_terminal().map_err(|error| Failure::system(format!("no signals from the terminal: {error}")))?;
     }
     let command = RunningCommand::start(command, environment, terminal.is_some())?;
-    // A script starts its background jobs with SIGINT ignored. With the terminal, such a job would swallow Ctrl-C.
-    if let Some(terminal) = terminal.as_mut().filter(|terminal| terminal.is_unshared() && !is_ignored(Signal::INT)) {
+    // A script starts its background jobs with both ignored. With the terminal, such a job would swallow Ctrl-C.
+    let is_background_job = || is_ignored(Signal::INT) && is_ignored(Signal::QUIT);
+    if let Some(terminal) = terminal.as_mut().filter(|terminal| terminal.is_unshared() && !is_background_job()) {
         terminal.lend(command.group());
     }
     let mut supervisor = Supervisor {
@@ -334,6 +335,8 @@ impl Supervisor<'_> {
         if key == Signal::TSTP {
             self.resume_soon(Resume::Group);
             self.reports.once(reports::NOT_SUSPENDED);
+        } else if matches!(key, Signal::TTIN | Signal::TTOU) {
+            self.wants_terminal = true;
         } else if self.terminal.as_ref().is_some_and(|terminal| terminal.was_lent) {
             self.on_signal(key, Origin::LentTerminal);
         }
@@ -348,6 +351,9 @@ impl Supervisor<'_> {
         }
         let listener = self.command.keys.as_ref().filter(|_| origin == Origin::LentTerminal);
         self.daemons.after_signal(now, listener.map(|it| it.complete_until.duration_since(self.started)), &all);
+        if self.countdown.is_paused() {
+            self.reports.once(reports::SIGNAL_WAITS);
+        }
         if origin == Origin::LentTerminal {
             return;
         }
@@ -358,9 +364,6 @@ impl Supervisor<'_> {
         }
         // A stopped process sees the signal only when it continues.
         self.resume_soon(Resume::Group);
-        if self.countdown.is_paused() {
-            self.reports.once(reports::SIGNAL_WAITS);
-        }
     }
 
     fn on_request(&mut self, request: Request) {

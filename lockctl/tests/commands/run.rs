@@ -181,6 +181,17 @@ fn a_background_job_of_a_script_leaves_the_terminal_to_that_script() {
 }
 
 #[test]
+#[cfg(not(plumeria_portable))]
+fn a_program_gets_the_terminal_although_its_wrapper_does_not_stop_for_it() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let job = format!("{} run l -- timeout --foreground 60 head -n 1 > log", env!("CARGO_BIN_EXE_lockctl"));
+    let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
+    keyboard.write_all(b"hello\n").expect("it listens");
+    assert_eq!(exit_of(&mut terminal), Some(0));
+    assert_eq!(fs::read_to_string(directory.path().join("log")).expect("text"), "hello\n");
+}
+
+#[test]
 fn a_stopped_command_gets_forwarded_signals() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
