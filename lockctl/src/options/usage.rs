@@ -102,6 +102,7 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     };
     // In `run NAME ./job -s`, the option belongs to the job.
     let before = arguments.iter().skip_while(|it| *it != command).take_while(|it| it.to_str() != unknown.as_deref());
+    let before = before.filter(|it| !it.to_string_lossy().starts_with("--"));
     let takes_flock_options = command == "acquire" || command == "run" && (has_dashes || before.count() <= 2);
     let as_in_flock = FLOCK_OPTIONS
         .iter()

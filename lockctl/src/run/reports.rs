@@ -83,6 +83,7 @@ impl Reports {
 
     pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
+            Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command has ended in an outage", ""),
             Cause::Leftovers => ("processes have outlasted the command", "; to let them finish, raise --linger"),
             _ if held.valid_for() > KILL_MARGIN => ("the grace is over", ""),
             Cause::Sigterm => ("the pause is cut short", ""),
