@@ -91,10 +91,12 @@ pub(super) fn listen() -> Result<u8, Failure> {
             // The kernel merges equal signals, and keeps only the first sender.
             _ if signal == FLUSH => true,
             Sender::Process(id) if Some(id) == getppid() => false,
+            // An interactive shell sends these itself when it wants the terminal.
+            _ if matches!(signal, Signal::TTIN | Signal::TTOU) => true,
             _ if signals::is_key(signal, sender) => true,
             // A nested run can end right after it has passed Ctrl-C on.
             Sender::Process(id) => signal == Signal::INT && test_kill_process(id) == Err(Errno::SRCH),
-            Sender::Kernel => matches!(signal, Signal::TSTP | Signal::TTIN | Signal::TTOU),
+            Sender::Kernel => signal == Signal::TSTP,
             Sender::Unknown => false,
         };
         if is_reported && let Ok(number) = u8::try_from(signal.as_raw()) {
