@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use lock_client::{Endpoint, MemberChange, Refusal, change_members, member_status};
+use lock_client::{Endpoint, MemberChange, Refusal, Role, change_members, member_status};
 
 use crate::cluster::observer::{gather, reason};
 use crate::cluster::status::{Cluster, waits_after_restore};
@@ -153,15 +153,44 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
     if let Some(line) = cluster.two_clusters().filter(|_| cluster.is_restored()) {
         return Err(Failure::usage(line));
     }
+    // The primary knows more than this program, and a single change cannot fail halfway.
+    if ids.len() == 1 {
+        return Ok(());
+    }
     let is_listed = |id: u64| cluster.status.members.iter().any(|member| member.id == Some(id));
-    for (index, id) in ids.iter().enumerate().skip(1) {
+    for (index, id) in ids.iter().enumerate() {
         if ids[..index].contains(id) {
             return Err(Failure::usage(format!("member {id} is named twice")));
         } else if !is_listed(*id) {
             return Err(Failure::usage(format!("the cluster has no member {id}")));
+        } else if let Some(reason) = why_not_removable(*id, &ids[..index], cluster) {
+            return Err(Failure::usage(format!(
+                "nothing was changed, because at the removal of member {id}, {reason}"
+            )));
         }
     }
     Ok(())
+}
+
+/// Why the primary would refuse to remove member `id` after the `earlier` ones.
+fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<String> {
+    let left = cluster.status.members.iter().filter(|it| it.id.is_some_and(|it| it != id && !earlier.contains(&it)));
+    let voters: Vec<_> = left.filter(|member| member.role != Role::Learner).collect();
+    let witnesses = voters.iter().filter(|member| member.role == Role::Witness).count();
+    let (all, in_sync) = (voters.len(), voters.iter().filter(|member| cluster.is_in_sync(member)).count());
+    // A member that is down can be a learner, as after a restore. Its removal never costs the majority.
+    let can_cost_majority = cluster.verdict().serves && cluster.status.view.as_ref()?.in_sync.contains(&id);
+    if all == 0 {
+        Some("no member would be left".into())
+    } else if 2 * witnesses >= all {
+        Some(format!("{witnesses} of {all} members would be witnesses: remove a witness first"))
+    } else if can_cost_majority && 2 * in_sync <= all {
+        Some(format!(
+            "only {in_sync} of {all} members would be up and in sync: first remove or start those that are down"
+        ))
+    } else {
+        None
+    }
 }
 
 fn changes_of(action: &MembersAction) -> Vec<MemberChange> {
@@ -189,7 +218,7 @@ fn report(change: &MemberChange, view: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use lock_client::{MemberStatus, Role, ViewMember, ViewSummary};
+    use lock_client::{MemberStatus, ViewMember, ViewSummary};
 
     use super::*;
 

@@ -261,3 +261,23 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
         said.contains("[3, 7] on member 2; [3] on member 1, member 3") && said.contains("member 7, which is no replica")
     });
 }
+
+#[test]
+fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
+    let mut cluster = Launcher::stopped(5);
+    cluster.witnesses.insert(5);
+    (1..=5).for_each(|id| cluster.spawn(id));
+    let endpoint = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let mut server = Server { endpoint, cluster };
+    let assert_refused = |server: &Server, ids: &[&str], reason: &str| {
+        let (exit, stdout, stderr) = crate::program::output(&server.endpoint, &[&["members", "remove"], ids].concat());
+        assert!(exit == 2 && stdout.is_empty() && stderr.contains(reason), "{ids:?}: {exit}: {stdout}{stderr}");
+    };
+    server.text(&["members", "wait"]);
+    server.text(&["members", "promote", "1"]);
+    assert_refused(&server, &["5", "4", "3", "2", "1"], "no member would be left");
+    assert_refused(&server, &["2", "3", "4"], "1 of 2 members would be witnesses");
+    server.cluster.kill(4);
+    assert_refused(&server, &["5", "3", "2", "4"], "only 1 of 2 members would be up");
+    assert!(server.text(&["members", "remove", "4", "5"]).contains("is without member 5"));
+}
