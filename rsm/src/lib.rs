@@ -152,6 +152,7 @@ pub use shell::{
 #[doc(hidden)]
 pub use shell::{
     OldStore, RestoreOptions, make_restored_store_with, read_old_store, store_before_restore, stored_cluster,
+    stored_view,
 };
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the

@@ -18,6 +18,7 @@ pub(crate) mod metrics;
 mod old_members;
 pub(crate) mod options;
 pub(crate) mod outlet;
+mod probe;
 pub(crate) mod program;
 pub(crate) mod retryer;
 pub(crate) mod revoker;

@@ -8,18 +8,18 @@
 //! A removed member can still have its data. So **a member with a store does not start while a member of another
 //! cluster serves at a configured address**, unless its own cluster serves, too. This check stores nothing and never
 //! stops a running member, because a mistaken restore must not end a healthy cluster. A partition defeats it.
+//! It ignores a cluster of another name outside the stored view, because a removed member's host can get a new use.
 
 use std::fmt;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lock_protocol::LockServiceClient;
 use rsm::{ClusterId, Incarnation, MemberId, NodeSettings, Status, View};
-use tokio::time::timeout;
-use wire::{Endpoint, Expected, Hello, Role, Tls};
+use wire::Endpoint;
 
 use crate::shell::application::Pulse;
+use crate::shell::probe::probe;
 
 /// Longest wait for the answers of the other members at a start.
 const PROBE_MAX: Duration = Duration::from_secs(1);
@@ -57,16 +57,21 @@ impl fmt::Display for OldMembers {
 
 /// Returns one line for the operator if this member must not start because another cluster serves.
 pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
-    let own = rsm::stored_cluster(&node.data_dir)?;
+    let own = &rsm::stored_view(&node.data_dir)?;
     let others = node.members.iter().filter(|(member, ..)| *member != node.member);
     let ask = |(_, endpoint, _): &(MemberId, Endpoint, _)| {
         let (endpoint, tls) = (endpoint.clone(), node.tls.as_ref());
-        async move { Some((timeout(PROBE_MAX, served_cluster(&endpoint, tls)).await.ok()??, endpoint)) }
+        async move {
+            let (status, name) = probe(&endpoint, tls, PROBE_MAX).await?;
+            let is_in_view = own.slots.iter().any(|slot| slot.address == endpoint.to_string());
+            let is_related = is_in_view || name.is_none_or(|name| name == node.cluster);
+            (status.serving && is_related).then_some((ClusterId(status.cluster), endpoint))
+        }
     };
     let (mut answers, mut found) = (others.map(ask).collect::<FuturesUnordered<_>>(), None);
     while let Some(answer) = answers.next().await {
         match answer {
-            Some((cluster, _)) if cluster == own => return None,
+            Some((cluster, _)) if cluster == own.cluster => return None,
             answer => found = found.or(answer),
         }
     }
@@ -77,19 +82,6 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
          the member at that address, or correct the member list",
         node.data_dir.display()
     ))
-}
-
-/// The cluster of the member at this address, if it serves.
-async fn served_cluster(endpoint: &Endpoint, tls: Option<&Tls>) -> Option<ClusterId> {
-    let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    let (connection, ..) = wire::dial_with(tls, endpoint, &hello, PROBE_MAX).await.ok()?;
-    let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
-    let status = tokio::select! {
-        status = service.client.status(tarpc::context::current()) => status.ok()?,
-        _ = service.dispatch => return None,
-    };
-    status.serving.then_some(ClusterId(status.cluster))
 }
 
 #[cfg(test)]

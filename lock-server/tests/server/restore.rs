@@ -263,6 +263,32 @@ fn old_members_do_not_start_until_the_restored_one_stops() {
 }
 
 #[test]
+fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_view() {
+    run(async {
+        let mut cluster = Cluster::start(2).await;
+        job(&cluster, "a").await;
+        (1..=2).for_each(|id| cluster.kill(id));
+        // As after a removal, the configuration has an address that the view lacks.
+        cluster.endpoints.push(Cluster::stopped(1).endpoints[0].clone());
+        for (name, at, starts) in [("other", 3, true), ("plumeria", 3, false), ("other", 2, false)] {
+            let mut other = Cluster::stopped(1);
+            other.endpoints[0] = cluster.endpoints[at - 1].clone();
+            other.extra[0].push(format!("--name={name}"));
+            other.spawn(1);
+            other.primary().await;
+            fs::remove_file(cluster.log(1)).expect("removed");
+            cluster.spawn(1);
+            let waits = || cluster.logged(1).contains("could grant the same locks");
+            while !waits() && cluster.status(1).await.is_none() {
+                tokio::time::sleep(POLL).await;
+            }
+            assert_eq!(!waits(), starts, "{name} at the address of member {at}");
+            cluster.kill(1);
+        }
+    });
+}
+
+#[test]
 fn a_restore_warns_of_old_members_for_which_it_does_not_wait() {
     run(async {
         let cluster = restored_on(&[]).await;

@@ -8,7 +8,7 @@ use crate::shell::node::StartError;
 use crate::shell::storage::evidence;
 use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{decode, identity_of};
-use crate::{ClusterId, Control, Identity, MemberId, StoredState};
+use crate::{ClusterId, Control, Identity, MemberId, StoredState, View};
 
 /// What remains of a member.
 #[doc(hidden)]
@@ -89,11 +89,17 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
 /// is in use, or cannot be read.
 #[doc(hidden)]
 pub fn stored_cluster(dir: &Path) -> Option<ClusterId> {
+    stored_view(dir).map(|view| view.cluster)
+}
+
+/// Like [`stored_cluster`], but returns the last view that the store knows as decided.
+#[doc(hidden)]
+pub fn stored_view(dir: &Path) -> Option<View> {
     let blob = Store::read_control(dir).ok()??;
     let control = format::control_of(&blob)
         .or_else(|_| format::mirrored_life_of(&blob).map(|(.., control)| control))
         .or_else(|_| format::life_of(&blob).map(|(_, control)| control));
-    Some(control.ok()?.config?.last.cluster)
+    Some(control.ok()?.config?.last)
 }
 
 /// The highest op that a store mentions, damaged ones included. 0 if there is none. The store must
