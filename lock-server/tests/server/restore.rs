@@ -477,3 +477,9 @@ fn a_directory_of_the_first_version_is_a_source() {
     assert_says(&text, &["plumeria has the state at op"]);
     assert!(!text.contains("damaged"), "{text}");
 }
+
+#[test]
+fn the_help_says_that_the_wait_must_cover_the_lock_delay() {
+    let help = String::from_utf8(output(&["restore", "--help"]).stdout).expect("text");
+    assert_says(&help.split_whitespace().collect::<Vec<_>>().join(" "), &["plus its lock delay"]);
+}

@@ -1,7 +1,5 @@
 //! The operator's commands after a restore.
 
-use std::process::Stdio;
-
 use test_cluster::Program;
 
 use crate::program::{output, until};
@@ -13,11 +11,13 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
     let ticket = server.cluster.dir.path().join("ticket").display().to_string();
     server.text(&["members", "wait"]);
     server.text(&["run", "--lease=2s", "--transfer", &ticket, "--within=10m", "a", "--", "true"]);
+    server.text(&["members", "wait"]);
     (0..3).for_each(|member| server.kill(member));
     let old = format!("--old-data-dir={}", server.cluster.data_dir(1).display());
     let flags = ["restore", "--add-members", "--max-lease=3s", &old].map(str::to_owned);
     let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
-    assert!(restore.stdout(Stdio::null()).status().expect("it runs").success());
+    let said = String::from_utf8(restore.output().expect("it runs").stderr).expect("text");
+    assert!(said.contains("warning: the restore drops 1 parked lock (a)"), "{said}");
     server.restart(0);
 
     let lockctl = |words: &str| output(&server.endpoint, &words.split(' ').collect::<Vec<_>>());

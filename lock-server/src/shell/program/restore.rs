@@ -48,6 +48,8 @@ use crate::shell::program::restore_tokens::{TokenChoice, last_op_before};
 const TIME_MAX_MS: u64 = 253_402_300_799_000;
 /// Shortest wait of a cluster that needs other members. Without a wait, nothing would hold back its sessions.
 const WAIT_MIN: Duration = Duration::from_millis(1);
+/// Most parked locks that the warning names, so that it stays one readable line.
+const PARKED_NAMES_MAX: usize = 10;
 
 /// `lock-server restore`.
 #[derive(Debug, Args)]
@@ -75,8 +77,8 @@ pub(crate) struct RestoreFlags {
     /// every token that the old cluster has granted.
     #[arg(long, requires = "token_floor")]
     small_tokens: bool,
-    /// Longest lease of a client of the old cluster. The new cluster opens no session before it has
-    /// served for this time.
+    /// Longest lease of a client of the old cluster, plus its lock delay. The new cluster opens no session
+    /// before it has served for this time. It does not wait for parked locks, which a restore drops.
     #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
     max_lease: Duration,
     #[command(flatten)]
@@ -140,6 +142,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let others: Vec<_> = node.members.iter().filter(|(member, ..)| *member != node.member).collect();
     let awaits_others = add_members && !others.is_empty();
     let longest_lease = max_lease.max(old.longest_lease).max(if awaits_others { WAIT_MIN } else { Duration::ZERO });
+    old.warnings.extend(parked_warning(&old.machine));
     let mut machine = old.machine.into_restored(op, longest_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
     let op = op + 1;
@@ -197,6 +200,20 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
 
 fn warn(line: &str) {
     rsm_service::say(&format!("warning: {line}"));
+}
+
+/// No client has a session for a parked lock, so only the operator can notice its loss in time.
+fn parked_warning(machine: &Machine) -> Option<String> {
+    let (count, page) = (machine.parked_count(), machine.parked("", None));
+    let names: Vec<_> = page.entries.iter().take(PARKED_NAMES_MAX).map(|lock| lock.name.as_str()).collect();
+    let (locks, more) = (if count == 1 { "lock" } else { "locks" }, if count > names.len() { ", ..." } else { "" });
+    (!names.is_empty()).then(|| {
+        format!(
+            "the restore drops {count} parked {locks} ({}{more}): any client can acquire such a lock after the wait, \
+             and a claim with its ticket fails",
+            printable(&names.join(", ")).trim_end()
+        )
+    })
 }
 
 /// Warns of each difference between the lists. A majority of another list can leave the old cluster its own majority.
