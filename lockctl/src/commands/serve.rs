@@ -101,7 +101,7 @@ impl Backend for Access {
 
     async fn overview(&mut self) -> Overview {
         let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
-        let (verdict, commit_op) = (cluster.verdict_on_all(), cluster.commit_op());
+        let (verdict, commit_op) = (cluster.verdict_for_clients(), cluster.commit_op());
         let summary = match cluster.is_answered() {
             true => verdict.lines,
             false => {

@@ -40,12 +40,12 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         let level = cluster.status.level.as_ref().map(|level| layout.wrap(&level.to_string()));
         let bootstrap = bootstrap::line(&cluster.status.may_bootstrap).map(|line| layout.wrap(&line));
         let verdict =
-            level.unwrap_or_default() + &bootstrap.unwrap_or_default() + &cluster.verdict_on_all().render(layout);
+            level.unwrap_or_default() + &bootstrap.unwrap_or_default() + &cluster.verdict_for_clients().render(layout);
         print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
         cluster.warnings().iter().for_each(|warning| say(warning));
     }
     check_answered(&cluster, begun.elapsed(), common).await?;
-    let verdict = cluster.verdict_on_all();
+    let verdict = cluster.verdict_for_clients();
     match (verdict.serves, common.json) {
         (true, _) => Ok(exit::OK),
         (false, true) => Err(Failure::new(exit::UNAVAILABLE, &verdict.lines[0])),
@@ -140,7 +140,7 @@ fn text(
     options: &Status,
 ) -> String {
     let layout = layout(options.wide);
-    let mut text = format!("{}\n{}\n", cluster.verdict_on_all().render(layout), table(cluster, options, layout));
+    let mut text = format!("{}\n{}\n", cluster.verdict_for_clients().render(layout), table(cluster, options, layout));
     if let Some(Activity { sessions, locks, waiters, expired, .. }) = activity {
         text += &format!("locks {locks}   waiters {waiters}   sessions {sessions}   expired {expired}\n");
     }

@@ -169,15 +169,16 @@ Examples:
   lockctl force-release deploy/web --token 4711";
 
 pub(crate) const STATUS: &str = "\
-It also says if the cluster serves but opens no sessions, for example after a
-restore or with full logs. It warns of certificates that expire within 30 days,
-of clocks that differ, and of deleted data directories. With --json, such lines
-are in 'warnings'. It also names the members that can create an empty cluster
-after a loss of all data. With --json, they are in 'may_bootstrap'.
+It also says if the cluster serves but opens no sessions, for example because
+the logs of its members are full. It warns of certificates that expire within
+30 days, of clocks that differ, and of deleted data directories. With --json,
+such lines are in 'warnings'. It also names the members that can create an empty
+cluster after a loss of all data. With --json, they are in 'may_bootstrap'.
 
 Exit status:
   0   the cluster serves
-  69  no majority answers, the cluster has no primary, or two clusters serve
+  69  no majority answers, the cluster has no primary or waits after a restore,
+      or two clusters serve
 
 Examples:
   lockctl status

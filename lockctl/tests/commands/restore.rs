@@ -1,9 +1,9 @@
 //! The operator's commands after a restore.
 
-use test_cluster::Program;
+use test_cluster::{Launcher, Program};
 
 use crate::program::{output, until};
-use crate::server::Server;
+use crate::server::{Server, ThisProgram};
 
 #[test]
 fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tickets_are_spent() {
@@ -35,4 +35,22 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
         let (exit, _, stderr) = lockctl(words);
         assert!(exit == status && stderr.contains(expected), "{words}: {exit}: {stderr}");
     }
+}
+
+#[test]
+fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
+    let mut cluster = Launcher::<ThisProgram>::stopped(1);
+    let arguments = [vec!["restore".to_owned()], cluster.arguments(1)].concat();
+    cluster.program.command(1, &arguments).output().expect("it runs");
+    cluster.spawn(1);
+    let server = Server { endpoint: cluster.endpoints[0].to_string(), cluster };
+    until("it waits", || output(&server.endpoint, &["status"]).1.contains("opens no sessions"));
+    for arguments in [&["status"][..], &["status", "--json"]] {
+        let (exit, stdout, stderr) = output(&server.endpoint, arguments);
+        let said = stdout + &stderr;
+        assert!(exit == 69 && said.contains("not serving: waits after a restore"), "{exit}: {said}");
+        assert!(said.contains("1 of 1 members in sync"), "{said}");
+    }
+    assert!(server.text(&["members", "wait"]).starts_with("not serving"));
+    server.text(&["snapshot", "save", &server.cluster.dir.path().join("saved").display().to_string()]);
 }

@@ -226,7 +226,7 @@ impl Cluster {
         self.status.view.as_ref().is_some_and(|view| view.in_sync.len() >= self.majority())
     }
 
-    /// Whether the cluster serves, and if not, the reason.
+    /// Whether the cluster serves an operator's calls, and if not, the reason.
     pub(crate) fn verdict(&self) -> Verdict {
         let Some(view) = &self.status.view else {
             let lines = [vec!["not serving: the cluster has no view yet".to_owned()], self.waits()].concat();
@@ -239,8 +239,9 @@ impl Cluster {
         let (all, majority) = (voters.len(), self.majority());
         if statuses(&self.reports).any(says_so) && (self.has_majority() || self.has_committed) {
             let (in_sync, all) = (view.in_sync.len(), self.status.members.len());
+            let state = if self.is_restored() { "not serving: waits after a restore;" } else { "serving:" };
             let summary =
-                format!("serving: view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary);
+                format!("{state} view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary);
             return Verdict {
                 serves: true,
                 lines: [vec![summary], self.restrictions(), self.silent_members()].concat(),
@@ -271,6 +272,12 @@ impl Cluster {
     /// The web page recognizes that case by the word "unsafe".
     pub(crate) fn verdict_on_all(&self) -> Verdict {
         self.two_clusters().map_or_else(|| self.verdict(), |line| Verdict { serves: false, lines: vec![line] })
+    }
+
+    /// The verdict that a status shows. During the wait after a restore, the cluster commits but has no sessions.
+    pub(crate) fn verdict_for_clients(&self) -> Verdict {
+        let verdict = self.verdict_on_all();
+        Verdict { serves: verdict.serves && !self.is_restored(), ..verdict }
     }
 
     /// A line for the operator if several clusters serve.
