@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 use crate::cluster::{directory, output};
 
@@ -100,4 +101,33 @@ fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
         assert!(!is_ok && text.contains(expected), "{flags}: {text}");
         assert_eq!(fs::read_dir(parent.path()).expect("listed").count(), 0, "{flags}");
     }
+}
+
+/// Runs a folder's script with `etc` in the place of /etc/plumeria, and without users and services.
+fn install(folder: &Path, etc: &Path) -> String {
+    let script = fs::read_to_string(folder.join("install")).expect("read");
+    assert!(script.contains("\nto=/etc/plumeria\n"), "the script would write to another directory");
+    let script = script.replace("to=/etc/plumeria", "to=$1").replace("-g plumeria", "");
+    let script = format!("id() {{ echo 0; }}; systemctl() {{ :; }}; exec 2>&1\n{script}");
+    let ended =
+        Command::new("sh").args(["-c", &script]).arg(folder.join("install")).arg(etc).output().expect("it runs");
+    assert!(ended.status.success(), "{ended:?}");
+    String::from_utf8_lossy(&ended.stdout).into_owned()
+}
+
+#[test]
+fn install_advises_to_start_over_for_another_list_only_before_the_cluster_exists() {
+    let parent = directory();
+    let dir = parent.path().join("locks");
+    let renew = |list: &str| {
+        assert!(setup(&dir, &format!("--cluster {list}")).0);
+        let text = install(&dir.join("member-1"), Path::new("../../etc"));
+        fs::remove_dir_all(dir.join("member-1")).expect("removed");
+        text
+    };
+    assert_eq!(renew("1=10.0.0.1:7101"), "");
+    assert!(renew(THREE).contains("another list of members"));
+    fs::remove_file(dir.join("bootstrap-code")).expect("removed, as lockctl init does");
+    let text = renew(THREE);
+    assert!(!text.contains("remove") && text.contains(&format!("set cluster = \"{THREE}\"")), "{text}");
 }

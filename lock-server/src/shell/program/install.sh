@@ -30,8 +30,14 @@ install_once() {
 install_once lockctl.toml $to/backup.toml
 install_once plumeria.toml $to/plumeria.toml
 members() { sed -n 's/^cluster *= *//p' "$1"; }
-[ "$(members plumeria.toml)" = "$(members $to/plumeria.toml)" ] ||
-    echo "install: the installed member has another list of members than this folder; $start_over" >&2
+if [ "$(members plumeria.toml)" != "$(members $to/plumeria.toml)" ]; then
+    # The lists must be equal only until the cluster exists. Later folders have no bootstrap code.
+    if grep -q '^bootstrap-code' plumeria.toml; then
+        echo "install: the installed member has another list of members than this folder; $start_over" >&2
+    else
+        echo "if the members have changed, set cluster = $(members plumeria.toml) in $to/plumeria.toml"
+    fi
+fi
 
 # A plain start would wait in silence, for example for an address that this host does not have.
 systemctl reset-failed plumeria.service 2> /dev/null || true
