@@ -423,3 +423,32 @@ fn is_gone(pid: u32) -> bool {
         Err(_) => true,
     }
 }
+
+/// Runs `check-config` for a single member with these further settings.
+fn check_settings(settings: &str) -> Output {
+    let dir = directory();
+    let file = dir.path().join("plumeria.toml").display().to_string();
+    std::fs::write(&file, format!("id = 1\ncluster = '1=127.0.0.1:1'\nallow-volatile = true\n{settings}\n"))
+        .expect("written");
+    output(&["check-config", &file])
+}
+
+#[test]
+fn check_config_warns_of_each_directory_that_the_member_cannot_write() {
+    let said = |settings: &str| {
+        let checked = check_settings(settings);
+        assert!(checked.status.success(), "{checked:?}");
+        String::from_utf8_lossy(&checked.stdout).into_owned()
+    };
+    let ring = "data-dir = '/var/lib/plumeria'\ndurability = 'ring'";
+    for (settings, expected) in [
+        ("data-dir = '/var/lib/plumeria-2'", "plumeria.service cannot write to the data-dir"),
+        ("data-dir = '/dev/shm/../../opt/a'", "plumeria.service cannot write to the data-dir"),
+        (&format!("{ring}\nmemory-dir = '/run/a'"), "plumeria.service cannot write to the memory-dir"),
+        ("data-dir = '/proc/self/a'", "this user cannot write to the data-dir"),
+    ] {
+        assert!(said(settings).contains(expected), "{}", said(settings));
+    }
+    assert!(!said(ring).contains("warning"), "{}", said(ring));
+    assert!(!said("data-dir = '/srv/a/b'\nmemory-dir = '/run/a'").contains("plumeria.service"));
+}

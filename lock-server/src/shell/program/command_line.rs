@@ -13,7 +13,7 @@ use crate::shell::old_members::other_cluster;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
-use crate::shell::program::{PROGRAM, dev, help_files, restore, setup};
+use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, writable};
 use crate::shell::server;
 
 /// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
@@ -59,7 +59,7 @@ async fn serve(flags: ServeFlags, added: AddedFlags, file: Option<PathBuf>) -> E
 fn check_config(flags: ServeFlags, file: PathBuf) -> ExitCode {
     let description = settings::resolve(flags, AddedFlags::default(), Some(file)).and_then(|(settings, admission)| {
         admission.access.iter().try_for_each(Access::check_prefixes)?;
-        Ok(settings::describe(&settings, &admission))
+        Ok(settings::describe(&settings, &admission) + &writable::warnings(&settings.node))
     });
     match description {
         Ok(description) => PROGRAM.print(&description),

@@ -9,6 +9,7 @@ mod restore_sources;
 mod restore_tokens;
 pub(crate) mod setup;
 pub(crate) mod web_page;
+mod writable;
 
 use rsm_service::Program;
 
