@@ -452,3 +452,11 @@ fn check_config_warns_of_each_directory_that_the_member_cannot_write() {
     assert!(!said(ring).contains("warning"), "{}", said(ring));
     assert!(!said("data-dir = '/srv/a/b'\nmemory-dir = '/run/a'").contains("plumeria.service"));
 }
+
+#[test]
+fn a_bootstrap_code_without_quotes_is_refused_with_the_remedy_and_not_repeated() {
+    for code in ["1234567890123456", "12345678901234e5"] {
+        let line = complaint(&check_settings(&format!("bootstrap-code = {code}")));
+        assert!(line.contains("toml:4: write the bootstrap code in quotes") && !line.contains("2345678"), "{line}");
+    }
+}

@@ -54,8 +54,7 @@ pub(crate) struct AddedFlags {
 }
 
 /// Ties `lockctl init` to the members of one deployment. It prevents mistakes, and is no secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BootstrapCode(u64);
 
 /// The source of a cluster's fencing tokens.
@@ -179,11 +178,11 @@ impl FromStr for BootstrapCode {
     }
 }
 
-impl TryFrom<String> for BootstrapCode {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
+impl<'de> Deserialize<'de> for BootstrapCode {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The error of serde would repeat a code that TOML reads as a number.
+        let text = String::deserialize(deserializer).map_err(|_| "write the bootstrap code in quotes");
+        text.and_then(|text| text.parse()).map_err(serde::de::Error::custom)
     }
 }
 
