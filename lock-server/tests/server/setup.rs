@@ -131,3 +131,30 @@ fn install_advises_to_start_over_for_another_list_only_before_the_cluster_exists
     let text = renew(THREE);
     assert!(!text.contains("remove") && text.contains(&format!("set cluster = \"{THREE}\"")), "{text}");
 }
+
+#[test]
+fn later_folders_get_the_address_and_the_preferred_primaries_of_earlier_calls() {
+    let parent = directory();
+    let dir = parent.path().join("locks");
+    let assert_member = |flags: &str, id: u64, preferred: &str| {
+        let (is_ok, said) = setup(&dir, flags);
+        assert!(is_ok, "{said}");
+        let text = check(&dir.join(format!("member-{id}")));
+        assert!(text.contains(":7121, to the primary") && text.contains(&format!("one of {preferred}")), "{text}");
+        said
+    };
+    assert_member("--cluster 1=10.0.0.1:7101 --address first:7121 --preferred-primaries 1", 1, "[1]");
+    fs::remove_dir_all(dir.join("member-1")).expect("removed for a renewal");
+    let said = assert_member(&format!("--cluster {THREE} --client shop"), 2, "[1]");
+    assert!(said.contains("shop: for a client of first:7121;"), "{said}");
+
+    assert!(setup(&dir, &format!("--cluster {THREE} --address second:7121 --preferred-primaries 1,2")).0);
+    assert!(!setup(&dir, &format!("--cluster {THREE} --address refused:7121 --preferred-primaries 9")).0);
+    let said = assert_member("--cluster 2=db2.example:7101,4=d:7101 --client mail", 4, "[1, 2]");
+    assert!(said.contains("mail: for a client of second:7121;"), "{said}");
+
+    for file in ["ca/address", "ca/preferred-primaries"] {
+        fs::remove_file(dir.join(file)).expect("removed, as in a directory of an earlier version");
+    }
+    assert_member("--cluster 4=d:7101,5=e:7101", 5, "[1, 2]");
+}

@@ -50,7 +50,7 @@ pub(crate) struct AddedFlags {
     /// Ids of the members that shall be the primary, the same for all members: 1,2. Another member serves
     /// only until one of them is in sync [default: none] [env: LOCK_SERVER_PREFERRED_PRIMARIES].
     #[arg(long, value_name = "LIST")]
-    preferred_primaries: Option<PreferredPrimaries>,
+    pub(crate) preferred_primaries: Option<PreferredPrimaries>,
 }
 
 /// Ties `lockctl init` to the members of one deployment. It prevents mistakes, and is no secret.

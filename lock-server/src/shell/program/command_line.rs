@@ -33,7 +33,7 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
     PROGRAM.run(async {
         match flags.command {
             Some(Command::Dev(dev)) => dev::run(dev).await,
-            Some(Command::Setup(flags)) => setup::setup(&flags),
+            Some(Command::Setup(flags)) => setup::setup(flags),
             Some(Command::Certs(certs)) => PROGRAM.create_certificates(&certs),
             Some(Command::CheckConfig { file }) => check_config(flags.serve, file),
             Some(Command::Restore(flags)) => restore::restore(*flags),

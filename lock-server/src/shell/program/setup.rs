@@ -1,15 +1,20 @@
 //! The command `setup`: writes a finished folder for each member and client of a cluster.
 //!
-//! It never changes a folder that exists, and each folder appears completely or not at all. So the same
+//! It never changes the folder of a member or client, and each folder appears completely or not at all. So the same
 //! command also adds a member, and writes a deleted folder again with a new certificate.
 //!
 //! **Only the first run creates a bootstrap code.** `lockctl init` deletes its file, and members that are
 //! written after that get `no-bootstrap`.
+//!
+//! **A call without `--name`, `--address` or `--preferred-primaries` continues with the earlier choice.** Otherwise a
+//! new member would not forward, for example, and the one address would depend on the first members.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::str::FromStr;
 
 use clap::Args;
 use rsm::{Kind, MemberId, NodeSettings};
@@ -18,7 +23,7 @@ use rsm_service::{MemberList, client_name, create_private_file, create_private_f
 use wire::Endpoint;
 use wire::credentials::Credentials;
 
-use crate::shell::options::added::BootstrapCode;
+use crate::shell::options::added::{AddedFlags, BootstrapCode};
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::program::PROGRAM;
 
@@ -26,6 +31,9 @@ use crate::shell::program::PROGRAM;
 const AUTHORITY_DIR: &str = "ca";
 /// File in that folder with the name of the cluster. All other folders are deleted for a renewal.
 const NAME_FILE: &str = "cluster-name";
+/// Optional files in that folder, each with the last value of the flag of this name.
+const ADDRESS_FILE: &str = "address";
+const PREFERRED_FILE: &str = "preferred-primaries";
 const CODE_FILE: &str = "bootstrap-code";
 /// The client that runs `lockctl init`.
 const OPERATOR: &str = "operator";
@@ -36,7 +44,7 @@ const FORWARD_PORT_OFFSET: u16 = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupFlags {
-    /// Directory for the folders. It is created if it does not exist. No folder in it is changed.
+    /// Directory for the folders. It is created if it does not exist. No folder of a member or client is changed.
     #[arg(value_parser = path())]
     dir: PathBuf,
     /// List of all members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Write /witness after the address of
@@ -48,10 +56,10 @@ pub(crate) struct SetupFlags {
     #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = OPERATOR)]
     clients: Vec<String>,
     /// Address of a load balancer or tunnel that the new clients use, except operator. New members get
-    /// forward-listen for it, on their own port plus 20.
+    /// forward-listen for it, on their own port plus 20. Later calls for the directory remember it.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Endpoint>,
-    /// Ids of the members that shall be the primary: 1,2.
+    /// Ids of the members that shall be the primary: 1,2. Later calls for the directory remember them.
     #[arg(long, value_name = "LIST")]
     preferred_primaries: Option<PreferredPrimaries>,
     /// Name of the cluster, by default plumeria. Later calls for the directory keep the first name.
@@ -60,12 +68,15 @@ pub(crate) struct SetupFlags {
     /// Days for which the certificates are valid. A new CA is valid for ten years.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
+    /// Whether new members get `forward-listen`.
+    #[arg(skip)]
+    forwards: bool,
 }
 
 /// The path of a file in its folder, its text and its mode.
 type File = (String, String, u32);
 
-pub(crate) fn setup(flags: &SetupFlags) -> ExitCode {
+pub(crate) fn setup(mut flags: SetupFlags) -> ExitCode {
     match flags.write_all() {
         Ok(lines) => PROGRAM.print(&lines),
         Err(line) => PROGRAM.complain(&line),
@@ -73,7 +84,7 @@ pub(crate) fn setup(flags: &SetupFlags) -> ExitCode {
 }
 
 impl SetupFlags {
-    fn write_all(&self) -> Result<String, String> {
+    fn write_all(&mut self) -> Result<String, String> {
         let (authority_dir, code_file) = (self.dir.join(AUTHORITY_DIR), self.dir.join(CODE_FILE));
         let found = Authority::read(&authority_dir)?;
         let is_new = found.is_none();
@@ -86,7 +97,9 @@ impl SetupFlags {
             ));
         }
         let authority = found.map_or_else(Authority::new, Ok).map_err(|error| error.to_string())?;
-        let code = if is_new { Some(BootstrapCode::random()) } else { read_code(&code_file)? };
+        let code = if is_new { Some(BootstrapCode::random()) } else { read_value(&code_file)? };
+        let choices = self.choices();
+        self.recall_choices(&authority_dir)?;
 
         let mut folders = Vec::new();
         if is_new {
@@ -96,7 +109,7 @@ impl SetupFlags {
                 ("ca.key".into(), issued.key, 0o600),
                 (NAME_FILE.into(), format!("{name}\n"), 0o644),
             ];
-            folders.push((authority_dir, "the CA; keep it away from all hosts".into(), content));
+            folders.push((authority_dir.clone(), "the CA; keep it away from all hosts".into(), content));
         }
         for (id, endpoint, _) in &self.cluster.0 {
             let holder = Holder::Member(id.0, name.clone());
@@ -128,10 +141,39 @@ impl SetupFlags {
             };
             lines += &format!("{}: {what}\n", folder.display());
         }
+        for (flag, value) in choices {
+            let file = authority_dir.join(flag);
+            // The folders are complete, and the CA can be on a read-only medium.
+            if let Err(error) = write_value(&file, &value) {
+                lines += &format!("{}: {error}; repeat --{flag} in each later call\n", file.display());
+            }
+        }
         if code.is_some() {
             lines += &format!("when all members run, create the cluster: lockctl init {}\n", code_file.display());
         }
         Ok(lines)
+    }
+
+    /// The flags that later calls must remember, each with its value.
+    fn choices(&self) -> Vec<(&'static str, String)> {
+        let list = |it: &PreferredPrimaries| it.ids().iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+        let address = self.address.iter().map(|address| (ADDRESS_FILE, address.to_string()));
+        address.chain(self.preferred_primaries.iter().map(|ids| (PREFERRED_FILE, list(ids)))).collect()
+    }
+
+    /// Fills missing flags from earlier calls. An earlier version has left its choices only in the members' folders.
+    fn recall_choices(&mut self, authority_dir: &Path) -> Result<(), String> {
+        let configs = self.cluster.0.iter().map(|(id, ..)| self.dir.join(format!("member-{id}/plumeria.toml")));
+        let members =
+            configs.filter_map(|file| PROGRAM.read_toml(&file).ok()).fold(AddedFlags::default(), AddedFlags::or);
+        if self.address.is_none() {
+            self.address = read_value(&authority_dir.join(ADDRESS_FILE))?;
+        }
+        if self.preferred_primaries.is_none() {
+            self.preferred_primaries = read_value(&authority_dir.join(PREFERRED_FILE))?.or(members.preferred_primaries);
+        }
+        self.forwards = self.address.is_some() || members.forward_listen.is_some();
+        Ok(())
     }
 
     /// Members refuse certificates for another name, so only the first run chooses it.
@@ -221,12 +263,12 @@ tls-cluster = "{name}"
         let (cluster, (host, port)) = (&self.cluster, split(endpoint)?);
         let metrics_port = port + METRICS_PORT_OFFSET;
         let forward_port = port.checked_add(FORWARD_PORT_OFFSET);
-        let forwarding = match (forward_port, &self.address) {
-            (Some(port), Some(_)) => format!("forward-listen = \"{host}:{port}\""),
-            (None, Some(_)) => {
+        let forwarding = match (forward_port, self.forwards) {
+            (Some(port), true) => format!("forward-listen = \"{host}:{port}\""),
+            (None, true) => {
                 return Err(format!("{endpoint}: forward-listen needs this port plus 20; choose a lower one"));
             }
-            (port, None) => format!("#forward-listen = \"{host}:{}\"", port.unwrap_or_default()),
+            (port, false) => format!("#forward-listen = \"{host}:{}\"", port.unwrap_or_default()),
         };
         let preferred = self.preferred_primaries.as_ref().map(|ids| format!("preferred-primaries = {ids}\n"));
         let preferred = preferred.unwrap_or_default();
@@ -293,12 +335,24 @@ fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
     port.map(|port| (host, port)).ok_or_else(|| format!("{address}: choose a port from 1024 to {last}"))
 }
 
-/// `None` if `lockctl init` has used the code.
-fn read_code(file: &Path) -> Result<Option<BootstrapCode>, String> {
+/// Reads a file with one line. Returns `None` if the file does not exist.
+fn read_value<T: FromStr<Err: Display>>(file: &Path) -> Result<Option<T>, String> {
     match fs::read_to_string(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read.map_err(impossible(file))?.parse().map(Some).map_err(|line| format!("{}: {line}", file.display())),
+        read => read
+            .map_err(impossible(file))?
+            .trim()
+            .parse()
+            .map(Some)
+            .map_err(|line| format!("{}: {line}", file.display())),
     }
+}
+
+/// Creates or replaces a file with one line, completely or not at all.
+fn write_value(file: &Path, value: &str) -> io::Result<()> {
+    let unfinished = file.with_file_name(format!(".new-{}", std::process::id()));
+    create_private_file(&unfinished, &format!("{value}\n"), 0o644)?;
+    fs::rename(unfinished, file)
 }
 
 fn impossible(path: &Path) -> impl Fn(io::Error) -> String {
