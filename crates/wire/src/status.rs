@@ -16,7 +16,7 @@ pub struct MemberStatus {
     pub serving: bool,
     /// What the member waits for while it does not serve, for people. A primary that serves
     /// says here why it refuses new clients, if it does. It also names clocks that differ. Any member
-    /// reports here that committed entries are lost, or that its store was deleted.
+    /// reports here that committed entries are lost, that its store was deleted, or that its disk is full.
     pub waits_for: Option<String>,
     /// View that the member has entered. `None` before the bootstrap.
     pub view: Option<ViewSummary>,

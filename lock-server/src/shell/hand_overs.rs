@@ -5,15 +5,22 @@
 //! - Its setting `preferred-primaries` names only other members, and one of them keeps up.
 //!
 //! **The hand-overs cannot loop.** The successor of a wrong clock belongs to that majority, and a preferred member
-//! with a wrong clock is skipped. So each successor stays. For inexact measurements, members that keep failing and
-//! lists that differ, the pause doubles after each attempt of this process.
+//! with a wrong clock is skipped. So is any member that reports a full disk, because it would hand over when its log
+//! is full. So each successor stays. For inexact measurements, members that keep failing and lists that differ, the
+//! pause doubles after each attempt of this process.
 
 use std::time::Duration;
 
 use rsm::{ClockComparison, Handle, Identity, Kind, MemberId, Slot, SlotState};
+use wire::Tls;
 
 use crate::shell::options::preferred::PreferredPrimaries;
+use crate::shell::probe::probe;
 
+/// Part of the status of a member with a full disk. Members of other versions search for it, so it must not change.
+pub(crate) const DISK_FULL: &str = "no room for a snapshot";
+/// Longest wait for the status of a possible successor. It needs four round trips, also to another region.
+const PROBE_MAX: Duration = Duration::from_secs(2);
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of successive checks that must ask for a hand-over. Time daemons step the clocks of several
@@ -25,14 +32,14 @@ const FIRST_PAUSE_CHECKS: u64 = 60;
 const CALM_CHECKS: u64 = 3600;
 
 /// Runs until the task is dropped.
-pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrimaries) {
+pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrimaries, tls: Option<Tls>) {
     let mut patience = Patience::default();
     loop {
         let needed_op = handle.status().commit_op;
         tokio::time::sleep(CHECK_INTERVAL).await;
         let clocks = handle.compare_clocks();
         let by_clock = clocks.as_ref().and_then(|clocks| clocks.successor);
-        let wanted = by_clock.or_else(|| preferred_successor(&handle, &preferred, clocks.as_ref(), needed_op));
+        let wanted = first_with_room(candidates(&handle, &preferred, clocks.as_ref(), needed_op), tls.as_ref()).await;
         let Some(successor) = patience.on_check(wanted) else { continue };
         let reasons = match by_clock {
             Some(_) => clocks.iter().flat_map(ClockComparison::problems).collect(),
@@ -43,23 +50,38 @@ pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrima
     }
 }
 
-/// A preferred member that is in sync and has `needed_op`, if this member is a primary that is not preferred.
-fn preferred_successor(
+/// The members to which this one should hand over, the best one first. A member keeps up if it has `needed_op`.
+fn candidates(
     handle: &Handle,
     preferred: &PreferredPrimaries,
     clocks: Option<&ClockComparison>,
     needed_op: u64,
-) -> Option<MemberId> {
-    let status = handle.status();
-    let is_fit = |&&Slot { member, incarnation, kind, standing, .. }: &&Slot| {
-        preferred.contains(member)
+) -> Vec<Slot> {
+    let (status, by_clock) = (handle.status(), clocks.and_then(|clocks| clocks.successor));
+    let is_misplaced = status.is_primary && status.serving && !preferred.contains(handle.member());
+    let is_fit = |&Slot { member, incarnation, kind, standing, .. }: &Slot| {
+        (by_clock.is_some() || (is_misplaced && preferred.contains(member)))
             && (kind, standing) == (Kind::Replica, SlotState::InSync)
             && handle.is_connected(Identity { member, incarnation })
             && status.acknowledged.get(&member).is_some_and(|op| *op >= needed_op)
             && !clocks.is_some_and(|clocks| clocks.differs(member))
     };
-    let is_misplaced = status.is_primary && status.serving && !preferred.contains(handle.member());
-    status.view.as_ref().filter(|_| is_misplaced)?.slots.iter().find(is_fit).map(|slot| slot.member)
+    let slots = status.view.iter().flat_map(|view| &view.slots);
+    let mut slots: Vec<_> = slots.filter(|slot| Some(slot.member) == by_clock || is_fit(slot)).cloned().collect();
+    slots.sort_by_key(|slot| (!preferred.contains(slot.member), Some(slot.member) != by_clock));
+    slots
+}
+
+/// The first member that reports no full disk. No answer is needed, because a wrong clock can prevent a new
+/// connection with TLS.
+async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<MemberId> {
+    for slot in candidates {
+        let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_MAX).await?.0.waits_for };
+        if !report.await.is_some_and(|line| line.contains(DISK_FULL)) {
+            return Some(slot.member);
+        }
+    }
+    None
 }
 
 /// Decides when to hand over. It counts time in checks, so a pause of the process does not count.

@@ -127,7 +127,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
         member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
-        member.spawn(hand_over_when_due(handle.clone(), preferred.clone()));
+        member.spawn(hand_over_when_due(handle.clone(), preferred.clone(), tls.clone()));
         member.spawn(backup_file.follow());
         member.spawn(count_after_replay(handle.clone()));
         let network = member.start_network_threads(network_threads)?;

@@ -24,7 +24,7 @@ async fn readiness(port: u16, wanted: &str) -> String {
 }
 
 /// Acquires locks with 2 MB of names, which a member cannot copy in an instant.
-async fn fill(client: &Client) {
+pub(crate) async fn fill(client: &Client) {
     let numbers: Vec<u64> = (1..=10_000).collect();
     for numbers in numbers.chunks(SUBMISSION_MAX_REQUESTS) {
         let request = |&number| Request { number: RequestNumber(number), command: acquire(&format!("{number:0200}")) };

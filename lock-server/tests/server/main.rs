@@ -9,6 +9,7 @@ mod break_points;
 mod clocks;
 mod cluster;
 mod command_line;
+mod full_disk;
 mod gone_client;
 mod health;
 mod hostile;

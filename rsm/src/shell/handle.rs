@@ -193,6 +193,12 @@ impl Handle {
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.round_at()))
     }
 
+    /// Whether the last attempt to store a snapshot has found no room. Such a primary hands over when its log is full.
+    #[doc(hidden)]
+    pub fn is_disk_full(&self) -> bool {
+        self.shared.inbox.counts.is_disk_full()
+    }
+
     /// Time since this member entered its view, or since its start if that was later.
     pub fn view_age(&self) -> Duration {
         let now = self.shared.clock.now();

@@ -1,6 +1,6 @@
 //! Counters of a member, for people. Counting never blocks a thread.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -42,6 +42,7 @@ pub(super) struct Counts {
     round_at: AtomicU64,
     /// When the member entered its view, in µs of its clock.
     view_at: AtomicU64,
+    is_disk_full: AtomicBool,
     store: Mutex<nvm_log::Statistics>,
     snapshots: Mutex<Snapshots>,
 }
@@ -62,6 +63,14 @@ impl Counts {
 
     pub(super) fn round_at(&self) -> Micros {
         self.round_at.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        self.is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_store(&self, store: nvm_log::Statistics) {

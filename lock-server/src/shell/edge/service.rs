@@ -28,6 +28,7 @@ use crate::core::primary::answers;
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
 use crate::shell::edge::access::{Action, check_size};
+use crate::shell::hand_overs::DISK_FULL;
 use crate::shell::metrics::Request;
 use crate::shell::old_members::OldMembers;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
@@ -152,7 +153,9 @@ impl LockService for Service {
         let mut status = self.edge.members.status(&self.edge.handle);
         let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
         let obstacle = obstacle.filter(|_| status.serving).map(|obstacle| obstacle.to_string());
-        status.waits_for = obstacle.into_iter().chain(status.waits_for).reduce(|all, next| format!("{all}; {next}"));
+        let disk = self.edge.handle.is_disk_full().then(|| format!("{DISK_FULL}: free space on its disk"));
+        status.waits_for =
+            obstacle.into_iter().chain(status.waits_for).chain(disk).reduce(|all, next| format!("{all}; {next}"));
         if self.refusals.is_forwarded {
             status.view.iter_mut().flat_map(|view| &mut view.members).for_each(|member| member.address.clear());
         }

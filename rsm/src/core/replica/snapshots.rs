@@ -275,6 +275,11 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
+    /// Whether the medium has no room for a snapshot. Returns `None` while an attempt is under way.
+    pub(crate) fn is_disk_full(&self) -> Option<bool> {
+        (!self.snapshots.is_under_way()).then(|| self.snapshots.lacks_room())
+    }
+
     /// The newest durable snapshot.
     pub fn newest_snapshot(&self) -> Option<&Arc<SnapshotImage>> {
         self.snapshots.newest()

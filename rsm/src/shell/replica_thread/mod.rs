@@ -419,6 +419,9 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.status_at = now;
             self.writer.report(&self.inbox);
             self.inbox.commit_note.follow(&self.replica);
+            if let Some(is_full) = self.replica.is_disk_full() {
+                self.inbox.counts.set_disk_full(is_full);
+            }
             self.status.send_if_modified(|published| self.replica.update_status(Arc::make_mut(published)));
             let status = self.status.borrow();
             self.catch_up.look(&status);
