@@ -151,8 +151,8 @@ pub use shell::{
 
 #[doc(hidden)]
 pub use shell::{
-    OldStore, RestoreOptions, make_restored_store_with, read_old_store, store_before_restore, stored_cluster,
-    stored_view,
+    OldStore, RestoreOptions, make_restored_store_with, make_restored_store_with_learners, read_old_store,
+    store_before_restore, stored_cluster, stored_view,
 };
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the

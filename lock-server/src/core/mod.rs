@@ -4,5 +4,6 @@ pub(crate) mod history;
 pub mod machine;
 pub(crate) mod prefixes;
 pub mod primary;
+pub(crate) mod restored_members;
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,7 @@
 //! Keeps the members of a cluster from serving beside the cluster that was restored from it.
 //!
-//! **After a restore with `--add-members`, the wait counts down only while more than half of the view's members are
-//! voters.** A host runs one store. So the old cluster and a second restore then lack a majority, in any partition and
-//! in any order of starts. The rule ends when each old member has joined, or an operator has removed or replaced it.
+//! After a restore with `--add-members`, the wait stands still while the old cluster or a second restore can have a
+//! majority. [`crate::core::restored_members`] has the rule.
 //! No member can be added while the wait stands still, because new voters would not take a host from the old cluster.
 //!
 //! A removed member can still have its data. So **a member with a store does not start while a member of another
@@ -15,9 +14,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rsm::{ClusterId, Incarnation, MemberId, NodeSettings, Status, View};
+use rsm::{ClusterId, MemberId, NodeSettings, Status};
 use wire::Endpoint;
 
+use crate::core::restored_members;
 use crate::shell::application::Pulse;
 use crate::shell::probe::probe;
 
@@ -31,13 +31,8 @@ pub(crate) struct OldMembers(Vec<MemberId>);
 impl OldMembers {
     /// Returns `None` if the cluster does not wait, or if its wait counts down.
     pub(crate) fn awaited(pulse: &Pulse, status: &Status) -> Option<OldMembers> {
-        pulse.restore_wait.and(status.view.as_ref()).and_then(OldMembers::in_view)
-    }
-
-    fn in_view(view: &View) -> Option<OldMembers> {
-        let old = view.slots.iter().filter(|slot| slot.incarnation == Incarnation::BEFORE_RESTORE);
-        let old: Vec<_> = old.map(|slot| slot.member).collect();
-        (!old.is_empty() && 2 * view.voters().count() <= view.slots.len()).then_some(OldMembers(old))
+        let old = restored_members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
+        (!old.is_empty()).then_some(OldMembers(old))
     }
 }
 
@@ -82,35 +77,4 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
          the member at that address, or correct the member list",
         node.data_dir.display()
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use rsm::{Kind, Slot, SlotState};
-
-    use super::*;
-
-    /// `v` is a voter, `o` an old member, and `l` another learner.
-    fn awaited(slots: &str) -> Vec<u64> {
-        let slot = |(state, id): (char, u64)| Slot {
-            member: MemberId(id),
-            incarnation: if state == 'o' { Incarnation::BEFORE_RESTORE } else { Incarnation(7) },
-            address: String::new(),
-            kind: Kind::Replica,
-            standing: if state == 'v' { SlotState::InSync } else { SlotState::Learner },
-        };
-        let slots = slots.chars().zip(1..).map(slot).collect();
-        let view = View { number: 1, parent: 0, cluster: ClusterId(1), primary: MemberId(1), slots };
-        OldMembers::in_view(&view).iter().flat_map(|old| &old.0).map(|member| member.0).collect()
-    }
-
-    #[test]
-    fn the_wait_stands_still_until_more_than_half_are_voters_or_no_old_member_is_left() {
-        for (slots, old) in [("voo", &[2, 3][..]), ("vo", &[2]), ("vlo", &[3]), ("vvoo", &[3, 4])] {
-            assert_eq!(awaited(slots), old, "{slots}");
-        }
-        for slots in ["v", "vvo", "vvvoo", "vl", "vll"] {
-            assert_eq!(awaited(slots), [0; 0], "{slots}");
-        }
-    }
 }

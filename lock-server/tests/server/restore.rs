@@ -227,6 +227,43 @@ fn a_restored_cluster_opens_no_session_while_the_old_members_can_have_a_majority
 }
 
 #[test]
+fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_too() {
+    run(async {
+        for (stored, configured, early, awaited) in [(5, 3, &[2][..], "3, 4, 5:"), (3, 5, &[4, 5], "2, 3:")] {
+            let mut cluster = Cluster::stopped(5);
+            let all = cluster.endpoints.clone();
+            cluster.endpoints.truncate(stored);
+            (1..=stored).for_each(|id| cluster.spawn(id));
+            job(&cluster, "a").await;
+            catch_up(&cluster, 1).await;
+            cluster.terminate(1);
+            (2..=stored).for_each(|id| cluster.kill(id));
+            cluster.endpoints = all[..configured].to_vec();
+            let text = restore(&cluster, 1, &[&old(&cluster, 1), "--add-members"]).expect("restored");
+            fs::remove_dir_all(cluster.data_dir(2)).expect("removed");
+            [1].iter().chain(early).for_each(|id| cluster.spawn(*id));
+            while cluster.status(1).await.and_then(|it| it.view).is_none_or(|it| it.in_sync.len() <= early.len()) {
+                tokio::time::sleep(POLL).await;
+            }
+            assert_waits(&cluster, cluster.primary().await, &format!("waiting for members {awaited}")).await;
+            assert_says(&text, &["configured members: 1=", "stored members: 1=", "when 3 of the 5 members"]);
+            start_empty(&mut cluster, 3);
+            assert!(!job(&cluster, "a").await.1);
+        }
+    });
+}
+
+#[test]
+fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        job(&cluster, "a").await;
+        let text = restore_elsewhere(&[&backup(&cluster, 1).await.1, "--add-members"]).expect("restored");
+        assert_says(&text, &["stored members: unknown", "no source shows the last members"]);
+    });
+}
+
+#[test]
 fn of_two_restores_only_the_one_that_the_third_member_joins_opens_sessions() {
     run(async {
         let mut cluster = restored_on(&[1, 2]).await;

@@ -52,6 +52,8 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
     }
     if common.json {
         print_json(&serde_json::json!({ "view": view }))?;
+    } else if !matches!(action, MembersAction::Promote { .. }) {
+        print("update 'cluster' in each member's configuration, because a restore uses it; no restart is needed\n")?;
     }
     Ok(exit::OK)
 }

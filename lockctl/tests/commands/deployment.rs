@@ -279,5 +279,6 @@ fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
     assert_refused(&server, &["2", "3", "4"], "1 of 2 members would be witnesses");
     server.cluster.kill(4);
     assert_refused(&server, &["5", "3", "2", "4"], "only 1 of 2 members would be up");
-    assert!(server.text(&["members", "remove", "4", "5"]).contains("is without member 5"));
+    let said = server.text(&["members", "remove", "4", "5"]);
+    assert!(said.contains("is without member 5") && said.contains("update 'cluster'"), "{said}");
 }

@@ -41,10 +41,26 @@ impl Incarnation {
     /// versions up to 0.1.5, it is a store that was lost.
     #[doc(hidden)]
     pub const BEFORE_RESTORE: Incarnation = Incarnation(1 << 127);
+    /// Most member lists that a placeholder describes. Its other 64 bits distinguish it from a random incarnation.
+    #[doc(hidden)]
+    pub const RESTORE_LISTS_MAX: usize = 8;
+
+    /// Like [`Incarnation::BEFORE_RESTORE`], with one byte for each member list of the restore. The application
+    /// interprets the bytes. Unless all are 0, version 0.1.6 treats the result as a store that was lost.
+    #[doc(hidden)]
+    pub fn before_restore(lists: [u8; Self::RESTORE_LISTS_MAX]) -> Incarnation {
+        Incarnation(Self::BEFORE_RESTORE.0 | u128::from(u64::from_le_bytes(lists)))
+    }
+
+    /// The argument of [`Incarnation::before_restore`], or `None` for any other incarnation.
+    #[doc(hidden)]
+    pub fn restore_lists(self) -> Option<[u8; Self::RESTORE_LISTS_MAX]> {
+        u64::try_from(self.0 ^ Self::BEFORE_RESTORE.0).ok().map(u64::to_le_bytes)
+    }
 
     /// Whether a slot with this incarnation waits for its first store.
     pub(crate) fn is_placeholder(self) -> bool {
-        self == Incarnation::NONE || self == Incarnation::BEFORE_RESTORE
+        self == Incarnation::NONE || self.restore_lists().is_some()
     }
 }
 

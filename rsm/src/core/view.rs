@@ -86,6 +86,14 @@ pub struct Slot {
     pub standing: SlotState,
 }
 
+impl Slot {
+    /// The slot of a member that has not joined a restored cluster.
+    #[doc(hidden)]
+    pub fn before_restore(member: MemberId, address: String, kind: Kind) -> Slot {
+        Slot { member, incarnation: Incarnation::BEFORE_RESTORE, address, kind, standing: SlotState::Learner }
+    }
+}
+
 /// A decided view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {

@@ -55,7 +55,8 @@ pub use crate::shell::storage::old_store::{
 };
 pub use crate::shell::storage::record_writer::{RecordWriter, WriterEvent};
 pub use crate::shell::storage::restored_store::{
-    RestoreOptions, make_restored_store, make_restored_store_with, store_before_restore,
+    RestoreOptions, make_restored_store, make_restored_store_with, make_restored_store_with_learners,
+    store_before_restore,
 };
 pub use crate::shell::storage::store::{Contents, RecordStore, Refusal, contents, identity_of, stored_state};
 pub use break_point::BreakPoint;

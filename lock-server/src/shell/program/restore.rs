@@ -32,11 +32,12 @@ use std::time::Duration;
 
 use clap::Args;
 use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PAGE_MAX_ENTRIES, Query, QueryAnswer};
-use rsm::{Kind, MemberId, NodeSettings, RestoreOptions, StateMachine};
+use rsm::{Kind, MemberId, NodeSettings, Slot, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 use wire::Endpoint;
 
 use crate::core::machine::{AddedOp, Machine};
+use crate::core::restored_members::first_slots;
 use crate::shell::backup::now_us;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
@@ -66,8 +67,9 @@ pub(crate) struct RestoreFlags {
     /// own data directory, its files move into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
-    /// Add the other members of --cluster. They join when they start with empty data directories. The wait
-    /// for --max-lease begins when more than half of all members have joined, or the others are removed.
+    /// Add the other members of --cluster and of the newest list in the sources. They join when they start with
+    /// empty data directories. The wait for --max-lease begins when more than half of each list have joined, or
+    /// the others are removed.
     #[arg(long)]
     add_members: bool,
     /// Number that is below all new fencing tokens.
@@ -140,21 +142,32 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let (op, jump) = last_op_before(&tokens, choice, now_us())?;
     let at = old.newest.map_or("an empty state", |index| &sources[index].name);
     let others: Vec<_> = node.members.iter().filter(|(member, ..)| *member != node.member).collect();
-    let awaits_others = add_members && !others.is_empty();
+    let configured: Vec<_> =
+        node.members.iter().map(|(id, at, kind)| Slot::before_restore(*id, at.to_string(), *kind)).collect();
+    let slots = first_slots(&configured, &old.members);
+    let awaits_others = add_members && slots.len() > 1;
     let longest_lease = max_lease.max(old.longest_lease).max(if awaits_others { WAIT_MIN } else { Duration::ZERO });
     old.warnings.extend(parked_warning(&old.machine));
     let mut machine = old.machine.into_restored(op, longest_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
     let op = op + 1;
     machine.apply(op, &if is_counter { AddedOp::EnableLevel7 } else { AddedOp::RaiseTokens { floor: 0 } }.encode());
-    let options = RestoreOptions { replaces_store, adds_members: add_members };
+    let learners = if add_members { &slots[..] } else { &[] };
     let (cluster, aside) =
-        rsm::make_restored_store_with(node, op, &machine.snapshot(), options).map_err(|error| error.to_string())?;
+        rsm::make_restored_store_with_learners(node, op, &machine.snapshot(), replaces_store, learners)
+            .map_err(|error| error.to_string())?;
     old.warnings.extend(jump.map(|jump| format!("{jump}; {}", steps_to_repeat(&node.data_dir, aside.as_deref()))));
     if add_members && !old.members.is_empty() {
-        old.warnings.extend(differences(&old.members, &node.members));
+        old.warnings.extend(differences(&old.members, &configured, &slots));
     }
-    if !add_members && !others.is_empty() {
+    if add_members && !old.knows_members {
+        old.warnings.push(
+            "no source shows the last members of the old cluster: if they differ from the configured members, the wait \
+             can end while the old cluster serves; in that case, correct --cluster and restore again"
+                .into(),
+        );
+    }
+    if !add_members && slots.len() > 1 {
         old.warnings.push(
             "without --add-members, this member serves alone: if the others start with their old data, two clusters can \
              grant the same lock"
@@ -168,13 +181,15 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         let witness = if *kind == Kind::Witness { " --witness" } else { "" };
         format!("then: lockctl members add {member} {at}{witness}\n")
     };
+    let lists_differ = !old.members.is_empty() && slots.len() > configured.len().min(old.members.len());
     let last_steps: String = match awaits_others {
         true => format!(
-            "the wait begins when {} of the {} members run in the new cluster{}; if that is impossible, 'lockctl status' \
-             names the next step\n",
-            node.members.len() / 2 + 1,
-            node.members.len(),
-            if others.iter().any(|it| it.2 == Kind::Witness) {
+            "the wait begins when {} of the {} members run in the new cluster{}{}; if that is impossible, \
+             'lockctl status' names the next step\n",
+            slots.len() / 2 + 1,
+            slots.len(),
+            if lists_differ { ", with more than half of each list" } else { "" },
+            if slots.iter().any(|slot| slot.kind == Kind::Witness) {
                 ", and a witness counts only beside two replicas"
             } else {
                 ""
@@ -185,6 +200,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     Ok(format!(
         "{} is the store of member {}, the first member of the new cluster {} ({cluster}), restored from {at}\n\
          {}{aside}\
+         configured members: {}\n\
+         stored members: {}\n\
          marks restored: {}; a job that was marked after this state can run again\n\
          fencing tokens begin above {op}; clients can connect after the member has served for {wait}\n\
          do not restore on other hosts: each restore creates a cluster of its own\n\
@@ -193,6 +210,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         node.member,
         node.cluster,
         old.report,
+        list_text(&configured),
+        if old.members.is_empty() { "unknown".into() } else { list_text(&old.members) },
         machine.mark_count(),
         node.member,
     ))
@@ -216,17 +235,24 @@ fn parked_warning(machine: &Machine) -> Option<String> {
     })
 }
 
-/// Warns of each difference between the lists. A majority of another list can leave the old cluster its own majority.
-fn differences(old: &[(MemberId, String)], listed: &[(MemberId, Endpoint, Kind)]) -> Vec<String> {
-    let lacking = old.iter().filter(|(id, at)| !listed.iter().any(|it| it.0 == *id && it.1.to_string() == *at));
-    let lacking = lacking.map(|(member, at)| {
-        format!("the member list lacks member {member} at {at}, so that member's old data must never start again")
+/// Formats members like the value of `--cluster`.
+fn list_text(slots: &[Slot]) -> String {
+    let suffix = |slot: &Slot| if slot.kind == Kind::Witness { "/witness" } else { "" };
+    slots.iter().map(|slot| format!("{}={}{}", slot.member, slot.address, suffix(slot))).collect::<Vec<_>>().join(",")
+}
+
+/// Warns of each difference between the lists. `all` has the members of the new cluster.
+fn differences(stored: &[Slot], configured: &[Slot], all: &[Slot]) -> Vec<String> {
+    let has_host = |list: &[Slot], slot: &Slot| list.iter().any(|it| it.address == slot.address);
+    let lacking = stored.iter().filter(|old| !has_host(configured, old)).map(|old| {
+        let result = match has_host(all, old) {
+            true => "so the restore adds it; update 'cluster' in each configuration",
+            false => "so that member's old data must never start again",
+        };
+        format!("the member list lacks member {} at {}, {result}", old.member, old.address)
     });
-    let added = listed.iter().filter(|it| old.iter().all(|(id, _)| *id != it.0)).map(|(member, ..)| {
-        format!(
-            "the old cluster has no member {member}, so the wait can end while the old members have a majority: \
-             their old data must never start again"
-        )
+    let added = configured.iter().filter(|new| stored.iter().all(|old| old.member != new.member)).map(|new| {
+        format!("the old cluster has no member {}, but the new one has: start that member, or remove it", new.member)
     });
     lacking.chain(added).collect()
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lock_protocol::BackupHeader;
-use rsm::{ClusterId, Entry, Kind, MemberId, Payload, StateMachine, Viewstamp};
+use rsm::{ClusterId, Entry, Kind, Payload, Slot, StateMachine, Viewstamp};
 
 use crate::core::machine::{Machine, Reply};
 use crate::shell::program::restore_tokens::KnownToken;
@@ -29,8 +29,8 @@ pub(super) struct Source {
     pub(super) name: String,
     cluster: Option<ClusterId>,
     state: Option<State>,
-    /// Members of its last view, with their addresses. A backup has none.
-    members: Vec<(MemberId, String)>,
+    /// Number and members of its last view, if it shows them.
+    members: Option<(u64, Vec<Slot>)>,
     /// Entries that do not follow from its own state.
     loose_entries: Vec<Entry>,
     pub(super) token: KnownToken,
@@ -57,8 +57,10 @@ pub(super) struct Inheritance {
     pub(super) newest: Option<usize>,
     /// Longest time for which a client that a source knows can rely on a lock.
     pub(super) longest_lease: Duration,
-    /// Members of the last view in the directory with the newest state. Empty if only a backup has a state.
-    pub(super) members: Vec<(MemberId, String)>,
+    /// Members of the latest view that a source of the cluster shows. Empty if none does.
+    pub(super) members: Vec<Slot>,
+    /// Whether that view is at least as late as the newest state.
+    pub(super) knows_members: bool,
     /// One line for each source that has a state of the cluster.
     pub(super) report: String,
     pub(super) warnings: Vec<String>,
@@ -76,7 +78,7 @@ impl Source {
             name,
             cluster,
             state: Some(state),
-            members: Vec::new(),
+            members: None,
             loose_entries: Vec::new(),
             token,
             problem: None,
@@ -116,8 +118,7 @@ impl Source {
         } else {
             Some(format!("is damaged after op {} of {}, and {unknown}", state.last.op, old.highest_op))
         };
-        let slots = old.stored.control.config.iter().flat_map(|config| &config.last.slots);
-        let members = slots.map(|slot| (slot.member, slot.address.clone())).collect();
+        let members = old.stored.control.config.map(|config| (config.last.number, config.last.slots));
         let mut loose_entries = old.stored.entries;
         loose_entries.retain(|entry| entry.viewstamp > state.last);
         let token = KnownToken { token: old.highest_op.saturating_add(offset), at_us: None };
@@ -208,6 +209,9 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let first = sources.iter().find(|source| source.state.is_some());
     let first = first.map(|first| (first.cluster, first.name.clone()));
     let is_own = |source: &Source| first.as_ref().is_some_and(|(cluster, _)| *cluster == source.cluster);
+    // A source without a state, such as a witness, can know the latest view.
+    let lists = sources.iter().filter(|source| source.fits(sources)).filter_map(|source| source.members.clone());
+    let (view, members) = lists.max_by_key(|(view, _)| *view).unwrap_or_default();
     let own_logs = sources.iter_mut().filter(|source| is_own(source));
     let mut loose: Vec<Entry> = own_logs.flat_map(|source| std::mem::take(&mut source.loose_entries)).collect();
     loose.sort_by_key(|entry| entry.viewstamp);
@@ -235,8 +239,6 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
         }
     }
     states.sort_by_key(|(_, state)| state.last);
-    let mut lists = states.iter().map(|(index, _)| &sources[*index].members);
-    let members = lists.rfind(|members| !members.is_empty()).cloned().unwrap_or_default();
     let (newest, winner) = states.pop().unzip();
     let mut winner = winner.unwrap_or_default();
     for (index, other) in states {
@@ -247,7 +249,16 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
             warnings.push(format!("{name} has entries that the newest state lacks; marks taken from it: {count}"));
         }
     }
-    Ok(Inheritance { machine: winner.machine, newest, longest_lease, members, report: report.concat(), warnings })
+    let knows_members = !members.is_empty() && view >= winner.last.view;
+    Ok(Inheritance {
+        machine: winner.machine,
+        newest,
+        longest_lease,
+        members,
+        knows_members,
+        report: report.concat(),
+        warnings,
+    })
 }
 
 #[cfg(test)]
@@ -289,7 +300,7 @@ mod tests {
             name: "dir".into(),
             cluster: Some(ClusterId(cluster)),
             state,
-            members: Vec::new(),
+            members: None,
             loose_entries,
             token,
             problem: None,
@@ -347,6 +358,20 @@ mod tests {
         assert_eq!(outcome(vec![source(7, &log[1..]), source(7, &log[..1])]), (Some(1), "abc".into(), 9000));
         assert_eq!(outcome(vec![source(7, &log[2..]), source(7, &log[..1])]), (Some(1), "a".into(), 1000));
         assert_eq!(outcome(vec![source(7, &log[1..])]), (None, String::new(), 0));
+    }
+
+    #[test]
+    fn the_members_are_those_of_the_latest_view_of_the_cluster_unless_the_state_is_later() {
+        let with_view = |view, source| {
+            let slot = Slot::before_restore(rsm::MemberId(view), String::new(), Kind::Replica);
+            Source { members: Some((view, vec![slot])), ..source }
+        };
+        for (view_of_state, is_known) in [(3, true), (4, false)] {
+            let state = source(7, &with_job(&[], view_of_state, "a", 1000));
+            let [old, new, other] = [(2, 7), (3, 7), (9, 8)].map(|(view, id)| with_view(view, source(id, &[])));
+            let found = inherit(&mut [other, state, new, old]).expect("known ops");
+            assert_eq!((found.members[0].member.0, found.knows_members), (3, is_known));
+        }
     }
 
     #[test]

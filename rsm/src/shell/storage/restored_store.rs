@@ -23,7 +23,9 @@ use nvm_log::{Options, Store};
 use crate::shell::node::{NodeSettings, StartError};
 use crate::shell::storage::format;
 use crate::shell::storage::store::{identity_of, install_with};
-use crate::{ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, View, Viewstamp};
+use crate::{
+    ClusterId, Control, Identity, Incarnation, Kind, MEMBERS_MAX, Slot, SlotState, SnapshotImage, View, Viewstamp,
+};
 
 /// Subdirectory of the data directory in which the store is written.
 const UNFINISHED: &str = "restoring";
@@ -62,6 +64,23 @@ pub fn make_restored_store_with(
     state: &[u8],
     choices: RestoreOptions,
 ) -> Result<(ClusterId, Option<PathBuf>), StartError> {
+    let listed = settings.members.iter().filter(|_| choices.adds_members);
+    let learners: Vec<_> = listed.map(|(id, at, kind)| Slot::before_restore(*id, at.to_string(), *kind)).collect();
+    make_restored_store_with_learners(settings, op, state, choices.replaces_store, &learners)
+}
+
+/// Like [`make_restored_store_with`], with these learners in view 1. A slot of this member is ignored.
+///
+/// # Errors
+/// See [`make_restored_store`].
+#[doc(hidden)]
+pub fn make_restored_store_with_learners(
+    settings: &NodeSettings,
+    op: u64,
+    state: &[u8],
+    replaces_store: bool,
+    learners: &[Slot],
+) -> Result<(ClusterId, Option<PathBuf>), StartError> {
     settings.check()?;
     let refuse = |problem: String| Err(StartError::Settings(problem));
     if settings.durability.is_volatile() {
@@ -71,11 +90,11 @@ pub fn make_restored_store_with(
         ));
     }
     let own = settings.members.iter().find(|(member, ..)| *member == settings.member);
-    if !matches!(own, Some((.., Kind::Replica))) {
+    let Some((_, address, Kind::Replica)) = own else {
         return refuse(format!("member {} holds no state: choose a replica", settings.member));
-    }
+    };
     let dir = &settings.data_dir;
-    if !choices.replaces_store && !content_of(dir).is_empty() {
+    if !replaces_store && !content_of(dir).is_empty() {
         return refuse(format!("{} is not empty: move its files away, or name a new data directory", dir.display()));
     }
     let (made, is_new) = (dir.join(UNFINISHED), !dir.exists());
@@ -84,7 +103,13 @@ pub fn make_restored_store_with(
     Store::remove(&made).map_err(at)?;
     let identity = Identity { member: settings.member, incarnation: Incarnation(rand::random()) };
     let cluster = ClusterId::new(rand::random(), &settings.cluster);
-    let view = first_view(settings, identity, cluster, choices.adds_members);
+    let view = first_view(identity, address.to_string(), cluster, learners);
+    if !view.is_well_formed() {
+        return refuse(format!(
+            "the configured and the stored members are together more than {MEMBERS_MAX}, or have an invalid address: \
+             configure the ids of the old cluster"
+        ));
+    }
     let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
     let options = Options { backend: settings.backend, ring_bytes: settings.ring_bytes, ..Options::default() };
     let image = SnapshotImage::of(Viewstamp { view: 1, op }, state);
@@ -102,7 +127,7 @@ pub fn make_restored_store_with(
         }
         return Err(at(error));
     }
-    let aside = choices.replaces_store.then(|| dir.join(format!("{SET_ASIDE}{cluster}")));
+    let aside = replaces_store.then(|| dir.join(format!("{SET_ASIDE}{cluster}")));
     if let Some(aside) = &aside {
         Store::set_aside(dir, aside).map_err(at)?;
         let moved = content_of(dir).into_iter().try_for_each(|name| fs::rename(dir.join(&name), aside.join(&name)));
@@ -129,16 +154,10 @@ fn content_of(dir: &Path) -> Vec<OsString> {
     names.filter(|name| !name.to_str().is_some_and(is_ignored)).collect()
 }
 
-fn first_view(settings: &NodeSettings, own: Identity, cluster: ClusterId, adds_members: bool) -> View {
-    let listed = settings.members.iter().filter(|(member, ..)| adds_members || *member == own.member);
-    let slots = listed.map(|(member, address, kind)| {
-        let (incarnation, standing) = match *member == own.member {
-            true => (own.incarnation, SlotState::InSync),
-            false => (Incarnation::BEFORE_RESTORE, SlotState::Learner),
-        };
-        Slot { member: *member, incarnation, address: address.to_string(), kind: *kind, standing }
-    });
-    let mut slots: Vec<Slot> = slots.collect();
+fn first_view(own: Identity, address: String, cluster: ClusterId, learners: &[Slot]) -> View {
+    let Identity { member, incarnation } = own;
+    let mut slots = vec![Slot { member, incarnation, address, kind: Kind::Replica, standing: SlotState::InSync }];
+    slots.extend(learners.iter().filter(|slot| slot.member != member).cloned());
     slots.sort_by_key(|slot| slot.member);
     View { number: 1, parent: 0, cluster, primary: own.member, slots }
 }

@@ -1,0 +1,136 @@
+//! The members of a restored cluster, and those for which its wait stands still.
+//!
+//! **The wait counts down only while the voters are a majority of the configured members, of the old cluster's
+//! stored voters, and of both lists together.** A host runs one store. So the old cluster and a second restore then
+//! lack a majority, whichever list is out of date. A removed member does not count as absent, because the operator
+//! promises that its data never starts again.
+//!
+//! View 1 has the members of both lists. Any later primary must apply the rule, so the view also describes the lists.
+//! The placeholder incarnation of a member that has not joined has one byte for each list. That byte is the list's
+//! length if the member is in it, and otherwise 0. A list has no byte if each majority of the view is also one of that
+//! list. Version 0.1.6 waits only for placeholders without such bytes.
+
+use rsm::{Incarnation, MemberId, Slot, SlotState, View};
+
+/// The slots for view 1, before any member has joined. `configured` comes from [`Slot::before_restore`].
+///
+/// A stored member is the configured one with its address, or else the one with its id.
+pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot]) -> Vec<Slot> {
+    let (mut slots, mut voters) = (configured.to_vec(), Vec::new());
+    for old in stored {
+        let same_host = configured.iter().position(|slot| slot.address == old.address);
+        let index = same_host.or_else(|| slots.iter().position(|slot| slot.member == old.member));
+        let index = index.unwrap_or_else(|| {
+            slots.push(Slot::before_restore(old.member, old.address.clone(), old.kind));
+            slots.len() - 1
+        });
+        // A restore of a cluster that still waits keeps that cluster's lists.
+        slots[index].incarnation = Incarnation::before_restore(old.incarnation.restore_lists().unwrap_or_default());
+        if old.standing != SlotState::Learner && !voters.contains(&index) {
+            voters.push(index);
+        }
+    }
+    for list in [(0..configured.len()).collect(), voters] {
+        if list.len().div_ceil(2) < slots.len().div_ceil(2) {
+            add_list(&mut slots, &list);
+        }
+    }
+    slots
+}
+
+/// Gives a list of indexes the first unused byte. The last byte is reused, so the original cluster's lists stay.
+fn add_list(slots: &mut [Slot], list: &[usize]) {
+    let lists_of = |slot: &Slot| slot.incarnation.restore_lists().unwrap_or_default();
+    let last = Incarnation::RESTORE_LISTS_MAX - 1;
+    let byte = (0..last).find(|byte| slots.iter().all(|slot| lists_of(slot)[*byte] == 0)).unwrap_or(last);
+    for (index, slot) in slots.iter_mut().enumerate() {
+        let mut lists = lists_of(slot);
+        lists[byte] = if list.contains(&index) { u8::try_from(list.len()).unwrap_or(u8::MAX) } else { 0 };
+        slot.incarnation = Incarnation::before_restore(lists);
+    }
+}
+
+/// The members that have not joined, and that belong to a list without a majority.
+pub(crate) fn awaited(view: &View) -> Vec<MemberId> {
+    let learners = || view.slots.iter().filter(|slot| slot.standing == SlotState::Learner);
+    // A learner that has joined has lost its bytes, so it counts as absent from each list.
+    let absent = |byte: usize| {
+        learners().filter(|slot| slot.incarnation.restore_lists().is_none_or(|lists| lists[byte] > 0)).count()
+    };
+    let lacks_majority = |(byte, length): (usize, u8)| length > 0 && 2 * absent(byte) >= usize::from(length);
+    let view_lacks_majority = 2 * learners().count() >= view.slots.len();
+    let is_awaited = |slot: &&Slot| {
+        let lists = slot.incarnation.restore_lists();
+        lists.is_some_and(|lists| view_lacks_majority || lists.into_iter().enumerate().any(lacks_majority))
+    };
+    learners().filter(is_awaited).map(|slot| slot.member).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rsm::{ClusterId, Kind};
+
+    use super::*;
+
+    fn absent(ids: &[u64]) -> Vec<Slot> {
+        ids.iter().map(|id| Slot::before_restore(MemberId(*id), format!("host-{id}:1"), Kind::Replica)).collect()
+    }
+
+    fn with(mut slots: Vec<Slot>, ids: &[u64], standing: SlotState) -> Vec<Slot> {
+        for slot in slots.iter_mut().filter(|slot| ids.contains(&slot.member.0)) {
+            (slot.incarnation, slot.standing) = (Incarnation(7), standing);
+        }
+        slots
+    }
+
+    fn voters(ids: &[u64]) -> Vec<Slot> {
+        with(absent(ids), ids, SlotState::InSync)
+    }
+
+    fn awaited_with(slots: Vec<Slot>, voters: &[u64]) -> Vec<u64> {
+        let slots = with(slots, voters, SlotState::InSync);
+        let view = View { number: 1, parent: 0, cluster: ClusterId(1), primary: MemberId(1), slots };
+        awaited(&view).iter().map(|member| member.0).collect()
+    }
+
+    #[test]
+    fn for_all_lists_the_wait_needs_a_majority_of_each_and_of_both_together() {
+        let ids = |set: u32| (0..6).filter(|id| (set >> id) & 1 == 1).collect::<Vec<u64>>();
+        for (configured, stored) in (1..64).step_by(2).flat_map(|one| (1..64).map(move |other| (one, other))) {
+            let slots = first_slots(&absent(&ids(configured)), &voters(&ids(stored)));
+            for joined in (1..64).step_by(2) {
+                let has_majority = |list: u32| 2 * (list & joined).count_ones() > list.count_ones();
+                assert_eq!(
+                    awaited_with(slots.clone(), &ids(joined)).is_empty(),
+                    [configured, stored, configured | stored].into_iter().all(has_majority),
+                    "{configured:b} {stored:b} {joined:b}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_learner_counts_as_absent_until_no_old_member_is_left() {
+        let learning = |ids| with(absent(&[1, 2, 3]), ids, SlotState::Learner);
+        assert_eq!(awaited_with(learning(&[2]), &[1]), [3]);
+        assert_eq!(awaited_with(learning(&[2, 3]), &[1]), [0; 0]);
+        let shrunk = first_slots(&absent(&[1, 2, 3, 4, 5]), &voters(&[1, 2, 3]));
+        assert_eq!(awaited_with(with(shrunk, &[2], SlotState::Learner), &[1, 4, 5]), [3]);
+    }
+
+    #[test]
+    fn repeated_restores_keep_the_list_of_the_original_cluster() {
+        let mut slots = voters(&[1, 2, 3]);
+        for _ in 0..20 {
+            slots = with(first_slots(&absent(&[1, 2, 3, 4, 5]), &slots), &[1], SlotState::InSync);
+            assert_eq!(awaited_with(slots.clone(), &[4, 5]), [2, 3]);
+        }
+    }
+
+    #[test]
+    fn a_member_with_another_address_or_id_gets_no_second_slot() {
+        let (configured, mut stored) = (absent(&[1, 2, 3]), voters(&[1, 2, 3]));
+        (stored[1].address, stored[2].member) = ("elsewhere:1".into(), MemberId(9));
+        assert_eq!(first_slots(&configured, &stored), configured);
+    }
+}
