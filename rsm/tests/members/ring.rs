@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::cluster::{Cluster, free_endpoints, run, status};
-use rsm::{Backend, Durability, Identity, MemberId, SlotState, View};
+use crate::cluster::{Cluster, Words, free_endpoints, run, status};
+use rsm::{Backend, Durability, Identity, MemberId, Node, SlotState, View};
 use tempfile::TempDir;
 
 /// A cluster with its directories.
@@ -64,6 +64,18 @@ impl Stage {
     async fn kill_with_host(&mut self, id: u64) {
         self.cluster.kill(id).await;
         std::fs::remove_dir_all(self.cluster.memory_dir.join(id.to_string())).expect("it had memory");
+    }
+
+    /// Restarts one member after the other with this directory for memories.
+    async fn move_memories_to(&mut self, dir: &Path) {
+        self.cluster.memory_dir = dir.to_owned();
+        for id in 1..=3 {
+            self.cluster.kill(id).await;
+            self.goes_on().await;
+            self.cluster.restart(id).await;
+            self.goes_on().await;
+            self.is_whole().await;
+        }
     }
 
     /// Checks that all running members execute another word.
@@ -207,5 +219,44 @@ fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
         assert_ne!(stage.identity(3), before);
         stage.goes_on().await;
         assert!(stage.in_sync().await.contains(&stage.identity(3)));
+    });
+}
+
+#[test]
+fn s14_an_outdated_memory_is_refused_unless_the_mirror_replaces_it() {
+    run(async {
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let (before, first) = (stage.in_sync().await, stage.cluster.memory_dir.clone());
+        stage.move_memories_to(&first.join("second")).await;
+        for id in 1..=3 {
+            stage.cluster.kill(id).await;
+        }
+        let settings = rsm::NodeSettings { memory_dir: first.join("1"), ..stage.cluster.settings(1) };
+        let refused = Node::start(settings.clone(), Words::default(), tokio::runtime::Handle::current()).map(drop);
+        assert!(refused.is_err_and(|error| error.to_string().contains("'current-memory'")));
+        let source = rsm::read_old_store(&settings.data_dir, &settings.memory_dir).expect("readable");
+        assert!(source.expect("a store").lacks_memory, "a restore must not use it either");
+
+        stage.cluster.start_all().await;
+        stage.goes_on().await;
+        stage.is_whole().await;
+        stage.move_memories_to(&first).await;
+        assert_eq!(stage.in_sync().await, before);
+    });
+}
+
+#[test]
+fn a_directory_that_names_no_memory_accepts_its_memory_and_then_names_it() {
+    run(async {
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let file = |stage: &Stage, id| stage.cluster.settings(id).data_dir.join("current-memory");
+        let named = std::fs::read(file(&stage, 1)).expect("it is there");
+        for id in 1..=3 {
+            stage.cluster.kill(id).await;
+            std::fs::remove_file(file(&stage, id)).expect("removed");
+        }
+        stage.cluster.start_all().await;
+        stage.goes_on().await;
+        assert_eq!(std::fs::read(file(&stage, 1)).expect("it is there"), named);
     });
 }

@@ -60,6 +60,7 @@
 //! their mirrors, so of three members it waits for all. A change of the ring costs one control
 //! record. In return, any two of three hosts in the ring may crash at the same time.
 
+pub(crate) mod current_memory;
 mod order;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ pub(crate) mod evidence;
 mod files;
 pub(crate) mod format;
 pub(crate) mod log_writer;
+mod memory_file;
 pub(crate) mod mirror_copy;
 pub(crate) mod old_store;
 pub(crate) mod record_writer;

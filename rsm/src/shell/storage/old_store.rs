@@ -5,9 +5,9 @@ use std::path::Path;
 use nvm_log::{Outcome, Store, StoreContents};
 
 use crate::shell::node::StartError;
-use crate::shell::storage::evidence;
 use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{decode, identity_of};
+use crate::shell::storage::{evidence, memory_file};
 use crate::{ClusterId, Control, Identity, MemberId, StoredState, View};
 
 /// What remains of a member.
@@ -58,8 +58,14 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
         Some((blob, Err(FormatError::Mode))) => {
             if let Ok((incarnation, _, control)) = format::mirrored_life_of(blob) {
                 let own = identity_of(Identity { member: MemberId(contents.identity.member), incarnation });
+                let is_outdated = |memory: &StoreContents| {
+                    let id = format::memory_of(memory.control.as_deref().unwrap_or_default());
+                    id.is_ok_and(|id| memory_file::read(dir).excludes(incarnation, id))
+                };
                 match Store::read(memory_dir) {
-                    Ok(memory) if memory.identity == own => contents = StoreContents { control: None, ..memory },
+                    Ok(memory) if memory.identity == own && !is_outdated(&memory) => {
+                        contents = StoreContents { control: None, ..memory }
+                    }
                     _ => lacks_memory = true,
                 }
                 control

@@ -4,24 +4,29 @@
 //! When a member starts, it uses the first of these that is available:
 //!
 //! 1. *Its own memory*, if it is complete: it belongs to this incarnation, has a memory number, the
-//!    host has not restarted since, and no flushed entry is missing or in doubt. It has everything
-//!    that the member acknowledged.
+//!    host has not restarted since, and no flushed entry is missing or in doubt. It must also be the
+//!    [`CurrentMemory`]. Then it has everything that the member acknowledged.
 //! 2. *The mirror's copy*, if the mirror record names that memory. It becomes a new memory of the
 //!    same incarnation. `crate::core::ring` says why it has everything.
-//! 3. *An empty store* of a new incarnation.
+//! 3. *An empty store* of a new incarnation. If the member has found another complete memory than the
+//!    current one, it refuses to start instead, because the current one may still exist.
 //!
-//! A memory gets its number last, so a half-filled one is never used. To install a snapshot, the
-//! control record is written first. After a crash between the two writes, the control record is
-//! newer than the log, which does no harm.
+//! A memory gets its number last, so a half-filled one is never used. The data directory names
+//! that number just before. After a crash in between, the member copies from its mirror again.
+//!
+//! To install a snapshot, the control record is written first. After a crash between the two writes,
+//! the control record is newer than the log, which does no harm.
 
 use std::path::Path;
 
 use nvm_log::{Backend, Options, Outcome, Store, StoreContents};
 use wire::{Endpoint, Tls};
 
+use crate::core::ring::current_memory::CurrentMemory;
 use crate::shell::node::StartError;
 use crate::shell::storage::epoch_store::begin_anew;
 use crate::shell::storage::format;
+use crate::shell::storage::memory_file;
 use crate::shell::storage::mirror_copy::{self, Copied};
 use crate::shell::storage::stable_control::{Life, StableControl};
 use crate::shell::storage::store::{self, RecordStore, identity_of, report, start_error};
@@ -68,7 +73,16 @@ impl RingStore {
         let (mut control, mut found) = StableControl::open(dir, Durability::Ring, member)?;
         if let Some(life) = &found {
             let identity = Identity { member, incarnation: life.incarnation };
-            if let Some((memory, id, opened)) = whole(memory_dir, &options, identity) {
+            let (current, memory) = (memory_file::read(dir), whole(memory_dir, &options));
+            let is_outdated = memory.as_ref().is_some_and(|(_, id, _)| current.excludes(life.incarnation, *id));
+            let is_foreign = memory.as_ref().is_some_and(|(.., opened)| opened.identity != identity_of(identity));
+            if is_outdated || is_foreign {
+                tracing::info!(dir = %memory_dir.display(), "the log in this host's shared memory is not the current one");
+                drop(memory);
+            } else if let Some((memory, id, opened)) = memory {
+                if current != CurrentMemory::Named(life.incarnation, id) {
+                    memory_file::write(dir, life.incarnation, id).map_err(in_dir)?;
+                }
                 report(memory_dir, &opened);
                 let stored = store::stored_state(opened, member)
                     .map_err(|refusal| start_error(refusal, memory_dir.to_owned(), member))?;
@@ -80,20 +94,22 @@ impl RingStore {
                 // The view must be durable before its entries are.
                 let life = Life { control: at_view(&life.control, &copied), ..life.clone() };
                 control.begin(life.clone()).map_err(in_dir)?;
-                if let Some((memory, id)) = refill(memory_dir, &options, identity, &copied).map_err(in_memory)? {
+                if let Some(memory) = refill(memory_dir, &options, identity, &copied).map_err(in_memory)? {
                     let Copied { snapshot, entries, .. } = copied;
                     let stored = StoredState { identity, control: life.control, snapshot, entries, dead_bytes: 0 };
-                    return Ok((RingStore { control, memory, id }, stored));
+                    return Ok((make_current(ring_options, control, memory, identity)?, stored));
                 }
                 found = Some(life);
+            } else if is_outdated {
+                return Err(outdated(ring_options));
             }
         }
         // The control record is written first. After a crash here, the memory belongs to another
         // incarnation and is not used.
         let stored = begin_anew(&mut control, dir, member, found)?;
         let nothing = Copied::default();
-        let (memory, id) = fill(memory_dir, &options, stored.identity, &nothing).map_err(in_memory)?;
-        Ok((RingStore { control, memory, id }, stored))
+        let memory = fill(memory_dir, &options, stored.identity, &nothing).map_err(in_memory)?;
+        Ok((make_current(ring_options, control, memory, stored.identity)?, stored))
     }
 }
 
@@ -120,15 +136,12 @@ fn at_view(control: &Control, copied: &Copied) -> Control {
 }
 
 /// The log in shared memory, if it is complete.
-fn whole(dir: &Path, options: &Options, identity: Identity) -> Option<(Store, MemoryId, StoreContents)> {
+fn whole(dir: &Path, options: &Options) -> Option<(Store, MemoryId, StoreContents)> {
     let reject = |why: String| {
         tracing::info!(dir = %dir.display(), "the log in this host's shared memory is not used: {why}");
         None
     };
     match Store::open(dir, options) {
-        Ok((_, opened)) if opened.identity != identity_of(identity) => {
-            reject("it belongs to another incarnation".into())
-        }
         Ok((store, mut opened)) => {
             let Some(Ok(id)) = opened.control.take().map(|blob| format::memory_of(&blob)) else {
                 return reject("it was never filled".into());
@@ -143,12 +156,7 @@ fn whole(dir: &Path, options: &Options, identity: Identity) -> Option<(Store, Me
 }
 
 /// Stores the mirror's copy in a new memory. `None` if it does not fit.
-fn refill(
-    dir: &Path,
-    options: &Options,
-    identity: Identity,
-    copied: &Copied,
-) -> Result<Option<(Store, MemoryId)>, nvm_log::Error> {
+fn refill(dir: &Path, options: &Options, identity: Identity, copied: &Copied) -> Result<Option<Store>, nvm_log::Error> {
     use nvm_log::Error::{Full, NoSpace, TooLarge};
     match fill(dir, options, identity, copied) {
         Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
@@ -159,13 +167,8 @@ fn refill(
     }
 }
 
-/// Creates a new memory with this content.
-fn fill(
-    dir: &Path,
-    options: &Options,
-    identity: Identity,
-    copied: &Copied,
-) -> Result<(Store, MemoryId), nvm_log::Error> {
+/// Creates a new memory with this content, and without a number.
+fn fill(dir: &Path, options: &Options, identity: Identity, copied: &Copied) -> Result<Store, nvm_log::Error> {
     Store::remove(dir)?;
     let mut memory = Store::format(dir, options, identity_of(identity))?;
     if let Some(image) = &copied.snapshot {
@@ -173,10 +176,32 @@ fn fill(
     }
     copied.entries.iter().try_for_each(|entry| RecordStore::append(&mut memory, entry))?;
     memory.flush()?;
+    Ok(memory)
+}
+
+/// Makes a filled memory the current one.
+fn make_current(
+    ring_options: &RingOptions<'_>,
+    control: StableControl,
+    mut memory: Store,
+    identity: Identity,
+) -> Result<RingStore, StartError> {
+    let at = |dir: &Path, error| StartError::Store { dir: dir.to_owned(), error };
     let id = MemoryId(rand::random());
-    memory.set_control(&format::memory_blob(id))?;
-    memory.flush()?;
-    Ok((memory, id))
+    memory_file::write(ring_options.dir, identity.incarnation, id).map_err(|error| at(ring_options.dir, error))?;
+    let numbered = memory.set_control(&format::memory_blob(id)).and_then(|()| memory.flush());
+    numbered.map_err(|error| at(ring_options.memory_dir, error))?;
+    Ok(RingStore { control, memory, id })
+}
+
+fn outdated(ring_options: &RingOptions<'_>) -> StartError {
+    let problem = format!(
+        "the log in {} is not the one that the file '{}' names, and no mirror has sent a copy: start with the \
+         memory-dir and the path of data-dir from the last run; or, if the cluster serves, remove that log's directory",
+        ring_options.memory_dir.display(),
+        memory_file::FILE,
+    );
+    StartError::Content { dir: ring_options.dir.to_owned(), problem }
 }
 
 impl RecordStore for RingStore {
