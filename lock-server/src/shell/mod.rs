@@ -13,6 +13,7 @@ pub(crate) mod duty;
 pub(crate) mod edge;
 mod hand_overs;
 pub(crate) mod history;
+mod joining;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
 mod old_members;

@@ -22,7 +22,7 @@ use crate::shell::application::Pulse;
 use crate::shell::probe::probe;
 
 /// Longest wait for the answers of the other members at a start.
-const PROBE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_MAX: Duration = Duration::from_secs(1);
 
 /// The members of the old cluster for which the wait after a restore stands still. Its display says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

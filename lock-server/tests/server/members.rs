@@ -161,3 +161,27 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         assert!(log.contains(&format!("write 3={new} into")) && !log.contains("members replace"), "{log}");
     });
 }
+
+#[test]
+fn an_empty_member_joins_with_another_durability_only_if_the_operator_names_the_previous_one() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let held = token(&holder.acquire("a").await);
+        for id in [3, 2, 1] {
+            cluster.terminate(id);
+            std::fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
+            cluster.extra[id - 1].push("--durability=epoch-ss".into());
+            if id == 3 {
+                cluster.primary().await;
+                cluster.spawn(id);
+                assert_eq!(ended(&mut cluster, id).await.code(), Some(2));
+                assert!(cluster.logged(id).contains("the primary has nvm") && !cluster.data_dir(id).exists());
+            }
+            cluster.extra[id - 1].push("--previous-durability=nvm".into());
+            cluster.spawn(id);
+            status_with(&cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
+        }
+        assert_eq!(holder.release("a", held).await, lock_protocol::Outcome::Released { requeued: None });
+    });
+}

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
+use rsm::Durability;
 use rsm_service::NoBootstrap;
 use serde::Deserialize;
 use wire::Endpoint;
@@ -45,12 +46,17 @@ pub(crate) struct AddedFlags {
     /// Second address for clients, at which each member leads to the primary. Put a load balancer or a
     /// tunnel in front of it [default: none] [env: LOCK_SERVER_FORWARD_LISTEN].
     #[arg(long, value_name = "ADDR")]
-    #[serde(deserialize_with = "endpoint_from_text")]
+    #[serde(deserialize_with = "parsed")]
     pub(crate) forward_listen: Option<Endpoint>,
     /// Ids of the members that shall be the primary, the same for all members: 1,2. Another member serves
     /// only until one of them is in sync [default: none] [env: LOCK_SERVER_PREFERRED_PRIMARIES].
     #[arg(long, value_name = "LIST")]
     pub(crate) preferred_primaries: Option<PreferredPrimaries>,
+    /// Durability mode that the cluster is leaving. An empty member then also joins a primary with this
+    /// mode [default: none] [env: LOCK_SERVER_PREVIOUS_DURABILITY].
+    #[arg(long, value_name = "MODE")]
+    #[serde(deserialize_with = "parsed")]
+    pub(crate) previous_durability: Option<Durability>,
 }
 
 /// Ties `lockctl init` to the members of one deployment. It prevents mistakes, and is no secret.
@@ -68,7 +74,7 @@ pub(crate) enum Tokens {
 
 impl AddedFlags {
     /// The keys in the configuration file.
-    pub(crate) const KEYS: [&str; 7] = [
+    pub(crate) const KEYS: [&str; 8] = [
         NoBootstrap::KEY,
         "tokens",
         "metrics-names",
@@ -76,6 +82,7 @@ impl AddedFlags {
         "backup-file",
         "forward-listen",
         "preferred-primaries",
+        "previous-durability",
     ];
 
     /// Fills missing fields from variables.
@@ -88,6 +95,7 @@ impl AddedFlags {
             backup_file: or_variable(self.backup_file, "LOCK_SERVER_BACKUP_FILE", input::path)?,
             forward_listen: or_variable(self.forward_listen, "LOCK_SERVER_FORWARD_LISTEN", input::text)?,
             preferred_primaries: or_variable(self.preferred_primaries, "LOCK_SERVER_PREFERRED_PRIMARIES", input::text)?,
+            previous_durability: or_variable(self.previous_durability, "LOCK_SERVER_PREVIOUS_DURABILITY", input::text)?,
         })
     }
 
@@ -101,6 +109,7 @@ impl AddedFlags {
             backup_file: self.backup_file.or(file.backup_file),
             forward_listen: self.forward_listen.or(file.forward_listen),
             preferred_primaries: self.preferred_primaries.or(file.preferred_primaries),
+            previous_durability: self.previous_durability.or(file.previous_durability),
         }
     }
 
@@ -190,7 +199,9 @@ fn path_from_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<O
     input::path(String::deserialize(deserializer)?.as_ref()).map(Some).map_err(serde::de::Error::custom)
 }
 
-fn endpoint_from_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Endpoint>, D::Error> {
+fn parsed<'de, D: serde::Deserializer<'de>, T: FromStr<Err: fmt::Display>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     String::deserialize(deserializer)?.parse().map(Some).map_err(serde::de::Error::custom)
 }
 

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use rsm_service::{EXIT_FAULT, ServeFlags};
 
 use crate::shell::edge::access::Access;
+use crate::shell::joining::check_durability;
 use crate::shell::old_members::other_cluster;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
@@ -48,7 +49,10 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
 async fn serve(flags: ServeFlags, added: AddedFlags, file: Option<PathBuf>) -> ExitCode {
     match settings::resolve(flags, added, file) {
         Ok((settings, admission)) => {
-            let start = async || server::start(settings.clone(), admission.clone()).await;
+            let start = async || {
+                check_durability(&settings.node, admission.added.previous_durability).await?;
+                server::start(settings.clone(), admission.clone()).await
+            };
             PROGRAM.serve_unless(&settings, async || other_cluster(&settings.node).await, start).await
         }
         Err(line) => PROGRAM.complain(&line),

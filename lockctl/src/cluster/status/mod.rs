@@ -397,7 +397,7 @@ impl Cluster {
         warnings
     }
 
-    /// A line if the members' durability modes differ. The members compare them only when they create the cluster.
+    /// A line if the members' durability modes differ. The members compare them only when they start empty.
     fn mixed_modes(&self) -> Option<String> {
         let members = self.status.members.iter();
         let modes: Vec<(u64, &str)> =

@@ -1,0 +1,33 @@
+//! Whether an empty member may join with its durability mode.
+//!
+//! **An empty member refuses a mode other than that of a serving primary, unless the operator names the primary's mode
+//! as the previous one.** A mix of modes tolerates fewer failures than the operator expects.
+
+use rsm::Durability;
+
+/// `nvm` and `full-ss` count as one mode, because they have the same store and survive the same failures.
+pub(crate) fn may_join(own: Durability, previous: Option<Durability>, primary: Durability) -> bool {
+    let fits = |mode: Durability| mode == primary || !(mode.is_volatile() || primary.is_volatile());
+    fits(own) || previous.is_some_and(fits)
+}
+
+#[cfg(test)]
+mod tests {
+    use rsm::Durability::{EpochSs, FullSs, Nvm, Ring};
+
+    use super::*;
+
+    #[test]
+    fn the_own_or_the_previous_durability_must_fit_the_primary() {
+        for (own, previous, primary, expected) in [
+            (Nvm, None, FullSs, true),
+            (Nvm, None, Ring, false),
+            (EpochSs, None, Ring, false),
+            (Ring, Some(Nvm), FullSs, true),
+            (Ring, Some(Nvm), Ring, true),
+            (Ring, Some(Nvm), EpochSs, false),
+        ] {
+            assert_eq!(may_join(own, previous, primary), expected, "{own} {previous:?} {primary}");
+        }
+    }
+}
