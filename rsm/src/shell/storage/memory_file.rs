@@ -25,15 +25,58 @@ fn decode(bytes: &[u8]) -> Option<CurrentMemory> {
     (u64::from_le_bytes(*hash) == RunningHash::of(body)).then_some(CurrentMemory::Named(incarnation, memory))
 }
 
-/// Replaces the file atomically. Durable on return.
+/// Names this memory. Durable on return. On a full disk, a directory without the file continues to name no memory.
 pub(super) fn write(dir: &Path, incarnation: Incarnation, memory: MemoryId) -> Result<(), nvm_log::Error> {
     let write = || {
         let body = postcard::to_stdvec(&(incarnation, memory)).map_err(io::Error::other)?;
-        let mut file = File::create(dir.join(UNFINISHED))?;
-        file.write_all(&[&RunningHash::of(&body).to_le_bytes()[..], &body].concat())?;
-        file.sync_all()?;
-        fs::rename(dir.join(UNFINISHED), dir.join(FILE))?;
-        File::open(dir)?.sync_all()
+        let bytes = [&RunningHash::of(&body).to_le_bytes()[..], &body].concat();
+        replace(dir, &bytes).or_else(|error| match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => overwrite(dir, &bytes),
+            _ => Err(error),
+        })
     };
     write().map_err(|source| nvm_log::Error::Io { doing: "recording the current memory", source })
+}
+
+/// Replaces the file atomically.
+fn replace(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(dir.join(UNFINISHED))?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(dir.join(UNFINISHED), dir.join(FILE))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Needs no free space. A crash can leave an unreadable file, which excludes each memory.
+fn overwrite(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = match File::options().write(true).open(dir.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            tracing::warn!("no room for the file '{FILE}': free space and restart before you change a directory");
+            return Ok(());
+        }
+        file => file?,
+    };
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()?;
+    File::open(dir)?.sync_all()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_causes_no_error_and_leaves_no_outdated_name() {
+        let (owner, memory) = (Incarnation(7), MemoryId(1));
+        for (exists, expected) in [(false, CurrentMemory::Unnamed), (true, CurrentMemory::Named(owner, memory))] {
+            let dir = tempfile::tempdir().expect("a directory");
+            if exists {
+                write(dir.path(), owner, MemoryId(u64::MAX)).expect("written");
+            }
+            std::os::unix::fs::symlink("/dev/full", dir.path().join(UNFINISHED)).expect("linked");
+            write(dir.path(), owner, memory).expect("no error");
+            assert_eq!(read(dir.path()), expected);
+        }
+    }
 }
