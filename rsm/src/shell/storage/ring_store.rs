@@ -197,7 +197,8 @@ fn make_current(
 fn outdated(ring_options: &RingOptions<'_>) -> StartError {
     let problem = format!(
         "the log in {} is not the one that the file '{}' names, and no mirror has sent a copy: start with the \
-         memory-dir and the path of data-dir from the last run; or, if the cluster serves, remove that log's directory",
+         memory-dir and the path of data-dir from the last run; if that run had these paths and a version before \
+         0.1.7, remove that file; or, if the cluster serves, remove that log's directory",
         ring_options.memory_dir.display(),
         memory_file::FILE,
     );
