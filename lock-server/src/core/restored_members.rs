@@ -15,7 +15,13 @@ use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 /// The slots for view 1, before any member has joined. `configured` comes from [`Slot::before_restore`].
 ///
 /// A stored member is the configured one with its address, or else the one with its id.
+///
+/// If the lists share no address, the stored one does not count. The new cluster is then a move or a test copy. Stored
+/// addresses in its view would lead its members and clients to a cluster that may still be in use.
 pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot]) -> Vec<Slot> {
+    if !shares_address(configured, stored) {
+        return configured.to_vec();
+    }
     let (mut slots, mut voters) = (configured.to_vec(), Vec::new());
     for old in stored {
         let same_host = configured.iter().position(|slot| slot.address == old.address);
@@ -36,6 +42,11 @@ pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot]) -> Vec<Slot> {
         }
     }
     slots
+}
+
+/// Whether any address is in both lists.
+pub(crate) fn shares_address(configured: &[Slot], stored: &[Slot]) -> bool {
+    stored.iter().any(|old| configured.iter().any(|slot| slot.address == old.address))
 }
 
 /// Gives a list of indexes the first unused byte. The last byte is reused, so the original cluster's lists stay.
@@ -98,6 +109,7 @@ mod tests {
         let ids = |set: u32| (0..6).filter(|id| (set >> id) & 1 == 1).collect::<Vec<u64>>();
         for (configured, stored) in (1..64).step_by(2).flat_map(|one| (1..64).map(move |other| (one, other))) {
             let slots = first_slots(&absent(&ids(configured)), &voters(&ids(stored)));
+            let stored = if configured & stored == 0 { configured } else { stored };
             for joined in (1..64).step_by(2) {
                 let has_majority = |list: u32| 2 * (list & joined).count_ones() > list.count_ones();
                 assert_eq!(

@@ -254,6 +254,18 @@ fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_to
 }
 
 #[test]
+fn a_restore_onto_other_addresses_neither_lists_nor_awaits_the_stored_members() {
+    run(async {
+        let (original, mut copy) = (restored_on(&[]).await, Cluster::stopped(1));
+        let text = restore(&copy, 1, &[&old(&original, 1), "--add-members"]).expect("restored");
+        assert_says(&text, &[&format!("{}, so that member's old data must never start", original.endpoints[2])]);
+        copy.spawn(1);
+        assert!(!job(&copy, "a").await.1);
+        assert_eq!(copy.status(1).await.and_then(|status| status.view).expect("a view").members.len(), 1);
+    });
+}
+
+#[test]
 fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
     run(async {
         let cluster = Cluster::start(1).await;

@@ -37,7 +37,7 @@ use rsm_service::{ServeFlags, make_new_files_private, path};
 use wire::Endpoint;
 
 use crate::core::machine::{AddedOp, Machine};
-use crate::core::restored_members::first_slots;
+use crate::core::restored_members::{first_slots, shares_address};
 use crate::shell::backup::now_us;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
@@ -69,7 +69,7 @@ pub(crate) struct RestoreFlags {
     old_data_dir: Vec<PathBuf>,
     /// Add the other members of --cluster and of the newest list in the sources. They join when they start with
     /// empty data directories. The wait for --max-lease begins when more than half of each list have joined, or
-    /// the others are removed.
+    /// the others are removed. A list that shares no address with --cluster is ignored.
     #[arg(long)]
     add_members: bool,
     /// Number that is below all new fencing tokens.
@@ -167,7 +167,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
                 .into(),
         );
     }
-    if !add_members && slots.len() > 1 {
+    if !add_members && slots.len().max(old.members.len()) > 1 {
         old.warnings.push(
             "without --add-members, this member serves alone: if the others start with their old data, two clusters can \
              grant the same lock"
@@ -181,7 +181,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         let witness = if *kind == Kind::Witness { " --witness" } else { "" };
         format!("then: lockctl members add {member} {at}{witness}\n")
     };
-    let lists_differ = !old.members.is_empty() && slots.len() > configured.len().min(old.members.len());
+    let lists_differ =
+        shares_address(&configured, &old.members) && slots.len() > configured.len().min(old.members.len());
     let last_steps: String = match awaits_others {
         true => format!(
             "the wait begins when {} of the {} members run in the new cluster{}{}; if that is impossible, \
