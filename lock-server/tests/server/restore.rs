@@ -270,8 +270,11 @@ fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
     run(async {
         let cluster = Cluster::start(1).await;
         job(&cluster, "a").await;
-        let text = restore_elsewhere(&[&backup(&cluster, 1).await.1, "--add-members"]).expect("restored");
-        assert_says(&text, &["stored members: unknown", "no source shows the last members"]);
+        let (_, file) = backup(&cluster, 1).await;
+        for flags in [&[&file, "--add-members"][..], &[&file]] {
+            let text = restore_elsewhere(flags).expect("restored");
+            assert_says(&text, &["stored members: unknown", "no source shows the last members"]);
+        }
     });
 }
 

@@ -167,6 +167,13 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
                 .into(),
         );
     }
+    if !add_members && !old.knows_members && old.newest.is_some() {
+        old.warnings.push(
+            "no source shows the last members of the old cluster: if any of them serve with their old data, two clusters \
+             can grant the same lock"
+                .into(),
+        );
+    }
     if !add_members && slots.len().max(old.members.len()) > 1 {
         old.warnings.push(
             "without --add-members, this member serves alone: if the others start with their old data, two clusters can \
