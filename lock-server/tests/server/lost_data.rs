@@ -96,38 +96,33 @@ fn a_cluster_with_counter_tokens_keeps_them_after_a_start_without_the_setting() 
 #[test]
 fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entries_says_so() {
     run(async {
-        let mut cluster = Cluster::start(3).await;
-        grant(&cluster, "first").await;
-        let saved = cluster.data_dir(2).with_file_name("saved");
-        (2..=3).for_each(|id| cluster.kill(id));
-        copy(&cluster.data_dir(2), &saved);
-        cluster.spawn(2);
-        let lost = grant(&cluster, "a").await;
-        // Ticks follow the grant. The first change of the note may still be of an entry before it.
-        for _ in 0..2 {
-            let note = || std::fs::read(cluster.data_dir(1).join("committed")).ok();
-            let before = note();
-            while note() == before {
-                tokio::time::sleep(POLL).await;
+        let (mut cluster, saved, lost) = loop {
+            let mut cluster = Cluster::start(3).await;
+            grant(&cluster, "first").await;
+            let saved = cluster.data_dir(2).with_file_name("saved");
+            signal(cluster.pid(2), Signal::STOP);
+            copy(&cluster.data_dir(2), &saved);
+            signal(cluster.pid(2), Signal::CONT);
+            cluster.kill(3);
+            let lost = grant(&cluster, "a").await;
+            // Ticks follow the grant. The first change of the note may still be of an entry before it.
+            for _ in 0..2 {
+                let note = || std::fs::read(cluster.data_dir(1).join("committed")).ok();
+                let before = note();
+                while note() == before {
+                    tokio::time::sleep(POLL).await;
+                }
             }
-        }
-        let view = cluster.status(1).await.and_then(|status| status.view).expect("a view").id;
+            // The copy would forget a failover. It could then repeat that view and its viewstamps, which hides the loss.
+            if cluster.status(1).await.and_then(|status| status.view).is_some_and(|view| view.id == 1) {
+                break (cluster, saved, lost);
+            }
+        };
         cluster.kill(1);
         lose(&mut cluster, 2);
         copy(&saved, &cluster.data_dir(2));
         (2..=3).for_each(|id| cluster.spawn(id));
         assert!(grant(&cluster, "a").await > lost);
-        // Member 2 has also forgotten its votes, so the two could have used a view's number again.
-        while cluster
-            .status(cluster.primary().await)
-            .await
-            .and_then(|status| status.view)
-            .is_none_or(|it| it.id <= view + 1)
-        {
-            let primary = cluster.primary().await;
-            cluster.kill(primary);
-            cluster.spawn(primary);
-        }
         cluster.spawn(1);
         reports(&cluster, 1, "committed entries are lost").await;
     });
