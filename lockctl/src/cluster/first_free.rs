@@ -1,7 +1,7 @@
 //! Takes one of several locks without a wait for their holders.
 //!
-//! A try of a lock in use takes [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one after
-//! the other, because each would keep its lock from other clients for a moment.
+//! A try of a lock in use takes [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one
+//! after the other, because each would keep its lock from other clients for a moment.
 
 use std::time::Duration;
 

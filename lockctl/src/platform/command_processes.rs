@@ -40,7 +40,8 @@ pub(crate) fn new_run_id() -> String {
 pub(crate) struct CommandProcesses {
     pub(crate) group: Pid,
     pub(crate) run_id: String,
-    /// The groups and sessions that earlier searches have found. They lead to the orphans that `adoption` does not cover.
+    /// The groups and sessions that earlier searches have found. They lead to the orphans that `adoption` does not
+    /// cover.
     pub(crate) known_groups: Vec<GroupId>,
     /// `None` in the watchdog.
     pub(crate) adoption: Option<Adoption>,

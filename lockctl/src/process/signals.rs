@@ -22,7 +22,8 @@ use crate::platform::{SignalSource, program_name};
 
 /// Requests that can wait. Further signals wait in the kernel.
 const REQUESTS_MAX: usize = 16;
-/// Time in which one sender's repetition of SIGTERM or SIGINT is dropped. `timeout` signals its child and then its group.
+/// Time in which one sender's repetition of SIGTERM or SIGINT is dropped. `timeout` signals its child and then its
+/// group.
 const REPETITION: Duration = Duration::from_millis(100);
 
 /// What a signal asks for.

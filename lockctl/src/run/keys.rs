@@ -1,8 +1,8 @@
 //! A process that reports the signals which the terminal sends to the command (P3, P6).
 //!
 //! A terminal signals only its foreground group, so `lockctl` gets no Ctrl-C while the command has the terminal. The
-//! exit status does not show it either: ssh exits with 255 then. So this *listener* joins the command's group. It writes
-//! the number of each such signal to a pipe.
+//! exit status does not show it either: ssh exits with 255 then. So this *listener* joins the command's group. It
+//! writes the number of each such signal to a pipe.
 
 use std::io::{self, stdout};
 use std::process::Child;
@@ -19,7 +19,8 @@ use crate::platform::{SignalSource, kill_command_with_parent};
 use crate::process::signals;
 use crate::run::launch;
 
-/// The listener also reports this signal from `lockctl`. Linux delivers the keys first, because their numbers are lower.
+/// The listener also reports this signal from `lockctl`. Linux delivers the keys first, because their numbers are
+/// lower.
 const FLUSH: Signal = Signal::URG;
 
 /// The listener, seen from `lockctl`.

@@ -156,8 +156,8 @@ fn is_denied(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
 }
 
-/// The run ids of nested runs that follow this run id, or `None` if the variables lack it. Each variable ends with a zero
-/// byte.
+/// The run ids of nested runs that follow this run id, or `None` if the variables lack it. Each variable ends with a
+/// zero byte.
 pub(super) fn inner_run_ids<'a>(variables: &'a [u8], run_id: &str) -> Option<&'a str> {
     let mut variables = variables.split(|byte| *byte == 0).filter_map(|variable| std::str::from_utf8(variable).ok());
     let run_ids = variables.find_map(|variable| variable.strip_prefix(RUN_ID)?.strip_prefix('='))?;

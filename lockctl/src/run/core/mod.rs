@@ -7,16 +7,17 @@
 //! signal from the terminal, such as that of Ctrl-C or of a hangup.
 //!
 //! - **P1.** No process of the command runs after the lease has ended (L22). Before that, all get SIGTERM and then
-//!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends them, too. ([`countdown`])
+//!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends them, too.
+//!   ([`countdown`])
 //! - **P2.** Only daemons run after the release. After the first process has ended, the others *linger* under the lock
 //!   for a limited time. The *leftovers* then get SIGTERM, and SIGKILL after the grace. ([`countdown`])
-//! - **P3.** A signal turns no worker into a daemon. It can end a wrapper such as `su`, so a session that has its parent
-//!   at the time of a signal never counts as a daemon. ([`daemons`])
+//! - **P3.** A signal turns no worker into a daemon. It can end a wrapper such as `su`, so a session that has its
+//!   parent at the time of a signal never counts as a daemon. ([`daemons`])
 //! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such
 //!   an *abort*, no process counts as a daemon. ([`interruptions`])
-//! - **P5.** `lockctl` forwards signals to the group of the first process. After the end of that process, it also passes
-//!   SIGTERM on to the other groups. It adds no second SIGTERM, not even for P1 or P2, because many programs then skip
-//!   their cleanup. ([`sigterms`])
+//! - **P5.** `lockctl` forwards signals to the group of the first process. After the end of that process, it also
+//!   passes SIGTERM on to the other groups. It adds no second SIGTERM, not even for P1 or P2, because many programs
+//!   then skip their cleanup. ([`sigterms`])
 //! - **P6.** A key that makes the command fail also reaches the caller of `lockctl`. If the command dies by Ctrl-C, so
 //!   does `lockctl`, because bash stops a script only then. ([`interruptions`])
 
