@@ -22,6 +22,9 @@ pub const BOOTSTRAP_REVISION: u32 = 8;
 /// First [`wire::REVISION`] with [`AddedCall::HistoryWithIdentities`] and [`AddedCall::PreferredPrimaries`].
 #[doc(hidden)]
 pub const IDENTITY_REVISION: u32 = 9;
+/// First [`wire::REVISION`] with [`AddedCall::BackupView`] and [`AddedCall::Forwards`].
+#[doc(hidden)]
+pub const BACKUP_VIEW_REVISION: u32 = 10;
 /// Number of the variant [`Extended::Added`] on the wire.
 const ADDED: u32 = 100;
 
@@ -61,6 +64,12 @@ pub enum AddedCall {
     /// Reads this member's setting `preferred-primaries`. It needs revision 9.
     #[doc(hidden)]
     PreferredPrimaries,
+    /// Reads this member's view for the backup that it has begun. It needs revision 10 and the right `backup`.
+    #[doc(hidden)]
+    BackupView,
+    /// Asks whether this member has the setting `forward-listen`. It needs revision 10.
+    #[doc(hidden)]
+    Forwards,
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -90,6 +99,12 @@ pub enum AddedAnswer {
     /// To `PreferredPrimaries`, ascending.
     #[doc(hidden)]
     PreferredPrimaries(Vec<u64>),
+    /// To `BackupView`. Empty while the cluster can go back to a version that reads no backup with a view.
+    #[doc(hidden)]
+    BackupView(Vec<u8>),
+    /// To `Forwards`.
+    #[doc(hidden)]
+    Forwards(bool),
 }
 
 /// The features that a cluster has enabled, and the files that the answering member uses.
@@ -131,7 +146,10 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
     fn name(&self) -> &str {
         match self {
             Extended::Base(request) => request.name(),
-            Extended::Added(AddedCall::Level | AddedCall::PreferredPrimaries) => "LockService.level",
+            Extended::Added(AddedCall::Level | AddedCall::PreferredPrimaries | AddedCall::Forwards) => {
+                "LockService.level"
+            }
+            Extended::Added(AddedCall::BackupView) => "LockService.backup",
             Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
             Extended::Added(
                 AddedCall::History(_) | AddedCall::HistoryWithOutages(_) | AddedCall::HistoryWithIdentities(_),

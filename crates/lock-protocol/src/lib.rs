@@ -170,7 +170,7 @@ mod watch;
 
 pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
 #[doc(hidden)]
-pub use added::{BOOTSTRAP_REVISION, IDENTITY_REVISION};
+pub use added::{BACKUP_VIEW_REVISION, BOOTSTRAP_REVISION, IDENTITY_REVISION};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use compat::*;

@@ -9,7 +9,9 @@
 
 use std::time::{Duration, Instant};
 
-use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, Level, PERMIT_REVISION, Refusal, TEAM_REVISION};
+use lock_protocol::{
+    AddedAnswer, AddedCall, BACKUP_VIEW_REVISION, CLOCK_REVISION, Level, PERMIT_REVISION, Refusal, TEAM_REVISION,
+};
 use rsm::{Handle, MemberId};
 use tokio::sync::watch;
 use wire::Tls;
@@ -61,7 +63,8 @@ pub(crate) fn first_version_with(revision: u32) -> &'static str {
         1..PERMIT_REVISION => "0.1.1",
         PERMIT_REVISION..TEAM_REVISION => "0.1.2",
         TEAM_REVISION => "0.1.3",
-        CLOCK_REVISION.. => "0.1.4",
+        CLOCK_REVISION..BACKUP_VIEW_REVISION => "0.1.4",
+        BACKUP_VIEW_REVISION.. => "0.1.7",
     }
 }
 
