@@ -80,7 +80,7 @@
 //!   (`replica/execution.rs`)
 //! - **S10.** A member that has lost part of its store repairs it completely or starts as a new
 //!   incarnation. A cluster is created only if all configured members agree.
-//!   (`replica/bootstrap.rs`, `repair/mod.rs`)
+//!   (`replica/bootstrap.rs`, `repair/mod.rs`, `flush_note.rs`)
 //! - **S11.** One ballot carries one value. A proposal that seems to have failed may still be
 //!   decided. (`paxos`, `replica/views.rs`)
 //! - **S12.** A view adds or removes at most one member, or makes one learner a voter. The number
@@ -88,7 +88,8 @@
 //! - **S13.** A witness drops only entries that enough replicas hold to form a majority.
 //!   (`replica/rules.rs`, `replica/witness.rs`)
 //! - **S14.** In the mode `ring`, a member acknowledges only what its mirror also holds, and
-//!   restores its memory only from that mirror. (`ring`, `shell/storage/mirror_copy.rs`)
+//!   restores its memory only from that mirror. It gives up its incarnation only when the mirror
+//!   refuses, or a primary serves without it. (`ring`, `shell/storage/mirror_copy.rs`)
 //! - **S15.** A primary is replaced only if it gives up, or if a majority has listened long enough
 //!   and hears no healthy primary. (`replica/suspicion.rs`)
 //!
@@ -117,8 +118,11 @@
 //! - The newest snapshot stays in memory for members that need it, and so does an older one while a
 //!   member fetches it.
 //! - A member that installs a snapshot does not answer until the state is restored.
-//! - In the mode `ring`, a member that lost its memory waits up to five seconds for its mirror. If
-//!   a mirror dies and its host does not report it, the members that depend on it wait for 250 ms.
+//! - If the last flushed entries are damaged, and neither a flush mark nor the file `flushed` proves
+//!   their flush, the member drops them. It is then like a member with an older copy of its store.
+//! - In the mode `ring`, a member that lost its memory waits without a limit while its mirror is silent
+//!   and no primary serves.
+//! - If a mirror dies and its host does not report it, the members that depend on it wait for 250 ms.
 #![forbid(unsafe_code)]
 
 mod compat;
@@ -158,6 +162,9 @@ pub use shell::{
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
 /// content of an opened store.
 pub mod storage {
+    #[doc(hidden)]
+    pub use crate::core::{flush_note::FlushNote, ring::mirror_wait::MirrorWait};
+
     pub use crate::core::repair::{Damaged, Repair, Verdict};
     pub use crate::shell::{
         Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, identity_of, stored_state,

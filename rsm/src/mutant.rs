@@ -73,6 +73,10 @@ bug_switch::known_bugs! {
         PaxosChoosesFreely = "paxos-chooses-freely",
         /// Paxos: one promise and one vote are enough.
         PaxosQuorumOfOne = "paxos-quorum-of-one",
+        /// S10: a damaged end of the log counts as torn, although the member has noted its flush.
+        IgnoresFlushNote = "ignores-flush-note",
+        /// S14: a member gives up its incarnation only because its mirror is silent.
+        RingGivesUpEarly = "ring-gives-up-early",
     }
     also switch_paxos;
 }

@@ -5,6 +5,7 @@ pub(crate) mod change;
 pub(crate) mod clock_comparison;
 pub(crate) mod control;
 pub(crate) mod entry;
+pub(crate) mod flush_note;
 pub(crate) mod ids;
 pub(crate) mod image;
 pub(crate) mod interface;

@@ -17,6 +17,7 @@ use super::break_point::BreakPoints;
 use super::catch_up_report::CatchUpReport;
 use super::handle::Ended;
 use super::inbox::{AtOnce, Inbox, Request};
+use super::mirror_thread::{Finish, Waiting};
 use super::node::{NodeSettings, StartError};
 use super::repair_thread::{BeginAnew, RepairThread};
 use super::replica_thread::{Clock, ReplicaThread, ThreadState};
@@ -25,6 +26,7 @@ use crate::core::repair::{Damaged, Repair};
 use crate::shell::net::link::{LinkContext, Links};
 use crate::shell::storage::evidence;
 use crate::shell::storage::log_writer::{self, Writer};
+use crate::shell::storage::mirror_copy::Fetcher;
 use crate::shell::storage::record_writer::RecordWriter;
 use crate::shell::storage::store::{Contents, RecordStore};
 use crate::{
@@ -47,12 +49,14 @@ pub(super) struct Opened<S> {
     pub(super) begin_anew: Option<BeginAnew<S>>,
     /// In the mode `ring`: the memory of the log, and its mirror.
     pub(super) pair: Option<(MemoryId, Option<Mirror>)>,
+    /// In the mode `ring`: set if the memory is empty, and the mirror has not answered yet.
+    pub(super) lost: Option<(Fetcher, Finish<S>)>,
 }
 
 impl<S> Opened<S> {
     pub(super) fn whole(name: String, log_bytes: u64, store: S, stored: StoredState) -> Self {
         let contents = Contents::Whole(stored);
-        Opened { store, name, inline: true, log_bytes, contents, begin_anew: None, pair: None }
+        Opened { store, name, inline: true, log_bytes, contents, begin_anew: None, pair: None, lost: None }
     }
 }
 
@@ -61,6 +65,8 @@ pub(super) enum Core<S> {
     Member(Box<Replica<AnyApplication>>),
     /// The log is damaged. The replica is created after the repair.
     Repair(Box<Repair>, AnyApplication, BeginAnew<S>),
+    /// The memory is lost. The replica is created after the wait for the mirror.
+    Waiting(Box<Waiting<S>>),
 }
 
 impl<S> Core<S> {
@@ -68,6 +74,7 @@ impl<S> Core<S> {
         match self {
             Core::Member(replica) => replica.status(),
             Core::Repair(repair, ..) => repair.status(),
+            Core::Waiting(waiting) => waiting.status(),
         }
     }
 }
@@ -142,10 +149,13 @@ impl Makes {
         Ok(replica)
     }
 
+    pub(super) fn configured(&self) -> Vec<MemberId> {
+        self.settings.members.iter().map(|(member, ..)| *member).collect()
+    }
+
     fn repair(&self, damaged: Damaged) -> Result<Repair, StartError> {
-        let configured: Vec<MemberId> = self.settings.members.iter().map(|(member, ..)| *member).collect();
         let ops = damaged.ops.clone();
-        let repair = Repair::new(damaged, &configured, self.settings.timing);
+        let repair = Repair::new(damaged, &self.configured(), self.settings.timing);
         if repair.has_others() { Ok(repair) } else { Err(self.damaged(ops)) }
     }
 

@@ -3,6 +3,8 @@
 //! The log does not say which of its entries are committed. So the file `committed` names a recent one.
 //! Any earlier content of the file is true as well, so it needs no flush. A missing or damaged file
 //! only prevents the check.
+//!
+//! The file `flushed` is written in the same way. It has the member's [`FlushNote`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,14 +13,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::handle::Handle;
 use super::inbox::Inbox;
+use crate::core::flush_note::FlushNote;
 use crate::{ClusterId, Replica, RunningHash, StateMachine, Viewstamp};
 
 const FILE: &str = "committed";
-/// Shortest time between two writes of the file.
-const INTERVAL: Duration = Duration::from_millis(100);
+const FLUSHED_FILE: &str = "flushed";
+/// Shortest time between two writes of a file.
+const INTERVAL: Duration = Duration::from_micros(FlushNote::INTERVAL);
 
 /// An entry that a cluster has committed.
 type Commit = (ClusterId, Viewstamp);
@@ -31,6 +37,7 @@ pub(super) struct CommitNote(Mutex<Known>);
 struct Known {
     last: Option<Commit>,
     lost: Option<Viewstamp>,
+    flushed: Option<FlushNote>,
 }
 
 impl CommitNote {
@@ -38,6 +45,7 @@ impl CommitNote {
     pub(super) fn follow(&self, replica: &Replica<impl StateMachine>) {
         let Some(cluster) = replica.view().map(|view| view.cluster) else { return };
         let mut known = self.0.lock();
+        known.flushed = FlushNote::of(replica);
         let noted = known.last.filter(|(of, _)| *of == cluster).map(|(_, entry)| entry).unwrap_or_default();
         if replica.commit() > noted {
             known.last = Some((cluster, replica.commit()));
@@ -53,34 +61,48 @@ impl CommitNote {
     }
 }
 
-/// Reads the note of the last run. The returned task keeps the file up to date, and never ends.
+/// Reads the note of the last run. The returned task keeps both files up to date, and never ends.
 pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
-    let path = dir.join(FILE);
-    let mut written = read(&path);
+    let (path, flushed_path) = (dir.join(FILE), dir.join(FLUSHED_FILE));
+    let (mut written, mut written_flushed) = (read(&path), None);
     inbox.commit_note.0.lock().last = written;
     async move {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let last = inbox.commit_note.0.lock().last;
-            let Some(commit) = last.filter(|_| last != written) else { continue };
-            let path = path.clone();
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(path, commit)).await {
-                tracing::debug!(%error, "the last commit cannot be noted");
-            }
-            written = last;
+            let Known { last, flushed, .. } = *inbox.commit_note.0.lock();
+            update(&flushed_path, flushed, &mut written_flushed).await;
+            update(&path, last, &mut written).await;
         }
     }
 }
 
-fn read(path: &Path) -> Option<Commit> {
+/// The flush note in this data directory.
+pub(super) fn flushed_in(dir: &Path) -> Option<FlushNote> {
+    read(&dir.join(FLUSHED_FILE))
+}
+
+async fn update<T: Copy + PartialEq + Serialize + Send + 'static>(
+    path: &Path,
+    last: Option<T>,
+    written: &mut Option<T>,
+) {
+    let Some(note) = last.filter(|_| last != *written) else { return };
+    let file = path.to_owned();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(file, note)).await {
+        tracing::debug!(%error, path = %path.display(), "the note cannot be written");
+    }
+    *written = last;
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let bytes = fs::read(path).ok()?;
-    let (hash, commit): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
-    postcard::from_bytes(commit).ok().filter(|_| hash == RunningHash::of(commit))
+    let (hash, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
+    postcard::from_bytes(note).ok().filter(|_| hash == RunningHash::of(note))
 }
 
 /// Overwrites the file in place, because ext4 flushes a file that is truncated or renamed.
-fn write(path: PathBuf, commit: Commit) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(&commit).and_then(|bytes| postcard::to_stdvec(&(RunningHash::of(&bytes), bytes)));
+fn write(path: PathBuf, note: impl Serialize) -> io::Result<()> {
+    let bytes = postcard::to_stdvec(&note).and_then(|bytes| postcard::to_stdvec(&(RunningHash::of(&bytes), bytes)));
     File::options().write(true).create(true).truncate(false).open(path)?.write_all(&bytes.map_err(io::Error::other)?)
 }
 

@@ -30,6 +30,7 @@ impl RingPart {
     ) -> Self {
         let ring = RingMember::new(replica.identity(), memory, mirror, replica.stored(), replica.timing());
         replica.step(now, Input::Guarded { upto: ring.first_bound() }, &mut Output::default());
+        published.send_replace(mirror.map(|mirror| mirror.member));
         RingPart { ring, published }
     }
 }
@@ -84,16 +85,9 @@ impl<S: RecordStore> ReplicaThread<S> {
     pub(super) fn copy_for(&self, from: Identity, memory: MemoryId) -> Result<LogCopy, String> {
         let own = self.replica.identity().member;
         let part = self.ring.as_ref().ok_or_else(|| format!("member {own} has no copies in its durability mode"))?;
-        if part.ring.memory() != memory {
-            return Err(format!("member {own} has lost that memory itself"));
-        }
-        match self.replica.view() {
-            Some(view) if view.lists(from.member, from.incarnation) => {
-                let (snapshot, entries) = self.replica.parts();
-                Ok(LogCopy { view: view.clone(), snapshot, entries })
-            }
-            _ => Err(format!("the view lists another store for member {}", from.member)),
-        }
+        let view = part.ring.check_copy(self.replica.view(), from, memory)?;
+        let (snapshot, entries) = self.replica.parts();
+        Ok(LogCopy { view, snapshot, entries })
     }
 
     /// Stores the record, sends the messages and sets the bound. Returns whether the replica got a

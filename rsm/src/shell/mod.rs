@@ -21,7 +21,7 @@
 //! - Other records wait while a part of a snapshot is written.
 //! - If the store cannot tell whether the end of its log was torn or damaged
 //!   ([`nvm_log::Outcome::Uncertain`]), the member logs a warning and treats the end as torn: a
-//!   crash interrupted the last write.
+//!   crash interrupted the last write. The exception is a flush that the file `flushed` proves.
 //! - If there is no room to repair damage that a check has found, it stays until the next snapshot.
 //! - A removed member can connect to the others until they restart. After that they refuse it,
 //!   unless their configuration still lists it.
@@ -34,6 +34,7 @@ mod catch_up_report;
 mod commit_note;
 mod handle;
 mod inbox;
+mod mirror_thread;
 mod mirroring;
 mod net;
 mod node;

@@ -18,6 +18,7 @@ use super::break_point::{BreakPoint, BreakPoints};
 use super::commit_note;
 use super::handle::{Ended, Handle, Shared};
 use super::inbox::{Ending, Inbox};
+use super::mirror_thread::{Finish, Waiting};
 use super::mirroring::RingPart;
 use super::repair_thread::BeginAnew;
 use super::replica_thread::{Clock, ReplicaThread};
@@ -220,7 +221,7 @@ impl Node {
                 let begin_anew: BeginAnew<nvm_log::Store> =
                     Box::new(move |store, repair| store::begin_anew(&dir, &options, store, repair));
                 let begin_anew = Some(begin_anew);
-                let opened = Opened { name, inline, log_bytes, store, contents, begin_anew, pair: None };
+                let opened = Opened { name, inline, log_bytes, store, contents, begin_anew, pair: None, lost: None };
                 Node::start_on(opened, began, settings, application, runtime)
             }
             Durability::EpochSs => {
@@ -233,9 +234,13 @@ impl Node {
                 let tls = settings.tls.as_ref();
                 let ring_options =
                     RingOptions { dir: data_dir, memory_dir, log_bytes: *ring_bytes, peers: &peers, tls };
-                let (store, stored) = RingStore::open(&ring_options, *member)?;
-                let (log_bytes, pair) = (store.log_bytes(), Some(store.pair()));
-                let opened = Opened { pair, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
+                let (store, stored, fetcher) = RingStore::open(&ring_options, *member)?;
+                let finish: Finish<RingStore> = |store, copied, view| {
+                    store.finish(copied, view).map(|(store, stored)| (store.pair(), store, stored))
+                };
+                let lost = fetcher.map(|fetcher| (fetcher, finish));
+                let (log_bytes, pair) = (store.log_bytes(), lost.is_none().then(|| store.pair()));
+                let opened = Opened { pair, lost, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
                 Node::start_on(opened, began, settings, application, runtime)
             }
         }
@@ -249,12 +254,15 @@ impl Node {
         runtime: tokio::runtime::Handle,
     ) -> Result<(Node, Handle), StartError> {
         let clock = Clock::start();
-        let Opened { store, name, inline, log_bytes, contents, begin_anew, pair } = opened;
+        let Opened { store, name, inline, log_bytes, contents, begin_anew, pair, lost } = opened;
         let (tick, is_volatile) = (settings.timing.tick, settings.durability.is_volatile());
         let found = Found::of(contents.stored_state());
-        let (mirror_sender, mirror) = watch::channel(pair.and_then(|(_, mirror)| mirror).map(|mirror| mirror.member));
+        let (mirror_sender, mirror) = watch::channel(None);
         let makes = Makes { settings: settings.clone(), log_bytes, clock };
-        let core = makes.core(contents, application, begin_anew)?;
+        let core = match lost {
+            Some(lost) => Core::Waiting(Box::new(Waiting::new(&makes, contents.stored_state(), lost, application))),
+            None => makes.core(contents, application, begin_anew)?,
+        };
 
         let (inbox, requests) = Inbox::new();
         let inbox = Arc::new(inbox);
@@ -278,7 +286,7 @@ impl Node {
         if !is_volatile {
             runtime.spawn(until_the_end(commit_note::keep_in(&settings.data_dir, Arc::clone(&inbox)), ended.clone()));
         }
-        let links = links(&settings, core.status().view.as_ref(), &context, runtime, ended.clone());
+        let links = links(&settings, core.status().view.as_ref(), &context, runtime.clone(), ended.clone());
         let shared = Shared {
             clock,
             first_view: found.entered,
@@ -313,6 +321,10 @@ impl Node {
                 let ring = pair.map(|pair| RingPart::new(pair, &mut replica, clock.now(), mirror_sender));
                 let thread = ReplicaThread { ring, ..parts.replica_thread(*replica, writer, &found) };
                 spawn("replica", move || supervisor.run(|| Some((thread, log_writer))))?
+            }
+            Core::Waiting(waiting) => {
+                let work = move || waiting.run(parts, &makes, &context, store, &runtime, mirror_sender);
+                spawn("replica", move || supervisor.run(work))?
             }
             Core::Repair(repair, application, begin_anew) => {
                 let work = move || repaired(parts, &makes, &context, (store, inline), *repair, application, begin_anew);

@@ -68,6 +68,15 @@ impl RepairThread<'_> {
     }
 
     fn until_verdict(&mut self, repair: &mut Repair) -> Option<Verdict> {
+        self.until(repair, Repair::take_verdict)
+    }
+
+    /// Handles requests and ticks until `result` returns a value. `None` if the member has to stop before that.
+    pub(super) fn until<T>(
+        &mut self,
+        repair: &mut Repair,
+        mut result: impl FnMut(&mut Repair) -> Option<T>,
+    ) -> Option<T> {
         let mut next_tick = 0;
         loop {
             let now = self.clock.now();
@@ -89,8 +98,8 @@ impl RepairThread<'_> {
             if self.inbox.ending() != Ending::Running {
                 return None;
             }
-            if let Some(verdict) = repair.take_verdict() {
-                return Some(verdict);
+            if let Some(result) = result(repair) {
+                return Some(result);
             }
         }
     }
@@ -118,8 +127,10 @@ impl RepairThread<'_> {
             }
             Request::Change(_, reply) => drop(reply.send(Err(ChangeError::NotPrimary { hint: None }))),
             Request::Visit(visit) => visit(self.application.as_any()),
-            Request::Copy(..)
-            | Request::Snapshot(_)
+            Request::Copy(_, _, reply) => {
+                drop(reply.send(Err(format!("member {} has lost that memory itself", repair.identity().member))));
+            }
+            Request::Snapshot(_)
             | Request::Message { .. }
             | Request::Unreachable(..)
             | Request::HandOver(_)

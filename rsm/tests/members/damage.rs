@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::cluster::{Cluster, free_endpoints, run, status};
 use nvm_log::{Options, Outcome, Store, StoreContents};
-use rsm::{Handle, Identity, Rejection, SlotState};
+use rsm::{Handle, Identity, Rejection, SlotState, Viewstamp};
 use test_cluster::wait::until;
 use tokio::task::JoinHandle;
 
@@ -307,6 +307,75 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
         assert_ne!(stage.in_sync(id).await, before);
         stage.add(11, 11).await;
         stage.cluster.agree(11).await;
+    });
+}
+
+/// Flips a bit in the last frame, and destroys the flush marks of both versions of the format.
+fn spoil_tail_and_marks(store: &File) {
+    let (at, mut block) = (ring_end(store) - BLOCK, [0; BLOCK as usize]);
+    store.read_exact_at(&mut block, at).expect("within the store");
+    *block.iter_mut().rfind(|byte| **byte != 0).expect("a frame") ^= 1;
+    store.write_all_at(&block, at).expect("within the store");
+    for mark in [0x2000, 0x3000, 0x2_0000, 0x3_0000] {
+        spoil(store, mark);
+    }
+}
+
+/// The viewstamp in a member's file `flushed` or `committed`.
+fn noted(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
+    let bytes = std::fs::read(stage.dir.path().join(id.to_string()).join(name)).ok()?;
+    let (_, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
+    postcard::from_bytes::<(u128, Viewstamp)>(note).ok().map(|(_, entry)| entry)
+}
+
+#[test]
+fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_member() {
+    run(async {
+        let mut stage = Stage::with_words(3).await;
+        let primary = stage.cluster.primary().await;
+        let (damaged, lagging) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let before = stage.cluster.handle(damaged).identity();
+        stage.cluster.kill(lagging).await;
+        stage.add(4, 4).await;
+        stage.cluster.agree(4).await;
+        stage.cluster.kill(primary).await;
+        let last = status(stage.cluster.handle(damaged), |status| !status.serving).await.last;
+        until("the note of the flush", || noted(&stage, damaged, "flushed") == Some(last)).await;
+        stage.cluster.kill(damaged).await;
+        spoil_tail_and_marks(&stage.store(damaged));
+        // This opening drops the tail, so the member finds a clean log.
+        assert!(stage.opened(damaged).last_op < last.op);
+        stage.cluster.restart(lagging).await;
+        stage.cluster.restart(damaged).await;
+        let waits_for = stage.cluster.handle(damaged).status().waits_for.clone();
+        assert!(waits_for.is_some_and(|line| line.contains("until a majority serves")));
+        stage.cluster.restart(primary).await;
+        assert_ne!(stage.in_sync(damaged).await, before);
+        stage.cluster.agree(4).await;
+    });
+}
+
+#[test]
+fn s10_a_torn_tail_that_only_the_backups_have_flushed_needs_no_third_member() {
+    run(async {
+        let mut stage = Stage::with_words(3).await;
+        let primary = stage.cluster.primary().await;
+        let file = stage.dir.path().join(primary.to_string()).join("flushed");
+        until("the note of a flush", || noted(&stage, primary, "flushed").is_some()).await;
+        let earlier = std::fs::read(&file).expect("it is there");
+        stage.add(4, 4).await;
+        stage.cluster.agree(4).await;
+        let last = Some(status(stage.cluster.handle(primary), |status| status.commit_op > 4).await.last);
+        let is_noted = |id| noted(&stage, id, "flushed") >= last && noted(&stage, id, "committed") >= last;
+        until("the notes", || (1..=3).all(is_noted)).await;
+        for id in [primary, primary % 3 + 1, (primary + 1) % 3 + 1] {
+            stage.cluster.kill(id).await;
+        }
+        spoil_tail_and_marks(&stage.store(primary));
+        std::fs::write(file, earlier).expect("written");
+        stage.cluster.restart(primary).await;
+        stage.cluster.restart(primary % 3 + 1).await;
+        stage.cluster.agree(4).await;
     });
 }
 

@@ -1,6 +1,7 @@
 //! The mode `ring` after crashes of processes and hosts.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::cluster::{Cluster, Words, free_endpoints, run, status};
 use rsm::{Backend, Durability, Identity, MemberId, Node, SlotState, View};
@@ -141,6 +142,48 @@ fn a_crash_of_two_hosts_of_three_loses_nothing() {
         stage.goes_on().await;
         stage.is_whole().await;
         assert_eq!(stage.in_sync().await, [before[0], stage.identity(2), before[2]]);
+    });
+}
+
+#[test]
+fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
+    run(async {
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let before = stage.in_sync().await;
+        stage.kill_with_host(2).await;
+        stage.kill_with_host(1).await;
+        stage.cluster.kill(3).await;
+        stage.cluster.restart(2).await;
+        stage.cluster.restart(1).await;
+        status(stage.cluster.handle(2), |status| status.identity != before[1]).await;
+        let gives_up = status(stage.cluster.handle(1), |status| status.identity != before[0]);
+        let longer_than_its_patience = Duration::from_secs(7);
+        tokio::time::timeout(longer_than_its_patience, gives_up).await.expect_err("it keeps its incarnation");
+
+        stage.cluster.stop(1).await;
+        let settings = stage.cluster.settings(1);
+        let source = rsm::read_old_store(&settings.data_dir, &settings.memory_dir).expect("readable");
+        assert!(source.expect("a store").lacks_memory, "a restore must not use the empty memory");
+        stage.cluster.restart(1).await;
+        let waits_for = stage.cluster.handle(1).status().waits_for.clone();
+        assert!(waits_for.is_some_and(|line| line.contains("its copy from member 3")));
+        stage.cluster.restart(3).await;
+        stage.goes_on().await;
+        stage.is_whole().await;
+        assert_eq!(stage.in_sync().await, [before[0], stage.identity(2), before[2]]);
+    });
+}
+
+#[test]
+fn s14_a_member_gives_up_a_silent_mirror_when_a_primary_serves_without_it() {
+    run(async {
+        let Some(mut stage) = Stage::bootstrapped(5).await else { return };
+        let before = stage.identity(3);
+        stage.kill_with_host(3).await;
+        stage.cluster.kill(2).await;
+        stage.cluster.restart(3).await;
+        stage.goes_on().await;
+        assert_ne!(stage.identity(3), before);
     });
 }
 

@@ -19,7 +19,7 @@
 //! - A member acknowledges only what its mirror has too. This limit is its **bound**.
 //! - A member stores durably who its mirror is and the mirror's memory number, as a [`Mirror`]
 //!   record. After a loss of its own memory it copies log and state from exactly that memory. If
-//!   that is gone too, the member starts as a new incarnation.
+//!   that is gone too, the member starts as a new incarnation (`mirror_wait.rs`).
 //!
 //! # Why it is safe (S14)
 //!
@@ -61,6 +61,7 @@
 //! record. In return, any two of three hosts in the ring may crash at the same time.
 
 pub(crate) mod current_memory;
+pub(crate) mod mirror_wait;
 mod order;
 #[cfg(test)]
 mod tests;

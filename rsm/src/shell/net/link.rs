@@ -234,6 +234,7 @@ impl Link {
                     let broken = tokio::select! {
                         broken = self.serve(connection, incarnation) => broken,
                         () = outdated => Broken::ByUs("its version is too old"),
+                        () = self.peer.reconnect.notified() => Broken::ByUs("the wait for the mirror has ended"),
                     };
                     self.outbox.disconnect();
                     self.context.revisions.on_gone(self.to);

@@ -25,6 +25,8 @@ pub(crate) struct Peers(Mutex<BTreeMap<MemberId, Arc<Peer>>>);
 pub(crate) struct Peer {
     /// Tells the link to connect now.
     pub(crate) wake: Notify,
+    /// Tells the link to replace its connection.
+    pub(crate) reconnect: Notify,
     /// Possible addresses, the newest first.
     endpoints: Mutex<Vec<Endpoint>>,
 }
@@ -55,6 +57,13 @@ impl Peers {
             .iter()
             .flat_map(|(member, peer)| peer.endpoints.lock().clone().into_iter().map(|at| (*member, at)))
             .collect()
+    }
+
+    /// Tells the member's link to replace its connection.
+    pub(crate) fn reconnect(&self, member: MemberId) {
+        if let Some(peer) = self.0.lock().get(&member) {
+            peer.reconnect.notify_one();
+        }
     }
 
     /// Tells the member's link to connect now.

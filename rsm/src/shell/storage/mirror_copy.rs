@@ -1,10 +1,9 @@
 //! Restores the log and state of a member that has lost its memory, from its mirror (S14). This
-//! happens before the member sends anything else.
+//! happens before the member takes part in anything.
 //!
 //! The mirror gives a copy only of the memory that the member names, and only to the incarnation
 //! that its view lists. It copies snapshot and log at one moment, so they fit together. The member
-//! uses the copy only if it is complete. If the attempt fails, the member starts as a new
-//! incarnation.
+//! uses the copy only if it is complete. `crate::core::ring::mirror_wait` decides what follows a failure.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,14 +17,12 @@ use crate::core::limits::{CHUNK_MAX_BYTES, MESSAGE_MAX_BYTES, SNAPSHOT_MAX_BYTES
 use crate::shell::net::link::{MemberServiceClient, far_deadline};
 use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, Viewstamp};
 
-/// Maximum time to wait for a mirror that cannot be reached. Its process may be starting. The wait needs a limit,
-/// because a member answers nothing meanwhile, and its mirror may be waiting too.
-const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
-const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
 /// Timeout for each round trip of the first attempt. It doubles for each further attempt that is not
-/// answered, until [`PATIENCE`] has passed.
+/// answered, up to the maximum.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
 /// A request for a part of a copy. `Begin` comes first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -118,29 +115,75 @@ impl LogCopy {
     }
 }
 
-/// Copies log and state from the mirror. `None` if the mirror does not have them or cannot be
-/// reached in time. Blocks the calling thread.
-pub(crate) fn fetch(
-    own: Identity,
-    cluster: ClusterId,
-    mirror: Mirror,
-    endpoints: &[Endpoint],
-    tls: Option<&Tls>,
-) -> Option<Copied> {
-    let began = Instant::now();
-    let result = alone(attempts((own, cluster), mirror, endpoints, tls));
-    let elapsed_ms = began.elapsed().as_secs_f64() * 1e3;
-    match result {
-        Ok(copied) => {
-            let snapshot_bytes = copied.snapshot.as_ref().map_or(0, |image| image.size_bytes());
-            let (mirror, entries) = (mirror.member.0, copied.entries.len());
-            tracing::info!(mirror, snapshot_bytes, entries, elapsed_ms, "log and state are restored from the mirror");
-            Some(copied)
+/// Asks a member's mirror for its copy.
+pub(crate) struct Fetcher {
+    own: (Identity, ClusterId),
+    pub(crate) mirror: Mirror,
+    endpoints: Vec<Endpoint>,
+    tls: Option<Tls>,
+    timeout: Duration,
+    began: Instant,
+    logged_problem: String,
+}
+
+/// The result of a request for a copy.
+pub(crate) enum Fetched {
+    Copy(Copied),
+    Refused,
+    /// The next request may succeed.
+    Silent,
+}
+
+impl Fetcher {
+    pub(crate) fn new(own: (Identity, ClusterId), mirror: Mirror, endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Self {
+        let (timeout, began) = (CALL_TIMEOUT_MIN, Instant::now());
+        Fetcher { own, mirror, endpoints, tls, timeout, began, logged_problem: String::new() }
+    }
+
+    /// Tries each address of the mirror once.
+    pub(crate) async fn fetch(&mut self) -> Fetched {
+        let mirror = self.mirror.member.0;
+        let mut problem = "no address of it is known".to_owned();
+        for endpoint in &self.endpoints {
+            let result = attempt(self.own, self.mirror, endpoint, self.tls.as_ref(), self.timeout).await;
+            let elapsed_ms = self.began.elapsed().as_secs_f64() * 1e3;
+            match result {
+                Ok(copied) => {
+                    let snapshot_bytes = copied.snapshot.as_ref().map_or(0, |image| image.size_bytes());
+                    let entries = copied.entries.len();
+                    let line = "log and state are restored from the mirror";
+                    tracing::info!(mirror, snapshot_bytes, entries, elapsed_ms, "{line}");
+                    return Fetched::Copy(copied);
+                }
+                Err(Failure::Refused(why)) => {
+                    tracing::warn!(mirror, why, elapsed_ms, "log and state are not restored");
+                    return Fetched::Refused;
+                }
+                Err(Failure::Broken(why)) => problem = why,
+                Err(Failure::Timeout) => {
+                    problem = format!("no answer within {:?}", self.timeout);
+                    self.timeout = CALL_TIMEOUT_MAX.min(2 * self.timeout);
+                }
+            }
         }
-        Err(why) => {
-            tracing::warn!(mirror = mirror.member.0, why, elapsed_ms, "log and state are not restored");
-            None
+        if problem != self.logged_problem {
+            tracing::warn!(mirror, problem, "the mirror sends no copy, trying again");
+            self.logged_problem = problem;
         }
+        Fetched::Silent
+    }
+
+    /// Asks at least once, and asks a silent mirror again within `patience`. Blocks the calling thread.
+    pub(crate) fn fetch_within(&mut self, patience: Duration) -> Fetched {
+        let fetched = alone(async {
+            loop {
+                match self.fetch().await {
+                    Fetched::Silent if self.began.elapsed() < patience => tokio::time::sleep(RETRY).await,
+                    fetched => return Ok(fetched),
+                }
+            }
+        });
+        fetched.inspect_err(|why| tracing::warn!(why, "the mirror cannot be asked")).unwrap_or(Fetched::Silent)
     }
 }
 
@@ -166,34 +209,6 @@ enum Failure {
     Broken(String),
     /// The mirror did not answer in time.
     Timeout,
-}
-
-async fn attempts(
-    own: (Identity, ClusterId),
-    mirror: Mirror,
-    endpoints: &[Endpoint],
-    tls: Option<&Tls>,
-) -> Result<Copied, String> {
-    let until = Instant::now() + PATIENCE;
-    let mut timeout = CALL_TIMEOUT_MIN;
-    let mut problem = "no address of it is known".to_owned();
-    loop {
-        for endpoint in endpoints {
-            match attempt(own, mirror, endpoint, tls, timeout).await {
-                Ok(copied) => return Ok(copied),
-                Err(Failure::Refused(why)) => return Err(why),
-                Err(Failure::Broken(why)) => problem = why,
-                Err(Failure::Timeout) => {
-                    problem = format!("no answer within {timeout:?}");
-                    timeout = PATIENCE.min(2 * timeout);
-                }
-            }
-        }
-        if endpoints.is_empty() || Instant::now() >= until {
-            return Err(problem);
-        }
-        tokio::time::sleep(RETRY).await;
-    }
 }
 
 async fn attempt(
@@ -313,7 +328,7 @@ mod tests {
     #[tokio::test]
     async fn a_snapshot_over_the_limit_is_not_fetched() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
-        let endpoint = listener.address().expect("it has one").to_string().parse().expect("an address");
+        let endpoint: Endpoint = listener.address().expect("it has one").to_string().parse().expect("an address");
         let giant = Giant::default();
         let serving = async {
             let mut connection = listener.accept().await.expect("a connection");
@@ -325,11 +340,11 @@ mod tests {
         };
         let own = Identity { member: MemberId(1), incarnation: Incarnation(1) };
         let mirror = Mirror { member: MemberId(2), memory: MemoryId(1) };
-        let endpoints = [endpoint];
-        let why = tokio::select! {
-            copied = attempts((own, ClusterId(1)), mirror, &endpoints, None) => copied.expect_err("too large"),
+        let failure = tokio::select! {
+            copied = attempt((own, ClusterId(1)), mirror, &endpoint, None, CALL_TIMEOUT_MAX) => copied.err(),
             never = serving => never,
         };
+        let Some(Failure::Refused(why)) = failure else { panic!("not refused") };
         assert!(why.contains(&(SNAPSHOT_MAX_BYTES + 1).to_string()), "{why}");
         assert_eq!(giant.0.load(Ordering::Relaxed), 1);
     }

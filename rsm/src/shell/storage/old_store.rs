@@ -4,6 +4,7 @@ use std::path::Path;
 
 use nvm_log::{Outcome, Store, StoreContents};
 
+use crate::shell::commit_note;
 use crate::shell::node::StartError;
 use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{decode, identity_of};
@@ -60,7 +61,8 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
                 let own = identity_of(Identity { member: MemberId(contents.identity.member), incarnation });
                 let is_outdated = |memory: &StoreContents| {
                     let id = format::memory_of(memory.control.as_deref().unwrap_or_default());
-                    id.is_ok_and(|id| memory_file::read(dir).excludes(incarnation, id))
+                    // A memory without a number is not filled yet.
+                    id.ok().is_none_or(|id| memory_file::read(dir).excludes(incarnation, id))
                 };
                 match Store::read(memory_dir) {
                     Ok(memory) if memory.identity == own && !is_outdated(&memory) => {
@@ -79,8 +81,13 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
         Some((_, control)) => control.map_err(in_format)?,
     };
     let (cluster, highest_op) = (control.config.as_ref().map(|config| config.last.cluster), highest_op_in(&contents));
-    let has_uncertain_end = matches!(contents.outcome, Outcome::Uncertain { .. });
+    let outcome = contents.outcome.clone();
     let stored = StoredState { control, ..decode(contents).map_err(in_format)? };
+    let has_uncertain_end = match outcome {
+        Outcome::Uncertain { .. } => true,
+        Outcome::Corrupt { .. } => false,
+        _ => commit_note::flushed_in(dir).is_some_and(|note| note.lost_ops(&stored).is_some()),
+    };
     Ok(OldStore {
         stored,
         cluster,

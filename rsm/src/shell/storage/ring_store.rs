@@ -7,7 +7,8 @@
 //!    host has not restarted since, and no flushed entry is missing or in doubt. It must also be the
 //!    [`CurrentMemory`]. Then it has everything that the member acknowledged.
 //! 2. *The mirror's copy*, if the mirror record names that memory. It becomes a new memory of the
-//!    same incarnation. `crate::core::ring` says why it has everything.
+//!    same incarnation. `crate::core::ring` says why it has everything. If the mirror is silent, the store
+//!    opens with an empty memory, and [`RingStore::finish`] follows after the wait.
 //! 3. *An empty store* of a new incarnation. If the member has found another complete memory than the
 //!    current one, it refuses to start instead, because the current one may still exist.
 //!
@@ -17,20 +18,24 @@
 //! To install a snapshot, the control record is written first. After a crash between the two writes,
 //! the control record is newer than the log, which does no harm.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nvm_log::{Backend, Options, Outcome, Store, StoreContents};
 use wire::{Endpoint, Tls};
 
 use crate::core::ring::current_memory::CurrentMemory;
+use crate::core::ring::mirror_wait::PATIENCE;
 use crate::shell::node::StartError;
 use crate::shell::storage::epoch_store::begin_anew;
 use crate::shell::storage::format;
 use crate::shell::storage::memory_file;
-use crate::shell::storage::mirror_copy::{self, Copied};
+use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher};
 use crate::shell::storage::stable_control::{Life, StableControl};
 use crate::shell::storage::store::{self, RecordStore, identity_of, report, start_error};
-use crate::{Control, Durability, Entry, Identity, MemberId, MemoryId, Mirror, SnapshotImage, StoredState, Viewstamp};
+use crate::{
+    Control, Durability, Entry, Identity, MemberId, MemoryId, Mirror, SnapshotImage, StoredState, View, Viewstamp,
+};
 
 /// The store of the mode `ring`.
 #[derive(Debug)]
@@ -38,6 +43,16 @@ pub(crate) struct RingStore {
     control: StableControl,
     memory: Store,
     id: MemoryId,
+    place: Place,
+}
+
+/// Where a member's store is, and how its memories are formatted.
+#[derive(Debug)]
+struct Place {
+    member: MemberId,
+    dir: PathBuf,
+    memory_dir: PathBuf,
+    options: Options,
 }
 
 /// The directories of a member's store, and the addresses of the others.
@@ -61,19 +76,19 @@ impl RingStore {
         (self.id, self.control.mirror())
     }
 
-    /// Opens the store, as the module documentation says.
+    /// Opens the store, as the module documentation says. With a [`Fetcher`], the member must wait for its mirror.
     pub(crate) fn open(
         ring_options: &RingOptions<'_>,
         member: MemberId,
-    ) -> Result<(RingStore, StoredState), StartError> {
+    ) -> Result<(RingStore, StoredState, Option<Fetcher>), StartError> {
         let RingOptions { dir, memory_dir, log_bytes, .. } = *ring_options;
         let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
-        let in_memory = |error| StartError::Store { dir: memory_dir.to_owned(), error };
         let options = Options { backend: Backend::Shm, ring_bytes: log_bytes, ..Options::default() };
-        let (mut control, mut found) = StableControl::open(dir, Durability::Ring, member)?;
+        let (mut control, found) = StableControl::open(dir, Durability::Ring, member)?;
+        let place = Place { member, dir: dir.to_owned(), memory_dir: memory_dir.to_owned(), options };
         if let Some(life) = &found {
             let identity = Identity { member, incarnation: life.incarnation };
-            let (current, memory) = (memory_file::read(dir), whole(memory_dir, &options));
+            let (current, memory) = (memory_file::read(dir), whole(memory_dir, &place.options));
             let is_outdated = memory.as_ref().is_some_and(|(_, id, _)| current.excludes(life.incarnation, *id));
             let is_foreign = memory.as_ref().is_some_and(|(.., opened)| opened.identity != identity_of(identity));
             if is_outdated || is_foreign {
@@ -88,51 +103,106 @@ impl RingStore {
                     .map_err(|refusal| start_error(refusal, memory_dir.to_owned(), member))?;
                 let stored = StoredState { control: life.control.clone(), ..stored };
                 control.begin(life.clone()).map_err(in_dir)?;
-                return Ok((RingStore { control, memory, id }, stored));
+                return Ok((RingStore { control, memory, id, place }, stored, None));
             }
-            if let Some(copied) = copy_of_mirror(ring_options, identity, life) {
-                // The view must be durable before its entries are.
-                let life = Life { control: at_view(&life.control, &copied), ..life.clone() };
-                control.begin(life.clone()).map_err(in_dir)?;
-                if let Some(memory) = refill(memory_dir, &options, identity, &copied).map_err(in_memory)? {
-                    let Copied { snapshot, entries, .. } = copied;
-                    let stored = StoredState { identity, control: life.control, snapshot, entries, dead_bytes: 0 };
-                    return Ok((make_current(ring_options, control, memory, identity)?, stored));
+            let mut fetcher = fetcher(ring_options, identity, life);
+            let patience = Duration::from_micros(if is_outdated { PATIENCE } else { 0 });
+            match fetcher.as_mut().map(|fetcher| fetcher.fetch_within(patience)) {
+                Some(Fetched::Copy(copied)) => {
+                    control.begin(life.clone()).map_err(in_dir)?;
+                    let (store, stored) = RingStore::empty(control, place)?.finish(Some(copied), None)?;
+                    return Ok((store, stored, None));
                 }
-                found = Some(life);
-            } else if is_outdated {
-                return Err(outdated(ring_options));
+                _ if is_outdated => return Err(outdated(ring_options)),
+                Some(Fetched::Silent) => {
+                    control.begin(life.clone()).map_err(in_dir)?;
+                    let store = RingStore::empty(control, place)?;
+                    let stored = store.state_with(Copied::default());
+                    return Ok((store, stored, fetcher));
+                }
+                Some(Fetched::Refused) | None => {}
             }
         }
-        // The control record is written first. After a crash here, the memory belongs to another
-        // incarnation and is not used.
-        let stored = begin_anew(&mut control, dir, member, found)?;
-        let nothing = Copied::default();
-        let memory = fill(memory_dir, &options, stored.identity, &nothing).map_err(in_memory)?;
-        Ok((make_current(ring_options, control, memory, stored.identity)?, stored))
+        RingStore::anew(control, place, found).map(|(store, stored)| (store, stored, None))
+    }
+
+    /// Fills the empty memory with the mirror's copy. Without a copy that fits, starts a new incarnation, which
+    /// knows `last_view`.
+    pub(crate) fn finish(
+        mut self,
+        copied: Option<Copied>,
+        last_view: Option<&View>,
+    ) -> Result<(RingStore, StoredState), StartError> {
+        use nvm_log::Error::{Full, NoSpace, TooLarge};
+        let mut life = self.control.life().clone();
+        if let Some(copied) = copied {
+            // The view must be durable before its entries are.
+            life.control = life.control.at_view(copied.view.as_ref());
+            self.control.begin(life.clone()).map_err(at(&self.place.dir))?;
+            match fill(&mut self.memory, &copied) {
+                Ok(()) => {
+                    let stored = self.state_with(copied);
+                    return Ok((self.make_current()?, stored));
+                }
+                Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
+                    let dir = self.place.memory_dir.display();
+                    tracing::warn!(%dir, %error, "the copy of the mirror does not fit here");
+                }
+                Err(error) => return Err(at(&self.place.memory_dir)(error)),
+            }
+        }
+        drop(self.memory);
+        life.control = life.control.at_view(last_view);
+        RingStore::anew(self.control, self.place, Some(life))
+    }
+
+    /// Starts a new incarnation. The control record is written first. After a crash in between, the memory belongs to
+    /// another incarnation and is not used.
+    fn anew(
+        mut control: StableControl,
+        place: Place,
+        before: Option<Life>,
+    ) -> Result<(RingStore, StoredState), StartError> {
+        let stored = begin_anew(&mut control, &place.dir, place.member, before)?;
+        Ok((RingStore::empty(control, place)?.make_current()?, stored))
+    }
+
+    /// Creates a new memory, whose number is not stored yet.
+    fn empty(control: StableControl, place: Place) -> Result<RingStore, StartError> {
+        let identity = identity_of(Identity { member: place.member, incarnation: control.life().incarnation });
+        let dir = &place.memory_dir;
+        let memory = Store::remove(dir).and_then(|()| Store::format(dir, &place.options, identity)).map_err(at(dir))?;
+        Ok(RingStore { control, memory, id: MemoryId(rand::random()), place })
+    }
+
+    /// Makes a filled memory the current one.
+    fn make_current(mut self) -> Result<RingStore, StartError> {
+        memory_file::write(&self.place.dir, self.control.life().incarnation, self.id).map_err(at(&self.place.dir))?;
+        let numbered = self.memory.set_control(&format::memory_blob(self.id)).and_then(|()| self.memory.flush());
+        numbered.map_err(at(&self.place.memory_dir))?;
+        Ok(self)
+    }
+
+    fn state_with(&self, Copied { snapshot, entries, .. }: Copied) -> StoredState {
+        let Life { incarnation, control, .. } = self.control.life().clone();
+        let identity = Identity { member: self.place.member, incarnation };
+        StoredState { identity, control, snapshot, entries, dead_bytes: 0 }
     }
 }
 
-/// Copies log and state from the member's mirror.
-fn copy_of_mirror(ring_options: &RingOptions<'_>, identity: Identity, life: &Life) -> Option<Copied> {
+fn at(dir: &Path) -> impl FnOnce(nvm_log::Error) -> StartError {
+    move |error| StartError::Store { dir: dir.to_owned(), error }
+}
+
+/// `None` if the member has no mirror.
+fn fetcher(ring_options: &RingOptions<'_>, identity: Identity, life: &Life) -> Option<Fetcher> {
     let mirror = life.mirror?;
     let slot = life.control.config.as_ref().and_then(|config| config.last.slot(mirror.member));
     let listed = slot.and_then(|slot| slot.address.parse().ok());
     let configured = ring_options.peers.iter().filter(|(member, _)| *member == mirror.member);
-    let endpoints: Vec<_> = listed.into_iter().chain(configured.map(|(_, endpoint)| endpoint.clone())).collect();
-    mirror_copy::fetch(identity, life.control.cluster(), mirror, &endpoints, ring_options.tls)
-}
-
-/// The control record with the mirror's view, if that is later. Older promises have no meaning
-/// then.
-fn at_view(control: &Control, copied: &Copied) -> Control {
-    let known = control.config.as_ref().map_or(0, |config| config.last.number);
-    match &copied.view {
-        Some(view) if view.number > known => {
-            Control { founding: None, config: Some(paxos::Durable::after(view.clone())) }
-        }
-        _ => control.clone(),
-    }
+    let mut endpoints: Vec<_> = listed.into_iter().chain(configured.map(|(_, endpoint)| endpoint.clone())).collect();
+    endpoints.dedup();
+    Some(Fetcher::new((identity, life.control.cluster()), mirror, endpoints, ring_options.tls.cloned()))
 }
 
 /// The log in shared memory, if it is complete.
@@ -155,43 +225,13 @@ fn whole(dir: &Path, options: &Options) -> Option<(Store, MemoryId, StoreContent
     }
 }
 
-/// Stores the mirror's copy in a new memory. `None` if it does not fit.
-fn refill(dir: &Path, options: &Options, identity: Identity, copied: &Copied) -> Result<Option<Store>, nvm_log::Error> {
-    use nvm_log::Error::{Full, NoSpace, TooLarge};
-    match fill(dir, options, identity, copied) {
-        Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
-            tracing::warn!(dir = %dir.display(), %error, "the copy of the mirror does not fit here");
-            Ok(None)
-        }
-        filled => filled.map(Some),
-    }
-}
-
-/// Creates a new memory with this content, and without a number.
-fn fill(dir: &Path, options: &Options, identity: Identity, copied: &Copied) -> Result<Store, nvm_log::Error> {
-    Store::remove(dir)?;
-    let mut memory = Store::format(dir, options, identity_of(identity))?;
+/// Stores the mirror's copy in an empty memory.
+fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
     if let Some(image) = &copied.snapshot {
-        store::install_with(&mut memory, image, false, &[])?;
+        store::install_with(memory, image, false, &[])?;
     }
-    copied.entries.iter().try_for_each(|entry| RecordStore::append(&mut memory, entry))?;
-    memory.flush()?;
-    Ok(memory)
-}
-
-/// Makes a filled memory the current one.
-fn make_current(
-    ring_options: &RingOptions<'_>,
-    control: StableControl,
-    mut memory: Store,
-    identity: Identity,
-) -> Result<RingStore, StartError> {
-    let at = |dir: &Path, error| StartError::Store { dir: dir.to_owned(), error };
-    let id = MemoryId(rand::random());
-    memory_file::write(ring_options.dir, identity.incarnation, id).map_err(|error| at(ring_options.dir, error))?;
-    let numbered = memory.set_control(&format::memory_blob(id)).and_then(|()| memory.flush());
-    numbered.map_err(|error| at(ring_options.memory_dir, error))?;
-    Ok(RingStore { control, memory, id })
+    copied.entries.iter().try_for_each(|entry| RecordStore::append(memory, entry))?;
+    memory.flush()
 }
 
 fn outdated(ring_options: &RingOptions<'_>) -> StartError {

@@ -13,7 +13,7 @@ use nvm_log::{Options, Store};
 use crate::shell::node::StartError;
 use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{RecordStore, check_member, open_or_format, start_error, with_revision_of};
-use crate::{Control, Durability, Incarnation, MemberId, Mirror, View};
+use crate::{Control, Durability, Incarnation, MemberId, Mirror};
 
 /// Size of the unused log in this store: the minimum.
 const LOG_BYTES: u64 = 16 << 10;
@@ -30,14 +30,9 @@ pub(crate) struct Life {
 impl Life {
     /// A new incarnation after an old one.
     pub(crate) fn after(before: Option<Life>) -> Self {
-        let control = inherited(before.and_then(|life| life.control.config).map(|config| config.last));
+        let control = Control::inherited(before.and_then(|life| life.control.config).map(|config| config.last));
         Life { incarnation: Incarnation(rand::random()), mirror: None, control }
     }
-}
-
-/// What a new incarnation takes over from the old one: the last view, but no promise.
-pub(crate) fn inherited(view: Option<View>) -> Control {
-    Control { founding: None, config: view.map(paxos::Durable::after) }
 }
 
 /// The control record in the data directory.
@@ -72,6 +67,11 @@ impl StableControl {
         self.life = life;
         self.write()?;
         self.flush()
+    }
+
+    /// The content of the record.
+    pub(crate) fn life(&self) -> &Life {
+        &self.life
     }
 
     /// The mirror that the record names.

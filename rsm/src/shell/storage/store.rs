@@ -9,8 +9,8 @@
 //! If the store cannot tell whether the end of its log was torn or damaged
 //! ([`Outcome::Uncertain`]), it counts as torn. After a power failure this is nearly always true,
 //! because the frames of an unfinished flush may be written in any order. Refusing such a log could
-//! stop a whole cluster after a power failure. The risk: if the medium damages exactly the last
-//! flushed frames, the member loses entries that it has acknowledged.
+//! stop a whole cluster after a power failure. But the log counts as damaged if a [`FlushNote`] proves
+//! that it was longer. Without that proof, the member can lose entries that it has acknowledged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,9 +18,10 @@ use std::sync::Arc;
 use nvm_log::medium::Medium;
 use nvm_log::{Finding, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
+use crate::core::flush_note::FlushNote;
 use crate::core::repair::{Damaged, Repair};
+use crate::shell::commit_note;
 use crate::shell::storage::format::{self, FormatError, SNAPSHOT_TAG};
-use crate::shell::storage::stable_control::inherited;
 use crate::{
     Control, Entry, Identity, Incarnation, MemberId, Mirror, SnapshotImage, StartError, StoredState, Viewstamp,
 };
@@ -256,6 +257,20 @@ pub fn contents(opened: StoreContents, member: MemberId) -> Result<Contents, Ref
 }
 
 impl Contents {
+    /// Treats the log as damaged if the note proves that its end is lost. The opening has dropped that end for good,
+    /// so this also applies to a log that looks clean.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checked_with(self, note: Option<FlushNote>) -> Contents {
+        let Some((first, last_lost)) = note.and_then(|note| note.lost_ops(self.stored_state())) else { return self };
+        let ops = format!("{first} to {last_lost}");
+        Contents::Damaged(match self {
+            Contents::Whole(recovered) => Damaged { recovered, ops, last_lost },
+            Contents::Damaged(damaged) if damaged.last_lost >= last_lost => damaged,
+            Contents::Damaged(damaged) => Damaged { ops: format!("{}, {ops}", damaged.ops), last_lost, ..damaged },
+        })
+    }
+
     /// The stored state, complete or not.
     pub fn stored_state(&self) -> &StoredState {
         match self {
@@ -308,7 +323,7 @@ pub(crate) fn open(dir: &Path, options: &Options, member: MemberId) -> Result<(S
     }
     report(dir, &opened);
     match contents(opened, member) {
-        Ok(contents) => Ok((store, contents)),
+        Ok(contents) => Ok((store, contents.checked_with(commit_note::flushed_in(dir)))),
         Err(refusal) => Err(start_error(refusal, dir.to_owned(), member)),
     }
 }
@@ -325,7 +340,7 @@ pub(crate) fn begin_anew(
     let former = repair.identity();
     Store::remove(dir)?;
     let (mut store, opened) = open_or_format(dir, options, former.member)?;
-    let control = inherited(repair.last_view().cloned());
+    let control = Control::inherited(repair.last_view().cloned());
     Store::set_control(&mut store, &format::control_blob(&control))?;
     Store::flush(&mut store)?;
     let incarnation = Incarnation(u128::from_le_bytes(opened.identity.incarnation));

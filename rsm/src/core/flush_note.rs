@@ -1,0 +1,46 @@
+//! Evidence outside of a store for how far its log was flushed.
+//!
+//! Without its flush mark, a damaged end of the log looks like a write that a crash has interrupted. **A member whose
+//! note shows that this incarnation had flushed more counts as damaged** (S10).
+//!
+//! A crash alone never causes that. The note names an entry only after its flush. A member drops an entry only in a
+//! later view than the entry's, and enters that view durably first (S2). The note is not needed then, because the
+//! control record of that view proves the earlier flushes. So each older note stays true, and a note needs no flush.
+//!
+//! A commit is no such evidence, because two backups can commit an entry before the primary has flushed it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::mutant::{self, Mutant};
+use crate::{Incarnation, Micros, Replica, StateMachine, StoredState, Viewstamp};
+
+/// An entry that an incarnation has flushed.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushNote {
+    incarnation: Incarnation,
+    /// The durable end of the log at the time of the note.
+    pub entry: Viewstamp,
+}
+
+impl FlushNote {
+    /// Shortest time between two writes of the note, in µs.
+    pub const INTERVAL: Micros = 100_000;
+
+    /// The note for this moment. `None` if no entry is durable.
+    pub fn of(replica: &Replica<impl StateMachine>) -> Option<FlushNote> {
+        let (incarnation, entry) = (replica.identity().incarnation, replica.stored());
+        (entry.op > 0).then_some(FlushNote { incarnation, entry })
+    }
+
+    /// The first and the last flushed op that the end of this store's log lacks.
+    pub(crate) fn lost_ops(self, stored: &StoredState) -> Option<(u64, u64)> {
+        let view = stored.control.config.as_ref().map_or(0, |config| config.last.number);
+        let snapshot = stored.snapshot.as_ref().map(|image| image.viewstamp);
+        let last = stored.entries.last().map(|entry| entry.viewstamp).max(snapshot).unwrap_or_default();
+        let applies = self.incarnation == stored.identity.incarnation && view <= self.entry.view;
+        // If a truncation is lost too, the log can have more ops than the noted one.
+        let ops = (last.op.saturating_add(1).min(self.entry.op), last.op.max(self.entry.op));
+        (applies && last < self.entry && !mutant::is(Mutant::IgnoresFlushNote)).then_some(ops)
+    }
+}

@@ -1,0 +1,71 @@
+//! A member that has lost its memory, and has no copy from its mirror yet.
+//!
+//! The cluster may need this incarnation for its majority. So **the member gives it up only when its mirror refuses,
+//! or a primary serves without it** (S14). Until then it counts as down, and asks all members for such a primary.
+//!
+//! The mirror may be waiting, too. A waiting member has no memory, so it refuses requests for copies. Therefore no
+//! two members wait for each other.
+
+use super::RingMember;
+use crate::core::repair::{Damaged, Repair};
+use crate::mutant::{self, Mutant};
+use crate::{Control, Identity, MemberId, MemoryId, Micros, StoredState, Timing, View};
+
+/// Time in µs for which a member prefers a silent mirror to a serving primary. The mirror's process may be starting.
+pub(crate) const PATIENCE: Micros = 5_000_000;
+
+/// Decides when a member stops waiting for its mirror.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct MirrorWait {
+    since: Micros,
+    is_overdue: bool,
+    is_refused: bool,
+}
+
+impl MirrorWait {
+    /// Starts the wait. Also returns the search for a primary, which is the repair of a log without any entry.
+    pub fn begin(
+        identity: Identity,
+        control: Control,
+        configured: &[MemberId],
+        timing: Timing,
+        now: Micros,
+    ) -> (MirrorWait, Repair) {
+        let recovered = StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 };
+        let search = Repair::new(Damaged { recovered, ops: "all".into(), last_lost: u64::MAX }, configured, timing);
+        (MirrorWait { since: now, is_overdue: false, is_refused: false }, search)
+    }
+
+    /// Notes that a request for the copy has ended without an answer.
+    pub fn on_silence(&mut self, now: Micros) {
+        self.is_overdue = now >= self.since + PATIENCE;
+    }
+
+    /// Notes that the mirror has refused the copy.
+    pub fn on_refusal(&mut self) {
+        self.is_refused = true;
+    }
+
+    /// Whether the member starts as a new incarnation. Call it after each event, so that no old answer of a primary
+    /// counts.
+    pub fn gives_up(&self, search: &mut Repair) -> bool {
+        let primary_serves = search.take_verdict().is_some();
+        self.is_refused || (self.is_overdue && (primary_serves || mutant::is(Mutant::RingGivesUpEarly)))
+    }
+}
+
+impl RingMember {
+    /// Checks a request for a copy of this memory, and returns the view that belongs to the copy.
+    ///
+    /// # Errors
+    /// The reason for the refusal, in one line.
+    #[doc(hidden)]
+    pub fn check_copy(&self, view: Option<&View>, from: Identity, memory: MemoryId) -> Result<View, String> {
+        if self.memory != memory {
+            return Err(format!("member {} has lost that memory itself", self.me.member));
+        }
+        let view = view.filter(|view| view.lists(from.member, from.incarnation));
+        view.cloned().ok_or_else(|| format!("the view lists another store for member {}", from.member))
+    }
+}

@@ -1,0 +1,109 @@
+//! The replica thread of a member that waits for its mirror, until a [`MirrorWait`] has ended.
+//!
+//! The thread handles requests as during a repair. A task asks the mirror meanwhile.
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use super::any_application::AnyApplication;
+use super::assembly::{Found, Makes, Parts, Ready, writer};
+use super::mirroring::RingPart;
+use super::node::StartError;
+use super::repair_thread::RepairThread;
+use super::replica_thread::ReplicaThread;
+use crate::core::repair::Repair;
+use crate::core::ring::mirror_wait::MirrorWait;
+use crate::shell::net::link::LinkContext;
+use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher, RETRY};
+use crate::shell::storage::store::RecordStore;
+use crate::{MemberId, MemoryId, Mirror, Status, StoredState, View};
+
+/// Completes the store after the wait. Also returns its memory and its mirror.
+pub(super) type Finish<S> =
+    fn(S, Option<Copied>, Option<&View>) -> Result<((MemoryId, Option<Mirror>), S, StoredState), StartError>;
+
+/// A member without its memory.
+pub(super) struct Waiting<S> {
+    wait: MirrorWait,
+    search: Repair,
+    fetcher: Fetcher,
+    finish: Finish<S>,
+    application: AnyApplication,
+}
+
+impl<S> Waiting<S> {
+    pub(super) fn new(
+        makes: &Makes,
+        stored: &StoredState,
+        (fetcher, finish): (Fetcher, Finish<S>),
+        application: AnyApplication,
+    ) -> Self {
+        let (control, timing) = (stored.control.clone(), makes.settings.timing);
+        let (wait, search) =
+            MirrorWait::begin(stored.identity, control, &makes.configured(), timing, makes.clock.now());
+        Waiting { wait, search, fetcher, finish, application }
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let mirror = self.fetcher.mirror.member;
+        let line =
+            format!("the log in memory is lost: waiting for its copy from member {mirror}, or until a majority serves");
+        Status { waits_for: Some(line), ..self.search.status() }
+    }
+}
+
+impl<S: RecordStore> Waiting<S> {
+    /// Waits, then creates the replica. `None` if the member has to stop.
+    pub(super) fn run(
+        self,
+        mut parts: Parts,
+        makes: &Makes,
+        context: &LinkContext,
+        store: S,
+        runtime: &tokio::runtime::Handle,
+        published: watch::Sender<Option<MemberId>>,
+    ) -> Option<Ready<S>> {
+        let Waiting { mut wait, mut search, fetcher, finish, mut application } = self;
+        let mirror = fetcher.mirror.member;
+        let (sender, mut results) = mpsc::channel(1);
+        let mut task = JoinSet::new();
+        task.spawn_on(keep_asking(fetcher, sender), runtime);
+        let Parts { clock, tick, requests, inbox, links, status, .. } = &mut parts;
+        let (clock, tick) = (*clock, *tick);
+        let mut thread =
+            RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
+        let copied = thread.until(&mut search, |search| {
+            match results.try_recv() {
+                Ok(Fetched::Copy(copied)) => return Some(Some(copied)),
+                Ok(Fetched::Refused) => wait.on_refusal(),
+                Ok(Fetched::Silent) => wait.on_silence(clock.now()),
+                Err(_) => {}
+            }
+            wait.gives_up(search).then_some(None)
+        })?;
+        drop(task);
+        // The mirror treats the end of this member's newest connection, which had the copy, as the end of its process.
+        context.peers.reconnect(mirror);
+        let fail = |error: StartError| inbox.fail(error.to_string());
+        let (pair, store, stored) = finish(store, copied, search.last_view()).map_err(fail).ok()?;
+        *context.identity.lock() = stored.identity;
+        let found = Found::of(&stored);
+        let mut replica = makes.replica(stored, application).map_err(fail).ok()?;
+        replica.view().into_iter().for_each(|view| links.follow(view));
+        let (writer, log_writer) = writer(store, true, inbox).map_err(fail).ok()?;
+        let ring = Some(RingPart::new(pair, &mut replica, clock.now(), published));
+        Some((ReplicaThread { ring, ..parts.replica_thread(replica, writer, &found) }, log_writer))
+    }
+}
+
+/// Asks the mirror until it answers. The wait has no limit, because the cluster may need the copy.
+async fn keep_asking(mut fetcher: Fetcher, results: mpsc::Sender<Fetched>) {
+    loop {
+        tokio::time::sleep(RETRY).await;
+        let fetched = fetcher.fetch().await;
+        let is_final = !matches!(fetched, Fetched::Silent);
+        if results.send(fetched).await.is_err() || is_final {
+            return;
+        }
+    }
+}
