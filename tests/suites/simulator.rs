@@ -1,6 +1,6 @@
 //! Runs fixed seeds of the simulator. `simulate --new-seeds` takes new ones.
 
-use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, Workload, report, run};
+use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, Scenario, Workload, report, run};
 use test_size::short_or_long;
 
 /// Seeds that together reach every rare branch, found by a search over `BRANCH_RANGE`.
@@ -124,6 +124,34 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     let options = Options { damage_many: true, ..Options::default() };
     let names = ["logs damaged at once", "entries given by a log that is damaged itself", "logs repaired by others"];
     expect_branches(DAMAGED_SEEDS, &options, &names);
+}
+
+/// The cluster recovers from the scenario through this branch. With the known bug, it violates the rule.
+fn expect_scenario(scenario: Scenario, branch: &str, bug: &str, rule: &str) {
+    let options = Options { scenario: Some(scenario), ..Options::default() };
+    let counters = expect_whole_with(1, options.clone()).counters;
+    assert_eq!([branch, "incarnations lost", "healed runs"].map(|name| counters.get(name)), [1, 1, 1]);
+    if cfg!(feature = "mutants") {
+        let failure = run(1, &Options { mutant: Some(bug.to_owned()), ..options }).failure;
+        assert_eq!(failure.map(|violation| violation.rule), Some(rule));
+    }
+}
+
+#[test]
+fn s10_a_member_that_has_lost_a_noted_flush_waits_for_a_majority() {
+    expect_scenario(Scenario::DamagedTail, "damaged stores given up", "ignores-flush-note", "damage is always noticed");
+}
+
+#[test]
+fn the_loss_of_a_flush_and_of_each_proof_is_reported_as_beyond_the_guarantees() {
+    let options = Options { scenario: Some(Scenario::UnprovenTail), ..Options::default() };
+    assert!(expect_whole_with(1, options).excluded_loss.is_some());
+}
+
+#[test]
+fn s14_two_crashed_hosts_that_reach_the_third_late_serve_again() {
+    let rule = "after the faults all members serve and are in sync";
+    expect_scenario(Scenario::LateMirror, "members restored by their guard", "ring-gives-up-early", rule);
 }
 
 #[test]

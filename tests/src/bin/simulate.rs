@@ -9,8 +9,8 @@ use std::time::Instant;
 use clap::Parser;
 use plumeria_tests::program::ended;
 use plumeria_tests::simulator::{
-    Counters, Durability, Known, Options, Outcome, Violation, Workload, branch_seeds, known_bug_seeds, mutants, report,
-    run,
+    Counters, Durability, Known, Options, Outcome, Scenario, Violation, Workload, branch_seeds, known_bug_seeds,
+    mutants, report, run,
 };
 
 /// Simulates whole clusters, one for each seed.
@@ -46,6 +46,9 @@ struct Arguments {
     /// Also break the connections of the hung primary, and let the next one take connections slowly.
     #[arg(long, requires = "hung_primary")]
     storm: bool,
+    /// Run this sequence of faults instead of random ones.
+    #[arg(long, conflicts_with_all = ["members", "workload", "durability", "damage_many", "hung_primary"])]
+    scenario: Option<Scenario>,
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
@@ -103,6 +106,7 @@ fn main() -> ExitCode {
         workload: arguments.workload.or(known.and_then(|known| known.workload)),
         durability: arguments.durability.or(known.and_then(|known| known.durability)),
         damage_many: arguments.damage_many,
+        scenario: arguments.scenario,
         storm: arguments.storm,
         hung_primary: arguments.hung_primary.map(usize::from),
         mutant: arguments.mutant.clone(),
@@ -194,6 +198,12 @@ caught by seed {}, after {seeds} seeds and {seconds:.1} s",
     }
 }
 
+fn print_excluded_loss(outcome: &Outcome) {
+    if let Some(loss) = &outcome.excluded_loss {
+        println!("seed {} ends with a loss beyond the guarantees: {loss}", outcome.seed);
+    }
+}
+
 fn print_trace(seed: u64, options: &Options) -> ExitCode {
     let outcome = run(seed, &Options { trace_lines: usize::MAX, ..options.clone() });
     let mut out = std::io::stdout().lock();
@@ -208,6 +218,7 @@ fn print_trace(seed: u64, options: &Options) -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
+            print_excluded_loss(&outcome);
             println!("no violation in {} events", outcome.events);
             ExitCode::SUCCESS
         }
@@ -225,6 +236,7 @@ fn run_all(arguments: &Arguments, options: &Options) -> ExitCode {
         events += outcome.events;
         simulated_us += outcome.simulated_us;
         runs += 1;
+        print_excluded_loss(&outcome);
         if outcome.failure.is_some() {
             failures += 1;
             println!(

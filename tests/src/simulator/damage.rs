@@ -9,6 +9,8 @@ use super::dice::Dice;
 
 /// Superblocks, flush marks and control slots lie below this offset, the log buffer above.
 const RING_BEGIN: usize = 0x1_8000;
+/// Offsets of the flush marks.
+const MARKS: [usize; 2] = [0x2000, 0x3000];
 /// Attempts to find a place that holds data.
 const TRIES: usize = 32;
 const LINE: usize = 64;
@@ -49,6 +51,16 @@ impl fmt::Display for Places {
 pub(crate) fn damage(disk: &SimDisk, dice: &mut Dice) -> Places {
     let places = if dice.chance(300_000) { 2 } else { 1 };
     Places((0..places).filter_map(|_| damage_one(disk, dice)).collect())
+}
+
+/// Flips a bit in both flush marks, and in the last frame of a log that is in its first lap.
+pub(crate) fn last_frame_and_marks(disk: &SimDisk) -> Places {
+    let last = disk.visible()[0].iter().rposition(|byte| *byte != 0);
+    let places: Vec<_> = MARKS.into_iter().chain(last).map(|at| (Kind::Flip, 0, at)).collect();
+    for &(_, which, at) in &places {
+        disk.damage(which, at..at + 1, |bytes| bytes[0] ^= 1);
+    }
+    Places(places)
 }
 
 /// Damages one place. Returns `None` if there is nothing to damage.

@@ -11,6 +11,9 @@
 //! then opens the store (`store.rs`, `restarts.rs`). Members repair damaged logs with the help of
 //! others (`repairs.rs`, `widespread.rs`). In the mode `ring`, hosts lose their memory (`ring.rs`).
 //!
+//! The product's cores decide whether a member uses its store, waits, or gives up its incarnation. If the
+//! faults cause a loss that the guarantees exclude, the run ends and reports it ([`Outcome::excluded_loss`]).
+//!
 //! Each seed draws its own set of faults (`plan.rs`). In some runs, disks or links stay slow after the
 //! other faults, and the cluster must serve in spite of that (`slowness.rs`).
 //!
@@ -37,11 +40,13 @@ mod medium_plan;
 mod member;
 mod mutation;
 mod network;
+mod note_file;
 mod phases;
 mod plan;
 mod repairs;
 mod restarts;
 mod ring;
+mod scenarios;
 mod scrubs;
 mod shell;
 mod slowness;
@@ -64,6 +69,7 @@ pub use invariants::Violation;
 pub use medium_plan::Durability;
 pub use mutation::{Known, mutants};
 pub use plan::Workload;
+pub use scenarios::Scenario;
 pub use test_seeds::{branch_seeds, known_bug_seeds};
 use world::World;
 
@@ -83,6 +89,8 @@ pub struct Options {
     /// The connections of that primary break, so that all clients search at once. The next primary takes
     /// connections slowly.
     pub storm: bool,
+    /// A fixed sequence of faults instead of random ones.
+    pub scenario: Option<Scenario>,
     /// Name of a known bug to put back. See [`mutants`].
     pub mutant: Option<String>,
     /// Number of trace lines to keep.
@@ -108,6 +116,8 @@ pub struct Outcome {
     pub counters: Counters,
     /// The violated invariant, if any.
     pub failure: Option<Violation>,
+    /// The loss beyond the guarantees that has ended the run, if any.
+    pub excluded_loss: Option<String>,
     /// Last lines of the trace.
     pub trace: Vec<String>,
 }
@@ -126,10 +136,12 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     let panic = PANIC.take().unwrap_or_default();
     mutation::Mutation::default().switch_on();
-    let failure = match result {
+    let mut failure = match result {
         Ok(check) => check.err(),
         Err(_) => Some(Violation { rule: "no assertion fails", detail: panic }),
     };
+    let excluded_loss = failure.take_if(|end| end.rule == Violation::BEYOND_GUARANTEES).map(|end| end.detail);
+    world.invariants.counters.add(Violation::BEYOND_GUARANTEES, u64::from(excluded_loss.is_some()));
     Outcome {
         seed,
         workload: world.plan.workload,
@@ -139,6 +151,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         trace_hash: world.trace.hash(),
         counters: world.invariants.counters,
         failure,
+        excluded_loss,
         trace: world.trace.into_lines(),
     }
 }
@@ -155,9 +168,11 @@ pub fn report(outcome: &Outcome, options: &Options) -> String {
     let damage_many = if options.damage_many { " --damage-many" } else { "" };
     let hung = options.hung_primary.map(|clients| format!(" --hung-primary {clients}")).unwrap_or_default();
     let storm = if options.storm { " --storm" } else { "" };
+    let scenario = options.scenario.as_ref().and_then(clap::ValueEnum::to_possible_value);
+    let scenario = scenario.map(|value| format!(" --scenario {}", value.get_name())).unwrap_or_default();
     let mutant = options.mutant.as_ref().map(|mutant| format!(" --mutant {mutant}")).unwrap_or_default();
     format!(
-        "VIOLATED: {rule}: {detail}\nrepeat: cargo run --profile soak -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{storm}{mutant}\n{}",
+        "VIOLATED: {rule}: {detail}\nrepeat: cargo run --profile soak -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{storm}{scenario}{mutant}\n{}",
         outcome.seed,
         repeated.trace.join("\n")
     )

@@ -70,6 +70,18 @@ impl Network {
         self.flapping = None;
     }
 
+    /// Whether a call and its answer can pass between two members.
+    pub(crate) fn connects(&self, one: usize, other: usize) -> bool {
+        !self.blocked[one * self.members + other] && !self.blocked[other * self.members + one]
+    }
+
+    pub(crate) fn isolate(&mut self, one: usize) {
+        for other in (0..self.members).filter(|other| *other != one) {
+            self.blocked[one * self.members + other] = true;
+            self.blocked[other * self.members + one] = true;
+        }
+    }
+
     pub(crate) fn cut(&mut self, dice: &mut Dice, fault: Fault) {
         let members = self.members;
         let one = dice.index(members);

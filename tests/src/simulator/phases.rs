@@ -46,6 +46,9 @@ impl World {
         if self.plan.workload == Workload::Locks {
             self.begin_unsafe_locks();
         }
+        if let Some(scenario) = self.scenario {
+            self.play(scenario)?;
+        }
         self.safe_at = self.now + self.plan.unsafe_us;
         self.run_until(self.safe_at, |_| false)?;
         self.make_safe();

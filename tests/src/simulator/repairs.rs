@@ -4,19 +4,21 @@
 //! Until then, the store counts as lost. So the simulator keeps a majority of other stores whole.
 //! The repaired store is compared with the model, as after each opening.
 
-use rsm::storage::{Repair, Verdict};
-use rsm::{Control, Identity, Message, Output, StoredState};
+use rsm::storage::{MirrorWait, Repair, Verdict};
+use rsm::{Control, Identity, Message, Output, StoredState, View};
 
 use super::invariants::{Check, Run, Violation};
 use super::member::Member;
+use super::ring::Guarding;
 use super::store::{End, Unusable};
 use super::world::{Event, World};
 
-/// A process that repairs its log.
+/// A process that repairs its log, or waits for its mirror.
 #[derive(Debug)]
 pub(crate) struct Repairing {
     repair: Repair,
     run: Run,
+    wait: Option<MirrorWait>,
 }
 
 impl Repairing {
@@ -27,16 +29,23 @@ impl Repairing {
 }
 
 impl World {
-    /// The process finds its log damaged.
+    /// The process finds its log damaged, or its memory lost.
     pub(crate) fn begin_repair(&mut self, index: usize, run: Run) {
         let members: Vec<_> = self.configuration(index).members.iter().map(|(member, ..)| *member).collect();
         let member = &mut self.members[index];
-        let Some(damaged) = member.store.damaged() else { return };
-        let repair = Repair::new(damaged.clone(), &members, self.plan.timing);
+        let (store, timing) = (&member.store, self.plan.timing);
+        let (wait, repair) = match store.damaged() {
+            Some(damaged) => (None, Repair::new(damaged.clone(), &members, timing)),
+            None => {
+                let (wait, search) =
+                    MirrorWait::begin(store.identity, store.durable.control.clone(), &members, timing, self.now);
+                (Some(wait), search)
+            }
+        };
         self.trace.note(self.now, [13, index as u64, run], || {
             format!("member {} starts, and asks for ops {}", index + 1, repair.ops())
         });
-        member.repairing = Some(Repairing { repair, run });
+        member.repairing = Some(Repairing { repair, run, wait });
         self.schedule(0, Event::Mend(index, run));
     }
 
@@ -47,6 +56,14 @@ impl World {
         let mut out = Output::default();
         repair.on_tick(self.now, &mut out);
         self.schedule(self.plan.timing.tick, Event::Mend(index, run));
+        let answer = self.ask_guard(index);
+        if let Some(Repairing { wait: Some(wait), .. }) = &mut self.members[index].repairing {
+            match answer {
+                Guarding::Has(view, snapshot, entries) => return self.restore_memory(index, &view, snapshot, entries),
+                Guarding::Refuses => wait.on_refusal(),
+                Guarding::Silent => wait.on_silence(self.now),
+            }
+        }
         self.carry_out_repair(index, out)
     }
 
@@ -55,7 +72,12 @@ impl World {
         let Some(Repairing { repair, .. }) = &mut self.members[index].repairing else { return Ok(false) };
         let mut out = Output::default();
         repair.on_message(self.now, from, message.clone(), &mut out);
+        let could_recover = self.members[index].pair.is_some() && self.has_majority_of_logs(None);
         self.carry_out_repair(index, out)?;
+        if could_recover && matches!(message, Message::Kept { serves: true, .. }) && !self.has_majority_of_logs(None) {
+            let detail = format!("another host has crashed while member {} gave up its silent mirror", index + 1);
+            return Err(Violation::new(Violation::BEYOND_GUARANTEES, detail));
+        }
         Ok(true)
     }
 
@@ -65,8 +87,12 @@ impl World {
         self.invariants.counters.add("entries given by a log that is damaged itself", given as u64);
         out.send.into_iter().try_for_each(|send| self.transmit(index, send))?;
         let Member { repairing, store, .. } = &mut self.members[index];
-        let Some(Repairing { repair, .. }) = repairing else { return Ok(()) };
-        match repair.take_verdict() {
+        let Some(Repairing { repair, wait, .. }) = repairing else { return Ok(()) };
+        let (verdict, loss) = match wait {
+            Some(wait) => (wait.gives_up(repair).then_some(Verdict::GivenUp), "members that no guard restored"),
+            None => (repair.take_verdict(), "damaged stores given up"),
+        };
+        match verdict {
             None => Ok(()),
             Some(Verdict::Whole(entries)) => {
                 let interrupt = if self.unsafe_now { self.plan.medium.interrupt } else { 0 };
@@ -84,10 +110,9 @@ impl World {
                 }
             }
             Some(Verdict::GivenUp) => {
-                self.invariants.counters.hit("damaged stores given up");
+                self.invariants.counters.hit(loss);
                 let view = repair.last_view().cloned();
-                self.lose(index);
-                self.inherit(index, Control { founding: None, config: view.map(paxos::Durable::after) })?;
+                self.begin_anew(index, view)?;
                 self.start(index)
             }
         }
@@ -104,10 +129,7 @@ impl World {
         match store.take_repaired(found) {
             Ok(reopened) => self.reopened(index, reopened)?,
             // A repair fills the holes. It cannot find an end of the log that the opening mistook for a torn one.
-            Err(Unusable::TakenForTorn) if opening_lost_end => {
-                self.invariants.counters.hit("damage taken for a torn tail");
-                self.lose(index);
-            }
+            Err(Unusable::TakenForTorn) if opening_lost_end => return Err(Violation::unproven_tail(index)),
             Err(unusable) => {
                 let detail = format!("member {}: {unusable:?}", index + 1);
                 return Err(Violation::new("a repaired log has its old content", detail));
@@ -116,13 +138,14 @@ impl World {
         self.start(index)
     }
 
-    /// An empty store starts with what the old store knew about the cluster.
-    fn inherit(&mut self, index: usize, control: Control) -> Check {
+    /// The member gives up its incarnation. Its empty store starts with what the old one knew about the cluster.
+    pub(crate) fn begin_anew(&mut self, index: usize, view: Option<View>) -> Check {
+        self.lose(index);
         let store = &mut self.members[index].store;
         let holder = store.identity.incarnation;
         let wrong =
             |line: String| Violation::new("an empty store takes a view", format!("member {}: {line}", index + 1));
-        store.ask(rsm::Record::Control(control)).map_err(wrong)?;
+        store.ask(rsm::Record::Control(Control::inherited(view))).map_err(wrong)?;
         let flushed = store.flush(store.last_token()).map_err(|error| wrong(error.to_string()))?;
         store.end(End::Clean, 0, &mut self.media_dice);
         self.recover(index)?;
@@ -133,7 +156,9 @@ impl World {
     pub(crate) fn end_repairing(&mut self, index: usize, end: End) -> Check {
         self.invariants.counters.hit("crashes in the midst of a repair");
         let member = &mut self.members[index];
-        member.repairing = None;
+        if member.repairing.take().is_some_and(|repairing| repairing.wait.is_some()) {
+            return Ok(());
+        }
         if end == End::Machine {
             member.store.lose_power(&mut self.media_dice);
         }

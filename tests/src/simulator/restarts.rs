@@ -73,7 +73,12 @@ impl World {
         self.members[index].process = None;
         self.invariants.counters.hit("crashes");
         self.invariants.counters.hit("volatile restarts");
-        self.lose(index);
+        if self.plan.medium.durability == Durability::Process {
+            let config = self.members[index].store.durable.control.config.clone();
+            self.begin_anew(index, config.map(|config| config.last))?;
+        } else {
+            self.lose(index);
+        }
         self.count_and_tell(index);
         Ok(())
     }
@@ -238,7 +243,7 @@ impl World {
     }
 
     /// Damages the medium of a stopped member. The member then opens the store without a loss, asks the
-    /// others for lost entries, or refuses the store. After a refusal, it starts with an empty store.
+    /// others for lost entries, or refuses the store. After a refusal, the operator empties its directory.
     pub(crate) fn damage(&mut self, index: usize) -> Check {
         if self.plan.medium.durability != Durability::Durable || !self.may_lose(index) {
             return Ok(());
@@ -276,11 +281,7 @@ impl World {
                 self.lose(index);
                 Ok(())
             }
-            Unusable::TakenForTorn => {
-                self.invariants.counters.hit("damage taken for a torn tail");
-                self.lose(index);
-                Ok(())
-            }
+            Unusable::TakenForTorn => Err(Violation::unproven_tail(index)),
             Unusable::Wrong(line) => {
                 let detail = format!("member {}: {line}", index + 1);
                 Err(Violation::new("damage is always noticed", detail))

@@ -18,14 +18,7 @@ use super::image::Image;
 use super::invariants::{Check, Violation};
 use super::member::{Core, Process};
 use super::store::{End, Store};
-use super::world::{Event, World};
-
-/// Time in µs for which a member that lost its memory waits for a silent mirror. After that, it
-/// starts as a new incarnation with an empty store. It waits longer while the cluster could not
-/// survive the loss of this store.
-const TIMEOUT_US: u64 = 5_000_000;
-/// Time in µs between questions to the mirror.
-const ASK_EVERY_US: u64 = 20_000;
+use super::world::World;
 
 /// What a member has besides its store in the mode `ring`.
 #[derive(Debug)]
@@ -33,18 +26,18 @@ pub(crate) struct Pair {
     memory: MemoryId,
     /// The mirror's memory, as recorded on stable storage.
     guard: Option<Mirror>,
-    /// Time at which the member's own memory was lost.
-    lost_at: Option<u64>,
+    /// The member's own memory is lost, and not restored yet.
+    is_lost: bool,
 }
 
 impl Pair {
     /// For a newly formatted memory.
     pub(crate) fn new(dice: &mut Dice) -> Self {
-        Pair { memory: MemoryId(dice.number()), guard: None, lost_at: None }
+        Pair { memory: MemoryId(dice.number()), guard: None, is_lost: false }
     }
 
     pub(crate) fn is_lost(&self) -> bool {
-        self.lost_at.is_some()
+        self.is_lost
     }
 
     /// Starts the member's part in the ring with a new process.
@@ -110,10 +103,17 @@ impl Process {
 impl World {
     /// Whether a member's memory may be lost now.
     pub(crate) fn may_lose_memory(&self, victim: usize) -> bool {
-        let Some(view) = self.invariants.last_view().filter(|_| !self.is_changing()) else { return false };
+        let is_safe = self.guards_log(victim).is_some() || self.may_lose(victim);
+        is_safe && !self.is_changing() && self.has_majority_of_logs(Some(victim))
+    }
+
+    /// Whether the logs of a majority exist without the memory of `victim`.
+    pub(crate) fn has_majority_of_logs(&self, victim: Option<usize>) -> bool {
+        let Some(view) = self.invariants.last_view() else { return false };
         let has = |index: usize, memory: Option<MemoryId>| {
             let pair = self.members.get(index).and_then(|member| member.pair.as_ref());
-            index != victim && pair.is_some_and(|pair| !pair.is_lost() && memory.is_none_or(|id| id == pair.memory))
+            Some(index) != victim
+                && pair.is_some_and(|pair| !pair.is_lost() && memory.is_none_or(|id| id == pair.memory))
         };
         let has_guard = |index: usize| {
             let guard = self.members[index].pair.as_ref().and_then(|pair| pair.guard);
@@ -124,7 +124,7 @@ impl World {
             view.is_in_sync(member, incarnation) && (has(*index, None) || has_guard(*index))
         };
         let left = (0..self.members.len()).filter(is_counted).count();
-        left >= view.majority() && (has_guard(victim) || self.may_lose(victim))
+        left >= view.majority()
     }
 
     /// The machine dies and loses its log. The control record survives, as it is after the first
@@ -138,46 +138,28 @@ impl World {
         let control = member.store.control_after(begun);
         let memory = MemoryId(self.media_dice.number());
         if let Some(pair) = &mut member.pair {
-            (pair.memory, pair.lost_at) = (memory, Some(self.now));
+            (pair.memory, pair.is_lost) = (memory, true);
         }
         self.fill_store(index, control, None, Vec::new())?;
         self.count_and_tell(index);
         Ok(())
     }
 
-    /// A member without memory asks its mirror. Returns whether it can start. Otherwise it asks
-    /// again later.
-    pub(crate) fn has_memory(&mut self, index: usize) -> Result<bool, Violation> {
-        let member = &self.members[index];
-        let Some(lost_at) = member.pair.as_ref().and_then(|pair| pair.lost_at) else { return Ok(true) };
-        let guard = member.pair.as_ref().and_then(|pair| pair.guard);
-        match guard.map(|guard| self.ask_guard(member.store.identity, guard)) {
-            Some(Guarding::Has(view, snapshot, entries)) => {
-                let control = self.members[index].store.durable.control.clone();
-                let known = control.config.as_ref().map_or(0, |config| config.last.number);
-                let control = match view.number > known {
-                    true => Control { founding: None, config: Some(paxos::Durable::after(view)) },
-                    false => control,
-                };
-                self.fill_store(index, control, snapshot, entries)?;
-                self.invariants.counters.hit("members restored by their guard");
-                if let Some(pair) = &mut self.members[index].pair {
-                    pair.lost_at = None;
-                }
-                Ok(true)
-            }
-            Some(Guarding::Silent) if self.now < lost_at + TIMEOUT_US || !self.may_lose(index) => {
-                self.members[index].starts = true;
-                let wait = self.media_dice.spread((1_000, ASK_EVERY_US));
-                self.schedule(wait, Event::Start(index));
-                Ok(false)
-            }
-            Some(Guarding::Silent | Guarding::Refuses) | None => {
-                self.invariants.counters.hit("members that no guard restored");
-                self.lose(index);
-                Ok(true)
-            }
-        }
+    /// A waiting member has got the copy of its mirror, and starts with it.
+    pub(crate) fn restore_memory(
+        &mut self,
+        index: usize,
+        view: &View,
+        snapshot: Option<Arc<SnapshotImage>>,
+        entries: Vec<Arc<Entry>>,
+    ) -> Check {
+        let member = &mut self.members[index];
+        member.repairing = None;
+        member.pair.iter_mut().for_each(|pair| pair.is_lost = false);
+        let control = member.store.durable.control.clone().at_view(Some(view));
+        self.fill_store(index, control, snapshot, entries)?;
+        self.invariants.counters.hit("members restored by their guard");
+        self.start(index)
     }
 
     /// Durable log of the member's mirror, if the mirror still has the memory that the member's
@@ -189,18 +171,29 @@ impl World {
         is_there.then_some(&member.store.durable)
     }
 
-    fn ask_guard(&self, own: Identity, guard: Mirror) -> Guarding {
-        let Some(member) = self.members.get(guard.member.0 as usize - 1) else { return Guarding::Refuses };
-        if member.pair.as_ref().is_none_or(|pair| pair.is_lost() || pair.memory != guard.memory) {
+    /// The answer that the member gets from its mirror at this moment. A missing mirror counts as a refusal.
+    pub(crate) fn ask_guard(&self, index: usize) -> Guarding {
+        let own = &self.members[index];
+        let Some(guard) = own.pair.as_ref().and_then(|pair| pair.guard) else { return Guarding::Refuses };
+        let other = guard.member.0 as usize - 1;
+        let member = &self.members[other];
+        if !self.network.connects(index, other) {
+            return Guarding::Silent;
+        }
+        if member.repairing.is_some() {
             return Guarding::Refuses;
         }
         // A mirror answers only between two steps, when all its records are durable.
         let idle = member.process.as_ref().filter(|_| member.store.is_durable(member.store.last_token()));
         let Some(process) = idle.filter(|process| process.paused_until <= self.now) else { return Guarding::Silent };
-        match process.replica.view() {
-            Some(view) if view.lists(own.member, own.incarnation) => {
+        match process
+            .ring
+            .as_ref()
+            .map(|ring| ring.check_copy(process.replica.view(), own.store.identity, guard.memory))
+        {
+            Some(Ok(view)) => {
                 let (snapshot, entries) = process.replica.parts();
-                Guarding::Has(view.clone(), snapshot, entries)
+                Guarding::Has(view, snapshot, entries)
             }
             _ => Guarding::Refuses,
         }
@@ -238,7 +231,7 @@ impl World {
 }
 
 /// A mirror's answer to a member that lost its memory.
-enum Guarding {
+pub(crate) enum Guarding {
     Has(View, Option<Arc<SnapshotImage>>, Vec<Arc<Entry>>),
     /// The mirror has lost the named memory, or its view does not list the member.
     Refuses,

@@ -4,6 +4,7 @@
 use rsm::{Input, Message, Output, RecordNumber};
 
 use super::invariants::{Check, Run, Violation};
+use super::medium_plan::Durability;
 use super::member::Member;
 use super::plan::Workload;
 use super::store::Flushed;
@@ -43,6 +44,9 @@ impl World {
         process.replica.settle(clock, &mut out);
         if out.persist.is_empty() && store.is_durable(store.last_token()) {
             process.tend_ring(clock, pair, &mut out);
+        }
+        if matches!(self.plan.medium.durability, Durability::Durable | Durability::Memory) {
+            store.note.follow(self.now, &process.replica);
         }
         if more {
             self.schedule(1, Event::Wake(index, run));

@@ -19,6 +19,7 @@ use super::dice::Dice;
 use super::image::{Image, last_of};
 use super::medium_plan::{Durability, MediumPlan};
 use super::mutation::Mutation;
+use super::note_file::NoteFile;
 use super::survival::Survival;
 
 /// Writes and flushes that a log writer may still complete after the last whole group.
@@ -78,7 +79,7 @@ pub(crate) enum Unusable {
     /// Its log lost these ops. Other members must provide them.
     Damaged(String),
     /// Damage to the last flush before a power loss was mistaken for a torn end of the log. This can
-    /// happen only if the flush mark is written late or is damaged too.
+    /// happen only if the flush mark is written late or is damaged too, and the flush is not noted.
     TakenForTorn,
     /// The content is not what it must be.
     Wrong(String),
@@ -92,6 +93,7 @@ pub(crate) struct Store {
     pub(crate) durable: Image,
     /// Content that the core expects: `durable` with all pending records.
     pub(crate) asked: Image,
+    pub(crate) note: NoteFile,
     /// `durable` without the last flushes, which may not be covered by a flush mark yet.
     before_last_flushes: Image,
     last_flushes: VecDeque<Vec<Record>>,
@@ -152,6 +154,7 @@ impl Store {
             identity,
             durable: Image::default(),
             asked: Image::default(),
+            note: NoteFile::default(),
             before_last_flushes: Image::default(),
             last_flushes: VecDeque::new(),
             flushes_per_line,
@@ -325,6 +328,7 @@ impl Store {
     pub(crate) fn lose_power(&mut self, dice: &mut Dice) -> bool {
         self.lost_power = true;
         self.boots += 1;
+        self.note.lose_power(self.boots.is_multiple_of(2));
         self.disk.set_boot_id(u128::from(self.boots).to_le_bytes());
         let pieces = self.disk.unflushed_pieces();
         let survival = Survival::draw(dice, pieces);
@@ -445,7 +449,7 @@ impl Store {
         if self.mutation.accepts_damage() {
             recovery.outcome = Outcome::Clean;
         }
-        let found = match contents(recovery, self.identity.member) {
+        let found = match contents(recovery, self.identity.member).map(|found| found.checked_with(self.note.content)) {
             Ok(Contents::Whole(found)) => found,
             Ok(Contents::Damaged(damaged)) => {
                 let ops = damaged.ops.clone();
@@ -517,7 +521,9 @@ impl Store {
         }
         let may_be_lazy = self.lost_power || self.flushes_per_line > 1;
         let is_lazy = may_be_lazy && self.options.witness == FlushMarkMode::Lazy;
-        let doubtful = self.is_damaged && (is_lazy || self.is_flush_mark_lost);
+        let noted = self.note.content.map(|note| note.entry).filter(|entry| entry.view == self.durable.view());
+        let is_proven = noted.is_some_and(|entry| last_of(found) < entry);
+        let doubtful = self.is_damaged && !is_proven && (is_lazy || self.is_flush_mark_lost);
         let last = self.last_flushes.iter().flatten().chain(pending());
         if doubtful && latest_match(&self.before_last_flushes, last, found, true).is_some() {
             return Err(Unusable::TakenForTorn);

@@ -19,6 +19,8 @@ use super::member::Member;
 use super::mutation::Mutation;
 use super::network::Network;
 use super::plan::{Plan, Workload};
+use super::ring::Pair;
+use super::scenarios::Scenario;
 use super::slowness::Slowness;
 use super::trace::Trace;
 use super::workload::asking::{Asking, Client, address_of};
@@ -92,6 +94,7 @@ impl Ord for Scheduled {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) plan: Plan,
+    pub(crate) scenario: Option<Scenario>,
     pub(crate) dice: Dice,
     /// Random source for media and for faults that were added later, so that old seeds keep their
     /// meaning.
@@ -136,9 +139,11 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, options: &Options) -> World {
         let mut dice = Dice::new(seed);
-        let plan = match options.hung_primary {
-            Some(clients) => Plan::with_hung_primary(&mut dice, seed, clients, options.storm),
-            None => Plan::draw(&mut dice, seed, options),
+        let scenario = options.scenario.or_else(|| Scenario::for_bug(options.mutant.as_deref()?));
+        let plan = match (scenario, options.hung_primary) {
+            (Some(scenario), _) => scenario.plan(&mut dice, seed),
+            (None, Some(clients)) => Plan::with_hung_primary(&mut dice, seed, clients, options.storm),
+            (None, None) => Plan::draw(&mut dice, seed, options),
         };
         let mutation = Mutation::named(options.mutant.as_deref());
         let mut media_dice = MediumPlan::dice(!seed);
@@ -184,6 +189,7 @@ impl World {
             safe_at: 0,
             mutation,
             plan,
+            scenario,
         }
     }
 
@@ -305,7 +311,7 @@ impl World {
     fn on_start(&mut self, index: usize) -> Check {
         self.members[index].starts = false;
         let member = &self.members[index];
-        if member.process.is_some() || member.repairing.is_some() || !self.has_memory(index)? {
+        if member.process.is_some() || member.repairing.is_some() {
             return Ok(());
         }
         self.start(index)
@@ -313,7 +319,8 @@ impl World {
 
     /// Starts a process from the content of the store.
     pub(crate) fn start(&mut self, index: usize) -> Check {
-        if self.members[index].store.damaged().is_some() {
+        let Member { store, pair, .. } = &self.members[index];
+        if store.damaged().is_some() || pair.as_ref().is_some_and(Pair::is_lost) {
             self.runs += 1;
             self.begin_repair(index, self.runs);
             return Ok(());

@@ -123,6 +123,15 @@ pub struct Violation {
 }
 
 impl Violation {
+    /// In place of a rule: the faults have caused a loss that the guarantees exclude. The run ends, and has not failed.
+    pub(crate) const BEYOND_GUARANTEES: &str = "losses beyond the guarantees";
+
+    /// A member has dropped flushed entries, and nothing that it can read proves their flush.
+    pub(crate) fn unproven_tail(index: usize) -> Self {
+        let detail = format!("member {} has lost its last flushed entries and each proof of their flush", index + 1);
+        Violation::new(Violation::BEYOND_GUARANTEES, detail)
+    }
+
     pub(crate) fn new(rule: &'static str, detail: String) -> Self {
         Violation { rule, detail }
     }

@@ -1,0 +1,28 @@
+//! The file `flushed` beside a member's store. It is written from time to time, and never flushed.
+
+use rsm::storage::FlushNote;
+
+use super::member::Core;
+
+#[derive(Debug, Default)]
+pub(crate) struct NoteFile {
+    /// What a starting process reads.
+    pub(crate) content: Option<FlushNote>,
+    /// Content after the last loss of power.
+    durable: Option<FlushNote>,
+    /// Earliest time of the next write, in µs.
+    due_at: u64,
+}
+
+impl NoteFile {
+    pub(crate) fn follow(&mut self, now: u64, replica: &Core) {
+        if now >= self.due_at {
+            (self.content, self.due_at) = (FlushNote::of(replica).or(self.content), now + FlushNote::INTERVAL);
+        }
+    }
+
+    pub(crate) fn lose_power(&mut self, survives: bool) {
+        self.content = if survives { self.content } else { self.durable };
+        self.durable = self.content;
+    }
+}

@@ -1,0 +1,78 @@
+//! Fixed sequences of faults that random seeds rarely draw. Each runs in a quiet cluster of three with lock clients.
+
+use super::damage;
+use super::dice::Dice;
+use super::invariants::{Check, Violation};
+use super::medium_plan::Durability;
+use super::plan::Plan;
+use super::store::End;
+use super::world::{Event, World};
+
+const CLIENTS: usize = 3;
+/// Time in µs in which the members commit entries, note their flushes and complete their ring.
+const STEP_US: u64 = 1_000_000;
+/// Time in µs for which the member with all entries is away.
+const AWAY_US: u64 = 7_000_000;
+
+/// A fixed sequence of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scenario {
+    /// One backup lags, and all members die. The other backup loses its last frame and its flush marks. Both backups
+    /// start before the primary.
+    DamagedTail,
+    /// The same, but the note of the flush is lost too. That is beyond the guarantees.
+    UnprovenTail,
+    /// In the mode `ring`, two hosts crash, and reach the third only 7 s after their start.
+    LateMirror,
+}
+
+impl Scenario {
+    /// The scenario that this known bug needs.
+    pub(crate) fn for_bug(name: &str) -> Option<Scenario> {
+        match name {
+            "ignores-flush-note" => Some(Scenario::DamagedTail),
+            "ring-gives-up-early" => Some(Scenario::LateMirror),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn plan(self, dice: &mut Dice, seed: u64) -> Plan {
+        let mut plan = Plan::with_hung_primary(dice, seed, CLIENTS, false);
+        (plan.faults, plan.unsafe_us) = (Vec::new(), 0);
+        if self == Scenario::LateMirror {
+            (plan.medium.durability, plan.medium.unit_bytes) = (Durability::Ring, 8);
+        }
+        plan
+    }
+}
+
+impl World {
+    pub(crate) fn play(&mut self, scenario: Scenario) -> Check {
+        self.pass(STEP_US)?;
+        let primary = self.serving().ok_or_else(|| Violation::new("a quiet cluster serves", self.describe()))?;
+        let backups = [(primary + 1) % 3, (primary + 2) % 3];
+        if scenario == Scenario::LateMirror {
+            // The first backup is the mirror of the second, so `end` permits both losses only in this order.
+            backups.into_iter().rev().try_for_each(|index| self.end(index, End::Machine))?;
+            self.network.isolate(primary);
+        } else {
+            let [damaged, lagging] = backups;
+            for index in [lagging, primary] {
+                self.end(index, End::Process)?;
+                self.pass(STEP_US)?;
+            }
+            let store = &mut self.members[damaged].store;
+            store.rot(damage::last_frame_and_marks);
+            if scenario == Scenario::UnprovenTail {
+                store.note = Default::default();
+            }
+            self.end(damaged, End::Process)?;
+        }
+        backups.into_iter().for_each(|index| self.schedule(0, Event::Start(index)));
+        self.pass(AWAY_US)
+    }
+
+    fn pass(&mut self, time_us: u64) -> Check {
+        self.run_until(self.now + time_us, |_| false).map(drop)
+    }
+}
