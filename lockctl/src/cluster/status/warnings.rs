@@ -1,0 +1,81 @@
+//! The warnings that follow from the members' reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lock_client::Role;
+
+use super::{Cluster, Report, TWO_CLUSTERS, statuses};
+use crate::output::text::one_line;
+
+impl Cluster {
+    /// All that needs an operator although the cluster may serve, for output without the verdict.
+    pub(crate) fn restrictions_and_warnings(&self) -> Vec<String> {
+        [self.restrictions(), self.warnings()].concat()
+    }
+
+    /// Warnings about the setup, about replaced processes, about members whose states differ at the
+    /// same op, and about endpoints that belong to several clusters.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = [self.setup_warnings.clone(), self.strays()].concat();
+        warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
+        warnings.extend(self.mixed_modes());
+        let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
+        // A witness has no state.
+        for status in statuses(&self.reports).filter(|status| status.role != Role::Witness) {
+            hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);
+        }
+        for (op, hashes) in hashes.iter().filter(|(_, hashes)| hashes.len() > 1) {
+            let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("{id} has {hash}")).collect();
+            warnings.push(format!("the members' states differ at op {op}: {}", members.join(", ")));
+        }
+        let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
+        for (address, report) in &self.reports {
+            if let Some(status) = report.as_ref().ok().filter(|status| status.cluster != 0) {
+                clusters.entry(status.cluster).or_default().push(format!("member {} at {address}", status.id));
+            }
+        }
+        if clusters.len() > 1 {
+            let groups: Vec<_> = clusters.values().map(|members| members.join(" and ")).collect();
+            warnings.push(format!(
+                "the endpoints belong to {} different clusters, which can grant the same lock: {TWO_CLUSTERS} \
+                 (one has {})",
+                clusters.len(),
+                groups.join(", another has ")
+            ));
+        }
+        warnings
+    }
+
+    /// A line if the members' durability modes differ. The members compare them only when they start empty.
+    fn mixed_modes(&self) -> Option<String> {
+        let members = self.status.members.iter();
+        let modes: Vec<(u64, &str)> =
+            members.filter_map(|member| Some((member.id?, member.durability.as_ref()?.split_once(':')?.0))).collect();
+        // These two modes survive the same crashes.
+        let kinds: BTreeSet<&str> =
+            modes.iter().map(|&(_, mode)| if mode == "full-ss" { "nvm" } else { mode }).collect();
+        (kinds.len() > 1).then(|| {
+            let modes: Vec<String> = modes.iter().map(|(id, mode)| format!("{id} has {mode}")).collect();
+            format!(
+                "the members' durability modes differ ({}), which can lose data or stop commits: follow \
+                 'Durability' in docs/operate/deploy.md",
+                modes.join(", ")
+            )
+        })
+    }
+
+    /// A line for each process that has the id of a member, but does not count as that member.
+    fn strays(&self) -> Vec<String> {
+        let line = |(address, report): &Report| {
+            let status = report.as_ref().ok()?;
+            let member = self.status.members.iter().find(|member| member.id == Some(status.id))?;
+            (member.pid != Some(status.pid)).then(|| {
+                let (id, listed) = (status.id, one_line(&member.address));
+                format!(
+                    "{address} answers as member {id}, which the cluster lists at {listed}: stop it if it was replaced"
+                )
+            })
+        };
+        self.reports.iter().filter_map(line).collect()
+    }
+}
