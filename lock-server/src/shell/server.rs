@@ -85,6 +85,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let counters = Arc::new(Counters::new(added.metrics_names()));
     let backup_file = BackupFile::new(added.backup_file.clone());
     let (forward_listen, preferred) = (added.forward_listen.clone(), added.preferred_primaries());
+    let forwards = forward_listen.is_some();
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
         added,
@@ -161,6 +162,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             rounds: AllRounds::default(),
             refusal_log: Arc::default(),
             preferred,
+            forwards,
             handle,
         })
     };

@@ -1,5 +1,5 @@
-//! Warnings about members whose version, access rules, certificates or preferred primaries differ. Such a
-//! difference often has no effect until a failover or a restart.
+//! Warnings about members whose version, access rules, certificates, preferred primaries or forwarding differ.
+//! Such a difference often has no effect until a failover or a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,8 @@ struct Setup {
     level: Option<Level>,
     /// Its setting `preferred-primaries`.
     preferred: Option<Vec<u64>>,
+    /// Whether it has the setting `forward-listen`.
+    forwards: Option<bool>,
     /// The member has files to compare, but did not report them.
     is_silent: bool,
 }
@@ -27,10 +29,12 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
         // Members without TLS have no files to compare.
         let level = async { Some(Operator::level_at(&address.parse().ok()?, Some(tls?)).await) };
         let preferred = async { Operator::preferred_primaries_at(&address.parse().ok()?, tls).await.ok() };
-        let (about, level, preferred) = tokio::join!(
+        let forwards = async { Operator::forwards_at(&address.parse().ok()?, tls).await.ok() };
+        let (about, level, preferred, forwards) = tokio::join!(
             timeout(cluster.timeout, member_about(&address, tls)),
             timeout(cluster.timeout, level),
-            timeout(cluster.timeout, preferred)
+            timeout(cluster.timeout, preferred),
+            timeout(cluster.timeout, forwards)
         );
         let version =
             about.ok().and_then(Result::ok).map(|about| about.map_or("0.1.1 or older".into(), |it| it.version));
@@ -40,6 +44,7 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
             version,
             level: level.ok().flatten().and_then(Result::ok),
             preferred: preferred.ok().flatten(),
+            forwards: forwards.ok().flatten(),
             is_silent,
         }
     };
@@ -69,6 +74,11 @@ fn compare(members: &[Setup]) -> Vec<String> {
         differ("preferred primaries", "give all members the same list", |it| {
             Some(format!("{:?}", it.preferred.as_ref()?))
         }),
+        differ(
+            "forward-listen settings",
+            "set it on all members, or one address fails with those that have it",
+            |it| Some(if it.forwards? { "set" } else { "not set" }.into()),
+        ),
     ];
     for (id, level) in members.iter().filter_map(|member| Some((member.id, member.level.as_ref()?))) {
         for (what, is_rejected) in [("access rules", level.has_rejected_rules), ("TLS files", level.has_rejected_tls)] {
@@ -89,7 +99,14 @@ mod tests {
     fn member(id: u64) -> Setup {
         let mut level = Level::default();
         (level.rules_fingerprint, level.authorities_fingerprint) = ("aa".into(), Some("bb".into()));
-        Setup { id, version: Some("0.1.4".into()), level: Some(level), preferred: None, is_silent: false }
+        Setup {
+            id,
+            version: Some("0.1.4".into()),
+            level: Some(level),
+            preferred: None,
+            forwards: None,
+            is_silent: false,
+        }
     }
 
     #[test]

@@ -70,6 +70,18 @@ fn a_tunnel_to_one_member_serves_each_command_and_outlasts_a_failover() {
 }
 
 #[test]
+fn the_status_warns_if_only_some_members_forward() {
+    let (mut server, direct) = start();
+    let status = || output(&direct, &["--json", "status"]).1;
+    assert!(!status().contains("forward-listen"));
+    server.cluster.kill(2);
+    server.cluster.extra[1].retain(|flag| !flag.starts_with("--forward-listen"));
+    server.cluster.spawn(2);
+    let warning = "forward-listen settings differ (not set on member 2; set on member 1, member 3)";
+    until("it warns", || status().contains(warning));
+}
+
+#[test]
 fn a_change_of_the_members_is_also_refused_if_the_address_answers_late() {
     let (mut server, _) = start();
     server.cluster.kill(3);

@@ -1,8 +1,8 @@
 //! Functions for operators: which features a cluster has enabled, and enabling the others.
 
 use lock_protocol::{
-    AddedAnswer, AddedCall, CLOCK_REVISION, Extended, IDENTITY_REVISION, Level, LockServiceRequest,
-    LockServiceResponse, Refusal,
+    AddedAnswer, AddedCall, BACKUP_VIEW_REVISION, CLOCK_REVISION, Extended, IDENTITY_REVISION, Level,
+    LockServiceRequest, LockServiceResponse, Refusal,
 };
 use wire::{Endpoint, Expected, Hello, Role, Tls};
 
@@ -30,6 +30,18 @@ impl Operator {
     pub async fn preferred_primaries_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Vec<u64>, Refusal> {
         match ask_since(IDENTITY_REVISION, member, tls, AddedCall::PreferredPrimaries).await? {
             AddedAnswer::PreferredPrimaries(ids) => Ok(ids),
+            _ => Err(Refusal::Unknown),
+        }
+    }
+
+    /// Returns whether one member has the setting `forward-listen`.
+    ///
+    /// # Errors
+    /// As [`Operator::level_at`].
+    #[doc(hidden)]
+    pub async fn forwards_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
+        match ask_since(BACKUP_VIEW_REVISION, member, tls, AddedCall::Forwards).await? {
+            AddedAnswer::Forwards(forwards) => Ok(forwards),
             _ => Err(Refusal::Unknown),
         }
     }

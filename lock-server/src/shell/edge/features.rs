@@ -112,6 +112,7 @@ impl Service {
                 Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))
             }
             AddedCall::PreferredPrimaries => Ok(AddedAnswer::PreferredPrimaries(self.edge.preferred.ids())),
+            AddedCall::Forwards => Ok(AddedAnswer::Forwards(self.edge.forwards)),
             AddedCall::Submit(submission, uses) => self.on_submit(submission, &uses).await.map(AddedAnswer::Outcomes),
             AddedCall::Parked { prefix, after } => {
                 self.count(Request::Query, self.on_parked(prefix, after)).await.map(AddedAnswer::Parked)

@@ -87,6 +87,8 @@ pub(crate) struct Edge {
     pub(crate) rounds: AllRounds,
     pub(crate) refusal_log: Arc<RefusalLog>,
     pub(crate) preferred: PreferredPrimaries,
+    /// Whether this member has the setting `forward-listen`.
+    pub(crate) forwards: bool,
 }
 
 /// What the calls of one connection share.
