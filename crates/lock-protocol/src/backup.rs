@@ -7,6 +7,9 @@
 //! Lengths are in bytes. Numbers are little endian, checksums are CRC32C and the header is encoded
 //! with postcard. `lock-server` defines the format of the state.
 //!
+//! In version 2, the header continues with the member's view, which lists the members of the cluster. Its length and
+//! checksum include the view, whose format `lock-server` defines, too. A backup without a view has version 1.
+//!
 //! The member computes the checksum of the state when it takes the backup. The program that writes
 //! the file and the program that reads it both verify it. The file ends with the state, so a
 //! missing or extra byte is an error.
@@ -16,12 +19,12 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// "PLUMBAK", then the version of the format.
-const MAGIC: [u8; 8] = *b"PLUMBAK\x01";
+/// "PLUMBAK", then the latest version of the format.
+const MAGIC: [u8; 8] = *b"PLUMBAK\x02";
 /// Length of the part of `MAGIC` before the version.
 const NAME_BYTES: usize = 7;
-/// Largest accepted header, in bytes. A real header has the cluster's name and less than 100 other
-/// bytes.
+/// Largest accepted header, in bytes. A real header has the cluster's name, the members' addresses, and less
+/// than 1,000 other bytes.
 const HEADER_MAX_BYTES: usize = 64 << 10;
 /// Most bytes of the state in one answer. It is small because an answer stays in the server's
 /// memory until the client reads it.
@@ -81,7 +84,7 @@ pub enum BackupError {
     #[error("the file is not a backup of a Plumeria cluster")]
     Foreign,
     /// A later version wrote the file.
-    #[error("the backup has format {found}, this program reads format {}: use a newer program", MAGIC[NAME_BYTES])]
+    #[error("the backup has format {found}, this program reads formats up to {}: use a newer program", MAGIC[NAME_BYTES])]
     Version {
         /// Version of the file.
         found: u8,
@@ -102,10 +105,16 @@ pub enum BackupError {
 impl BackupHeader {
     /// The bytes of the file before the state.
     pub fn encode(&self) -> Vec<u8> {
-        let header =
+        self.encode_with_view(&[])
+    }
+
+    fn encode_with_view(&self, view: &[u8]) -> Vec<u8> {
+        let mut header =
             postcard::to_stdvec(self).expect("postcard fails only on types of unknown length, and this has none");
-        let length = u32::try_from(header.len()).expect("a cluster's name is short");
-        [&MAGIC[..], &length.to_le_bytes(), &header, &crc32c::crc32c(&header).to_le_bytes()].concat()
+        header.extend_from_slice(view);
+        let length = u32::try_from(header.len()).expect("a cluster's name and view are short");
+        let start = [&MAGIC[..NAME_BYTES], &[version_with(view)]].concat();
+        [&start[..], &length.to_le_bytes(), &header, &crc32c::crc32c(&header).to_le_bytes()].concat()
     }
 
     /// Splits a whole backup file into its header and its state, and verifies both.
@@ -113,9 +122,18 @@ impl BackupHeader {
     /// # Errors
     /// The file is not a backup, has another version, or is incomplete or damaged.
     pub fn read(file: &[u8]) -> Result<(BackupHeader, &[u8]), BackupError> {
+        Self::read_with_view(file).map(|(header, _, state)| (header, state))
+    }
+
+    /// Returns the header, the view and the state. The view is empty in version 1.
+    ///
+    /// # Errors
+    /// As [`BackupHeader::read`].
+    #[doc(hidden)]
+    pub fn read_with_view(file: &[u8]) -> Result<(BackupHeader, &[u8], &[u8]), BackupError> {
         let rest = file.strip_prefix(&MAGIC[..NAME_BYTES]).ok_or(BackupError::Foreign)?;
         let (version, rest) = rest.split_first().ok_or(BackupError::Foreign)?;
-        if *version != MAGIC[NAME_BYTES] {
+        if !(1..=MAGIC[NAME_BYTES]).contains(version) {
             return Err(BackupError::Version { found: *version });
         }
         let cut = |expected: u64| BackupError::Cut { found: file.len() as u64, expected };
@@ -127,11 +145,12 @@ impl BackupHeader {
         let front = (MAGIC.len() + 8 + length) as u64;
         let (bytes, rest) = rest.split_at_checked(length).ok_or(cut(front))?;
         let (checksum, state) = rest.split_first_chunk().ok_or(cut(front))?;
-        let header = match postcard::take_from_bytes::<BackupHeader>(bytes) {
-            Ok((header, [])) if crc32c::crc32c(bytes) == u32::from_le_bytes(*checksum) => header,
+        let is_intact = crc32c::crc32c(bytes) == u32::from_le_bytes(*checksum);
+        let (header, view) = match postcard::take_from_bytes::<BackupHeader>(bytes) {
+            Ok((header, view)) if is_intact && *version == version_with(view) => (header, view),
             _ => return Err(BackupError::Damaged("the checksum of the header is wrong")),
         };
-        header.check(state).map(|()| (header, state)).map_err(|error| match error {
+        header.check(state).map(|()| (header, view, state)).map_err(|error| match error {
             BackupError::Cut { expected, .. } => cut(front.saturating_add(expected)),
             other => other,
         })
@@ -148,6 +167,11 @@ impl BackupHeader {
             std::cmp::Ordering::Equal => Ok(()),
         }
     }
+}
+
+/// The oldest version of the format that can store this view.
+fn version_with(view: &[u8]) -> u8 {
+    if view.is_empty() { 1 } else { 2 }
 }
 
 /// Writes a backup file part by part, and verifies that the state matches the header.
@@ -169,8 +193,17 @@ impl<W: Write> BackupWriter<W> {
     ///
     /// # Errors
     /// The header cannot be written.
-    pub fn begin(mut to: W, header: BackupHeader) -> io::Result<Self> {
-        to.write_all(&header.encode())?;
+    pub fn begin(to: W, header: BackupHeader) -> io::Result<Self> {
+        Self::begin_with_view(to, header, &[])
+    }
+
+    /// Writes the header with the answer to [`crate::AddedCall::BackupView`].
+    ///
+    /// # Errors
+    /// The header cannot be written.
+    #[doc(hidden)]
+    pub fn begin_with_view(mut to: W, header: BackupHeader, view: &[u8]) -> io::Result<Self> {
+        to.write_all(&header.encode_with_view(view))?;
         Ok(BackupWriter { to, header, written: 0, checksum: 0 })
     }
 
@@ -235,30 +268,43 @@ mod tests {
         assert_eq!(BackupHeader::read(&file), Ok((header(b"state"), &b"state"[..])));
     }
 
+    fn backup_with_view() -> Vec<u8> {
+        [&header(b"state").encode_with_view(b"view")[..], b"state"].concat()
+    }
+
+    #[test]
+    fn a_backup_with_a_view_has_version_2() {
+        let file = backup_with_view();
+        assert!(file.starts_with(b"PLUMBAK\x02\x19\0\0\0\x07\x08plumeria") && file[33..].starts_with(b"view"));
+        assert_eq!(BackupHeader::read_with_view(&file), Ok((header(b"state"), &b"view"[..], &b"state"[..])));
+        assert!(BackupHeader::read(&[b"PLUMBAK\x01", &file[8..]].concat()).is_err());
+    }
+
     #[test]
     fn a_backup_with_a_flipped_bit_or_a_missing_byte_is_refused() {
-        let file = backup(b"state");
-        for place in 0..file.len() {
-            for bit in 0..8 {
-                let mut damaged = file.clone();
-                damaged[place] ^= 1 << bit;
-                assert!(BackupHeader::read(&damaged).is_err(), "bit {bit} of byte {place}");
+        for file in [backup(b"state"), backup_with_view()] {
+            for place in 0..file.len() {
+                for bit in 0..8 {
+                    let mut damaged = file.clone();
+                    damaged[place] ^= 1 << bit;
+                    assert!(BackupHeader::read(&damaged).is_err(), "bit {bit} of byte {place}");
+                }
+                assert!(BackupHeader::read(&file[..place]).is_err(), "cut at {place}");
             }
-            assert!(BackupHeader::read(&file[..place]).is_err(), "cut at {place}");
+            assert!(BackupHeader::read(&[&file[..], b"x"].concat()).is_err());
         }
-        assert!(BackupHeader::read(&[&file[..], b"x"].concat()).is_err());
     }
 
     #[test]
     fn the_error_for_an_unusable_file_is_one_line_with_the_cause() {
         let file = backup(b"state");
-        let newer = [b"PLUMBAK\x02", &file[8..]].concat();
+        let newer = [b"PLUMBAK\x03", &file[8..]].concat();
         let damaged = [&file[..file.len() - 1], b"f"].concat();
         let long = [&file[..8], &[0xff; 40]].concat();
         for (bytes, expected) in [
             (&b""[..], "not a backup of a Plumeria cluster"),
             (b"#!/bin/sh\n", "not a backup of a Plumeria cluster"),
-            (&newer, "format 2, this program reads format 1: use a newer program"),
+            (&newer, "format 3, this program reads formats up to 2: use a newer program"),
             (&file[..file.len() - 2], "incomplete: it has 40 of 42 bytes"),
             (&file[..20], "incomplete: it has 20 of 37 bytes"),
             (&damaged, "damaged: the checksum of the state"),

@@ -3,7 +3,10 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
+use lock_protocol::{
+    AddedAnswer, AddedCall, BACKUP_VIEW_REVISION, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal,
+};
+use tarpc::client::RpcError;
 use wire::Tls;
 
 use crate::api::members::dial_member;
@@ -42,25 +45,44 @@ pub async fn fetch_backup<W: Write>(
     tls: Option<&Tls>,
     place: impl FnOnce() -> io::Result<W>,
 ) -> Result<(BackupHeader, W), BackupFailure> {
-    let failed = |why: String| QueryError::Refused(format!("{endpoint}: {why}"));
     let connected = dial_member(endpoint, tls).await?;
     let service = &connected.server.service;
-    let ask = async |request, limit| match tokio::time::timeout(limit, service.backup(context(), request)).await {
-        Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
-        Ok(Err(error)) => Err(failed(format!("the connection broke: {error}")).into()),
-        Err(_) => Err(failed(format!("no answer within {limit:?}")).into()),
-    };
-    let other = || failed("it answered another question".into());
+    let ask = async |request, limit| answer_within(limit, endpoint, service.backup(context(), request)).await;
+    let other = || failed(endpoint, "it answered another question");
     let BackupAnswer::Begun(header) = ask(BackupRequest::Begin, BEGIN_TIMEOUT).await? else {
-        return Err(other().into());
+        return Err(other());
     };
-    let mut writer = BackupWriter::begin(place()?, header.clone())?;
+    // The view is read after the state, so that it is not older.
+    let view = match connected.server.revision < BACKUP_VIEW_REVISION {
+        true => Vec::new(),
+        false => match answer_within(PART_TIMEOUT, endpoint, service.added(context(), AddedCall::BackupView)).await? {
+            AddedAnswer::BackupView(view) => view,
+            _ => return Err(other()),
+        },
+    };
+    let mut writer = BackupWriter::begin_with_view(place()?, header.clone(), &view)?;
     while writer.written() < header.state_bytes {
         let request = BackupRequest::Part { op: header.op, offset: writer.written() };
         match ask(request, PART_TIMEOUT).await? {
             BackupAnswer::Part(part) if !part.is_empty() => writer.part(&part)?,
-            _ => return Err(other().into()),
+            _ => return Err(other()),
         }
     }
     Ok((header, writer.finish()?))
+}
+
+async fn answer_within<T>(
+    limit: Duration,
+    endpoint: &str,
+    call: impl Future<Output = Result<Result<T, Refusal>, RpcError>>,
+) -> Result<T, BackupFailure> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
+        Ok(Err(error)) => Err(failed(endpoint, &format!("the connection broke: {error}"))),
+        Err(_) => Err(failed(endpoint, &format!("no answer within {limit:?}"))),
+    }
+}
+
+fn failed(endpoint: &str, why: &str) -> BackupFailure {
+    QueryError::Refused(format!("{endpoint}: {why}")).into()
 }

@@ -9,10 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_protocol::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupHeader, BackupRequest, Refusal};
+use lock_protocol::{
+    BACKUP_PART_MAX_BYTES, BACKUP_VIEW_REVISION, BackupAnswer, BackupError, BackupHeader, BackupRequest, Refusal,
+};
 use parking_lot::Mutex;
-use rsm::{Handle, SnapshotImage};
+use rsm::{Handle, SnapshotImage, View};
 use tokio::time::Instant;
+
+use crate::shell::application::LockApplication;
 
 /// Longest pause between two requests of a client. After it, another client may start a backup.
 const IDLE_MAX: Duration = Duration::from_secs(20);
@@ -82,6 +86,16 @@ impl Backups {
             BackupRequest::Begin => self.begin(connection).await.map(BackupAnswer::Begun),
             BackupRequest::Part { op, offset } => self.part(op, offset).map(BackupAnswer::Part),
         }
+    }
+
+    /// Encodes this member's view for a backup file, as in the control record. It is empty while the members can go
+    /// back to a version that could not restore such a file.
+    pub(crate) async fn view(&self) -> Result<Vec<u8>, Refusal> {
+        let level = self.handle.visit(|application: &mut LockApplication| application.machine().needed_revision());
+        let level = level.await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
+        let status = self.handle.status();
+        let view = status.view.as_ref().filter(|_| level >= BACKUP_VIEW_REVISION);
+        Ok(view.and_then(|view| postcard::to_stdvec(view).ok()).unwrap_or_default())
     }
 
     async fn begin(self: &Arc<Self>, connection: Weak<()>) -> Result<BackupHeader, Refusal> {
@@ -160,6 +174,16 @@ impl Backup {
             Backup::Starting => false,
             Backup::Held { connection, used_at, .. } => connection.strong_count() == 0 || used_at.elapsed() >= IDLE_MAX,
         }
+    }
+}
+
+/// Splits a backup file into its header, its view if it has one, and its state.
+pub(crate) fn read_file(file: &[u8]) -> Result<(BackupHeader, Option<View>, &[u8]), BackupError> {
+    let (header, view, state) = BackupHeader::read_with_view(file)?;
+    match postcard::take_from_bytes::<View>(view) {
+        Ok((view, [])) if view.is_well_formed() => Ok((header, Some(view), state)),
+        _ if view.is_empty() => Ok((header, None, state)),
+        _ => Err(BackupError::Damaged("the list of members is malformed")),
     }
 }
 

@@ -73,7 +73,7 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
 fn overwrite_puts_a_backup_of_a_newer_format_aside() {
     let (members, dir) = (member::start(2), tempfile::tempdir().expect("a directory"));
     let file = dir.path().join("backup");
-    fs::write(&file, b"PLUMBAK\x02").expect("written");
+    fs::write(&file, b"PLUMBAK\x03").expect("written");
     let (exit, text) =
         lockctl(&members.addresses[0], &["snapshot", "save", "--overwrite", &file.display().to_string()]);
     assert!(exit == Some(0) && text.contains("was unreadable") && files(dir.path()).len() == 2, "{text}");

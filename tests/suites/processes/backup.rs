@@ -185,7 +185,7 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
         let mut damaged = good.clone();
         let last = damaged.len() - 1;
         damaged[last] ^= 1;
-        let newer = [b"PLUMBAK\x02", &good[8..]].concat();
+        let newer = [b"PLUMBAK\x03", &good[8..]].concat();
         let cases = [
             (&damaged[..], "damaged: the checksum of the state is wrong"),
             (&good[..last], "the backup is incomplete"),

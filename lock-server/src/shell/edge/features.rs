@@ -112,6 +112,11 @@ impl Service {
                 Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))
             }
             AddedCall::PreferredPrimaries => Ok(AddedAnswer::PreferredPrimaries(self.edge.preferred.ids())),
+            AddedCall::BackupView => {
+                self.caller.may(Action::Backup, "")?;
+                let _turn = self.query_turn().await;
+                self.edge.backups.view().await.map(AddedAnswer::BackupView)
+            }
             AddedCall::Forwards => Ok(AddedAnswer::Forwards(self.edge.forwards)),
             AddedCall::Submit(submission, uses) => self.on_submit(submission, &uses).await.map(AddedAnswer::Outcomes),
             AddedCall::Parked { prefix, after } => {

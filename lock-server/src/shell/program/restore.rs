@@ -31,14 +31,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PAGE_MAX_ENTRIES, Query, QueryAnswer};
+use lock_protocol::{Listed, Listing, LockEntry, LockName, Mark, PAGE_MAX_ENTRIES, Query, QueryAnswer};
 use rsm::{Kind, MemberId, NodeSettings, Slot, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 use wire::Endpoint;
 
 use crate::core::machine::{AddedOp, Machine};
 use crate::core::restored_members::{first_slots, shares_address};
-use crate::shell::backup::now_us;
+use crate::shell::backup::{self, now_us};
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
 use crate::shell::program::PROGRAM;
@@ -166,6 +166,10 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
              can end while the old cluster serves; in that case, correct --cluster and restore again"
                 .into(),
         );
+    }
+    if old.knows_members && old.has_members_of_backup {
+        old.warnings
+            .push("the stored members are those at the time of the backup: --cluster must list each later one".into());
     }
     if !add_members && !old.knows_members && old.newest.is_some() {
         old.warnings.push(
@@ -352,7 +356,7 @@ fn read_sources(
 
 fn shown(flags: &ShowFlags) -> Result<String, String> {
     let (bytes, at) = (read(&flags.file)?, flags.file.display());
-    let (header, state) = BackupHeader::read(&bytes).map_err(|error| format!("{at}: {error}"))?;
+    let (header, view, state) = backup::read_file(&bytes).map_err(|error| format!("{at}: {error}"))?;
     let mut machine = Machine::default();
     machine.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
     let taken = match header.taken_us {
@@ -373,6 +377,7 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
         machine.lock_count(),
         machine.mark_count(),
     );
+    text.extend(view.map(|view| printable(&format!("members {}", list_text(&view.slots)))));
     let mut after = None;
     while let Some(page) = page(&machine, &flags.prefix, after.take()) {
         page.iter().for_each(|entry| text.push_str(&lines(entry)));

@@ -17,10 +17,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use lock_protocol::BackupHeader;
 use rsm::{ClusterId, Entry, Kind, Payload, Slot, StateMachine, Viewstamp};
 
 use crate::core::machine::{Machine, Reply};
+use crate::shell::backup;
 use crate::shell::program::restore_tokens::KnownToken;
 
 /// A backup or a data directory of the old cluster.
@@ -37,6 +37,7 @@ pub(super) struct Source {
     /// What it lacks, for a warning.
     problem: Option<String>,
     is_diverged: bool,
+    is_backup: bool,
 }
 
 /// The lock table after an entry.
@@ -61,6 +62,8 @@ pub(super) struct Inheritance {
     pub(super) members: Vec<Slot>,
     /// Whether that view is at least as late as the newest state.
     pub(super) knows_members: bool,
+    /// Whether only a backup shows that view.
+    pub(super) has_members_of_backup: bool,
     /// One line for each source that has a state of the cluster.
     pub(super) report: String,
     pub(super) warnings: Vec<String>,
@@ -68,7 +71,7 @@ pub(super) struct Inheritance {
 
 impl Source {
     pub(super) fn backup(name: String, bytes: &[u8]) -> Result<Source, String> {
-        let (header, snapshot) = BackupHeader::read(bytes).map_err(|error| format!("{name}: {error}"))?;
+        let (header, view, snapshot) = backup::read_file(bytes).map_err(|error| format!("{name}: {error}"))?;
         let last = Viewstamp { view: header.view, op: header.op };
         let state = State::of(snapshot, last).map_err(|problem| format!("{name}: {problem}"))?;
         let at_us = Some(header.taken_us).filter(|taken_us| *taken_us > 0);
@@ -78,11 +81,12 @@ impl Source {
             name,
             cluster,
             state: Some(state),
-            members: None,
+            members: view.map(|view| (view.number, view.slots)),
             loose_entries: Vec::new(),
             token,
             problem: None,
             is_diverged: false,
+            is_backup: true,
         })
     }
 
@@ -132,6 +136,7 @@ impl Source {
             token,
             problem,
             is_diverged: old.is_diverged,
+            is_backup: false,
         }))
     }
 
@@ -210,8 +215,10 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let first = first.map(|first| (first.cluster, first.name.clone()));
     let is_own = |source: &Source| first.as_ref().is_some_and(|(cluster, _)| *cluster == source.cluster);
     // A source without a state, such as a witness, can know the latest view.
-    let lists = sources.iter().filter(|source| source.fits(sources)).filter_map(|source| source.members.clone());
-    let (view, members) = lists.max_by_key(|(view, _)| *view).unwrap_or_default();
+    let lists = sources.iter().filter(|source| source.fits(sources));
+    let lists = lists.filter_map(|source| Some((source.members.clone()?, source.is_backup)));
+    let ((view, members), has_members_of_backup) =
+        lists.max_by_key(|((view, _), is_backup)| (*view, !is_backup)).unwrap_or_default();
     let own_logs = sources.iter_mut().filter(|source| is_own(source));
     let mut loose: Vec<Entry> = own_logs.flat_map(|source| std::mem::take(&mut source.loose_entries)).collect();
     loose.sort_by_key(|entry| entry.viewstamp);
@@ -256,6 +263,7 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
         longest_lease,
         members,
         knows_members,
+        has_members_of_backup,
         report: report.concat(),
         warnings,
     })
@@ -305,6 +313,7 @@ mod tests {
             token,
             problem: None,
             is_diverged: false,
+            is_backup: false,
         }
     }
 

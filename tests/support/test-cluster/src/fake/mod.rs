@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use lock_protocol::{
-    LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Notice, SessionId, SessionNotices,
+    AddedAnswer, AddedCall, Extended, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Notice,
+    Refusal, SessionId, SessionNotices,
 };
 use parking_lot::Mutex;
 use service::Server;
@@ -245,9 +246,20 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
             let server = Server { control, member, cut: Arc::clone(&cut), mailbox, notices: Arc::new(notices.into()) };
             let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
             let answer = tarpc::server::serve(move |context, request| async move {
+                let request = match request {
+                    Extended::Base(request) => request,
+                    Extended::Added(AddedCall::BackupView) => {
+                        return Ok(Extended::Added(Ok::<_, Refusal>(AddedAnswer::BackupView(Vec::new()))));
+                    }
+                    // A member closes the connection at a call that it does not know.
+                    Extended::Added(_) => {
+                        server.cut.notify_one();
+                        return std::future::pending().await;
+                    }
+                };
                 match server.control.script.get().and_then(|script| script(member, &request)) {
-                    Some(answer) => Ok(answer.await),
-                    None => server.serve().serve(context, request).await,
+                    Some(answer) => Ok(Extended::Base(answer.await)),
+                    None => server.serve().serve(context, request).await.map(Extended::Base),
                 }
             });
             let work = channel.execute(answer).for_each(|handler| async move { drop(tokio::spawn(handler)) });
