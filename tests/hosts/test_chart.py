@@ -123,7 +123,7 @@ class Chart(Case):
         self.sh(samples("Addresses")[0])
         self.settle()
         self.assert_in_sync()
-        self.assertRegex(self.sh(f"{LOCKCTL} members"), r"(?s)plumeria-1\.plumeria:7101.*plumeria-member-2:7101")
+        self.assertRegex(self.sh(f"{LOCKCTL} members"), r"(?s)plumeria-member-1:7101.*plumeria-member-2:7101")
         holder.assert_was_held()
 
     def test_no_update_stops_a_member_that_the_majority_needs(self) -> None:
