@@ -85,6 +85,16 @@ fn a_kept_folder_is_named_with_the_settings_that_it_lacks() {
 }
 
 #[test]
+fn a_kept_folder_of_a_member_with_another_address_is_named() {
+    let parent = directory();
+    let dir = parent.path().join("locks");
+    assert!(setup(&dir, &format!("--cluster {THREE}")).0);
+    let (is_ok, text) = setup(&dir, &format!("--cluster {}", THREE.replace("db2", "db9")));
+    let expected = "member-2: exists and is kept, but it is for db2.example:7101, not db9.example:7101; delete it";
+    assert!(is_ok && text.contains(expected) && text.matches("but it is for").count() == 1, "{text}");
+}
+
+#[test]
 fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
     let parent = directory();
     for (flags, expected) in [

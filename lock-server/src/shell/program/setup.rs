@@ -311,7 +311,12 @@ fn kept(folder: &Path, wanted: &[File]) -> String {
     let is_client = wanted.iter().any(|(name, ..)| name == "credentials");
     let member = lacking("plumeria.toml", &["forward-listen", "preferred-primaries"]);
     let client = lacking("lockctl.toml", &["endpoints"]);
-    if !member.is_empty() {
+    let config = fs::read_to_string(folder.join("plumeria.toml")).unwrap_or_default();
+    if let Some((old, new)) = own_entry(&config).zip(wanted.iter().find_map(|(_, text, _)| own_entry(text)))
+        && old != new
+    {
+        format!("exists and is kept, but it is for {old}, not {new}; delete it, and repeat this command")
+    } else if !member.is_empty() {
         format!(
             "exists and is kept, so it lacks {member}; set that in /etc/plumeria/plumeria.toml on its host, and restart \
              the member"
@@ -321,6 +326,13 @@ fn kept(folder: &Path, wanted: &[File]) -> String {
     } else {
         "exists and is kept; delete it to get a new one".into()
     }
+}
+
+/// What the list in a member's configuration says about that member, if the file has the layout that `setup` writes.
+fn own_entry(config: &str) -> Option<&str> {
+    let value = |start| config.lines().find_map(|line| line.strip_prefix(start));
+    let id = value("id = ")?;
+    value("cluster = ")?.split(['"', ',']).find_map(|entry| entry.strip_prefix(id)?.strip_prefix('='))
 }
 
 /// The host and the port of a member.
