@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 /// Longest wait for one member's host.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(150);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Wait before the next host is dialled as well. On a loaded machine, each host can be slower than this.
+const DIAL_DELAY: Duration = Duration::from_millis(150);
 
 /// Returns an address that leads to each of these ports in turn.
 pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
@@ -22,11 +26,18 @@ pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
 }
 
 async fn pass(mut client: TcpStream, ports: Arc<[String]>, turn: usize) -> std::io::Result<()> {
-    for port in ports.iter().cycle().skip(turn % ports.len()).take(ports.len()) {
-        if let Ok(Ok(mut member)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(port)).await {
-            client.set_nodelay(true).and(member.set_nodelay(true))?;
-            return tokio::io::copy_bidirectional(&mut client, &mut member).await.map(drop);
+    let mut untried = ports.iter().cycle().skip(turn % ports.len()).take(ports.len());
+    let mut dials = FuturesUnordered::new();
+    loop {
+        dials.extend(untried.next().map(|port| timeout(CONNECT_TIMEOUT, TcpStream::connect(port.clone()))));
+        match timeout(DIAL_DELAY, dials.next()).await {
+            Ok(Some(Ok(Ok(mut member)))) => {
+                dials.clear();
+                client.set_nodelay(true).and(member.set_nodelay(true))?;
+                return tokio::io::copy_bidirectional(&mut client, &mut member).await.map(drop);
+            }
+            Ok(None) => return Ok(()),
+            _ => {}
         }
     }
-    Ok(())
 }
