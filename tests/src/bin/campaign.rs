@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use plumeria_tests::campaign::{
-    ClientSettings, Entered, Fault, Ground, KillLoops, Languages, Report, RoundSettings, enter, run_client, run_round,
+    ClientSettings, Entered, Fault, Ground, KillLoops, Languages, RandomOperator, Report, RoundSettings, enter,
+    run_calm_client, run_client, run_round,
 };
 use plumeria_tests::lab::has_shared_memory;
 use plumeria_tests::program;
@@ -98,6 +99,8 @@ enum Role {
     Client(ClientFlags),
     /// Kills members of a cluster under load in each durability mode. No acknowledged op may be lost.
     KillLoops(LoopFlags),
+    /// Applies the procedures of the operator's manual in random order, while clients hold locks.
+    Operator(RandomOperator),
 }
 
 #[derive(Debug, Args)]
@@ -121,6 +124,8 @@ struct ClientFlags {
     #[arg(long)]
     balanced: bool,
     #[arg(long)]
+    calm: bool,
+    #[arg(long)]
     name: String,
     #[arg(long)]
     seed: u64,
@@ -134,16 +139,22 @@ struct ClientFlags {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Role::Client(ClientFlags { endpoints, balanced, name, seed, lease_ms, locks, driver })) = arguments.role
+    if let Some(Role::Client(ClientFlags { endpoints, balanced, calm, name, seed, lease_ms, locks, driver })) =
+        arguments.role
     {
         let lease = Duration::from_millis(lease_ms);
         let settings = ClientSettings { endpoints, is_balanced: balanced, name, seed, lease, locks, driver };
-        return match run_client(settings) {
+        let run = if calm { run_calm_client } else { run_client };
+        return match run(settings) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => complain(&error.to_string()),
         };
     }
-    let space = match (!arguments.loopback && arguments.role.is_none()).then(enter) {
+    let needs_space = match &arguments.role {
+        Some(Role::Operator(operator)) => operator.child,
+        role => role.is_none() && !arguments.loopback,
+    };
+    let space = match needs_space.then(enter) {
         Some(Entered::Inside(space)) => {
             for what in space.missing() {
                 println!("SKIPPED: {what}");
@@ -168,6 +179,7 @@ fn main() -> ExitCode {
         let work = async {
             match &arguments.role {
                 Some(Role::KillLoops(flags)) => kill_loops(flags).await,
+                Some(Role::Operator(operator)) => operator.run(space).await,
                 _ => run(&arguments, space).await,
             }
         };

@@ -26,6 +26,9 @@ use crate::simulator::dice::{Dice, MILLION};
 /// Concurrent users of one session.
 const USERS: [User; 7] =
     [User::Locks, User::Locks, User::Locks, User::LongLocks, User::Permits, User::Permits, User::Jobs];
+/// The users of a calm client, and their pause after each use and between two looks at a held lock.
+const CALM_USERS: [User; 3] = [User::Locks, User::LongLocks, User::Permits];
+const CALM_PAUSE: Duration = Duration::from_secs(1);
 /// Limits and weights of the requests for permits.
 const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
 /// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
@@ -77,19 +80,31 @@ enum User {
 
 struct Client {
     settings: ClientSettings,
+    is_calm: bool,
     finishing: Cell<bool>,
     ops: Cell<u64>,
     asked: RefCell<BTreeMap<u64, oneshot::Sender<Option<Value>>>>,
 }
 
 /// Runs until the driver asks it to finish or closes its standard input.
-pub fn run_client(mut settings: ClientSettings) -> std::io::Result<()> {
+pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
+    run(settings, false)
+}
+
+/// Like [`run_client`], with few calls, so that several clusters can share a small machine.
+#[doc(hidden)]
+pub fn run_calm_client(settings: ClientSettings) -> std::io::Result<()> {
+    run(settings, true)
+}
+
+fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if settings.is_balanced {
         settings.endpoints = vec![runtime.block_on(super::balancer::start(&settings.endpoints))?];
     }
     let client = Rc::new(Client {
         settings,
+        is_calm,
         finishing: Cell::new(false),
         ops: Cell::new(0),
         asked: RefCell::new(BTreeMap::new()),
@@ -135,7 +150,7 @@ fn tls() -> std::io::Result<Option<Tls>> {
 
 impl Client {
     fn has_hot_lock(&self) -> bool {
-        self.settings.seed.is_multiple_of(2)
+        !self.is_calm && self.settings.seed.is_multiple_of(2)
     }
 
     fn on_message(&self, message: ToClient) {
@@ -168,7 +183,8 @@ impl Client {
     /// Runs all users until the session is lost or the client is to finish.
     async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
         say(&Said::Opened { session: library.session() });
-        let users = USERS.into_iter().chain(self.has_hot_lock().then_some(User::HotLock));
+        let users: &[User] = if self.is_calm { &CALM_USERS } else { &USERS };
+        let users = users.iter().copied().chain(self.has_hot_lock().then_some(User::HotLock));
         join_all(users.map(|user| self.user(user, library, Dice::new(dice.number())))).await;
     }
 
@@ -193,6 +209,9 @@ impl Client {
                 Ok(()) | Err(Refused::ForNow(_)) => sleep(Duration::from_millis(dice.spread(pause_ms))).await,
                 Err(Refused::SessionEnded) => return,
                 Err(Refused::Wrongly(why)) => return say(&Said::Trouble(why)),
+            }
+            if self.is_calm {
+                sleep(CALM_PAUSE).await;
             }
         }
     }
@@ -246,7 +265,7 @@ impl Client {
         let first = held.report().await?;
         let mut until = first;
         while (1..first + RENEWED_NS).contains(&until) && !self.finishing.get() {
-            sleep(REPORT_EVERY).await;
+            sleep(if self.is_calm { CALM_PAUSE } else { REPORT_EVERY }).await;
             until = held.report().await?;
         }
         if until == 0 {

@@ -106,6 +106,8 @@ pub(crate) struct Crew {
     pub(crate) forwarding_ports: Vec<String>,
     pub(crate) lease: Duration,
     pub(crate) locks: u64,
+    /// See [`super::run_calm_client`].
+    pub(crate) is_calm: bool,
     pub(crate) languages: Languages,
     pub(crate) books: Books,
 }
@@ -131,6 +133,7 @@ impl Crew {
         };
         command.args([format!("--name=client-{number}"), format!("--seed={seed}")]);
         command.args([format!("--lease-ms={}", self.lease.as_millis()), format!("--locks={}", self.locks)]);
+        command.args(self.is_calm.then_some("--calm"));
         let (language, driver) = self.languages.of(slot);
         command.args(driver.iter().flat_map(|driver| ["--driver".as_ref(), driver.as_os_str()]));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).kill_on_drop(true);

@@ -26,7 +26,8 @@
 //! Clients in Python, Node and Go take part through small programs (`driver.rs`, `languages.rs`).
 //!
 //! `kill_loops.rs` is a preset with a fixed order of kills and further checks. The workload that
-//! protects a real PostgreSQL is a program of its own, `tests/fencing/bank.py`.
+//! protects a real PostgreSQL is a program of its own, `tests/fencing/bank.py`. `procedures/` has the random
+//! operator, which applies the procedures of the manual.
 //!
 //! # Limits of this implementation
 //!
@@ -62,18 +63,21 @@ mod operator;
 mod outages;
 mod porcupine;
 mod probe;
+mod procedures;
 mod report;
 mod restores;
 mod round;
 mod space;
 mod stores;
 
-pub use client::{ClientSettings, run_client};
+pub use client::{ClientSettings, run_calm_client, run_client};
 pub use diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
 pub use fault::Fault;
 pub use ground::Ground;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;
+#[doc(hidden)]
+pub use procedures::RandomOperator;
 pub use report::{Report, Runs, Usage};
 pub use round::{RoundSettings, Violation, run_round};
 pub use space::{Entered, Space, enter};

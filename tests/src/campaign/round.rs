@@ -146,6 +146,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, d
         forwarding_ports: if settings.one_address { cluster.open_forwarding_ports() } else { Vec::new() },
         lease: Duration::from_millis(dice.between(LEASE_MS)),
         locks: dice.between(LOCKS),
+        is_calm: false,
         languages: settings.languages.clone(),
         books: Books::default(),
     };

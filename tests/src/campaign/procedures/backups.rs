@@ -1,0 +1,118 @@
+//! The procedures of the page "Backup and restore".
+
+use std::time::Duration;
+
+use rsm::Durability;
+use tokio::time::sleep;
+
+use super::keepers::LEASE;
+use super::manual;
+use super::sequence::{HOLDERS, HOLDERS_APART, Sequence, Stage, await_status, systemctl_all, tls, view_of};
+use super::site::{Member, ROOT, run};
+use crate::lab::Checked;
+
+const TIMER_FILE: &str = "/var/lib/plumeria-backup/plumeria.backup";
+/// Time in which two clusters that serve would grant the same locks.
+const OVERLAP: Duration = Duration::from_secs(6);
+
+impl Sequence {
+    /// Runs the command of the timer on one host, and copies the file to the operator's machine.
+    pub(super) async fn back_up(&mut self, number: usize) -> Checked<()> {
+        let unit = manual::read("contrib/systemd/plumeria-backup.service")?;
+        let save = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap_or("false");
+        self.member(number)
+            .run(&format!("{save}\nlock-server show {TIMER_FILE} none/\ncp {TIMER_FILE} {ROOT}"))
+            .await?;
+        self.backup = Some(self.keepers.marks.clone());
+        Ok(())
+    }
+
+    pub(super) async fn restore(&mut self, number: usize) -> Checked<()> {
+        let survivor = self.replica(number);
+        let has_file = self.save_memory(survivor).await?;
+        self.restore_on(survivor, &self.members.clone(), has_file).await?;
+        self.await_restored(survivor).await
+    }
+
+    pub(super) async fn restore_file(&mut self, number: usize) -> Checked<()> {
+        systemctl_all(&self.members, "kill").await?;
+        for member in &self.members {
+            member.run(&format!("rm -rf {} {TIMER_FILE} /dev/shm/*", member.data_dir())).await?;
+        }
+        let first = self.replica(number);
+        first.run(&format!("cp {ROOT}/plumeria.backup {TIMER_FILE}")).await?;
+        self.keepers.marks = self.backup.clone().unwrap_or_default();
+        self.restore_on(first, &self.members.clone(), true).await?;
+        self.await_restored(first).await
+    }
+
+    pub(super) async fn restore_cut_off(&mut self, number: usize) -> Checked<()> {
+        let survivor = self.replica(number);
+        let (reached, has_file) = (self.minority(survivor), self.save_memory(survivor).await?);
+        self.set_apart(&reached);
+        self.restore_on(survivor, &reached, has_file).await?;
+        // A running client does not move to a cluster with a minority of its endpoints.
+        self.start_holders(HOLDERS_APART).await?;
+        sleep(LEASE + OVERLAP).await;
+        self.heal();
+        let others: Vec<_> = self.members.iter().copied().filter(|member| !reached.contains(member)).collect();
+        self.on_each(&others, "systemctl stop").await?;
+        self.on_each(&others, "mv -T").await?;
+        self.await_restored(survivor).await
+    }
+
+    /// Saves a backup file if the survivor's log is in memory, and returns whether it is.
+    async fn save_memory(&self, survivor: Member) -> Checked<bool> {
+        // A survivor that lags may lack the last marks.
+        self.await_sync().await?;
+        if self.has_log_in_memory() {
+            let (endpoint, host) = (survivor.endpoint(), survivor.host);
+            run(&format!("lockctl snapshot save --overwrite --member {endpoint} host-{host}{TIMER_FILE}")).await?;
+        }
+        Ok(self.has_log_in_memory())
+    }
+
+    /// Steps 1 to 4. The operator corrects the list only for a backup file, because a directory shows the members.
+    async fn restore_on(&mut self, first: Member, reached: &[Member], has_file: bool) -> Checked<()> {
+        self.stage = Stage::Current;
+        if self.has_log_in_memory() {
+            self.mode = Durability::Nvm;
+            self.members.iter().try_for_each(|member| member.configure("durability", Some("\"nvm\"")))?;
+        }
+        self.on_each(reached, "systemctl stop").await?;
+        if has_file {
+            self.update_lists()?;
+        }
+        self.on_each(&[first], if has_file { "restore - --config" } else { "restore --config" }).await?;
+        let others: Vec<_> = reached.iter().copied().filter(|member| *member != first).collect();
+        self.on_each(&others, "mv -T").await
+    }
+
+    /// Steps 5 and 6.
+    async fn await_restored(&mut self, first: Member) -> Checked<()> {
+        // An older source can list members that were removed since.
+        for listed in view_of(first).await?.members {
+            if self.members.iter().all(|member| member.id != listed.id) {
+                run(&format!("lockctl members remove {}", listed.id)).await?;
+            }
+        }
+        self.await_sync().await?;
+        sleep(LEASE).await;
+        await_status().await?;
+        self.start_holders(HOLDERS).await?;
+        self.keepers.connect(&tls()?).await
+    }
+
+    /// Runs the sample with these words on the host of each member.
+    async fn on_each(&self, members: &[Member], words: &str) -> Checked<()> {
+        for member in members {
+            member.run(&self.commands("backup", words, *member)?).await?;
+        }
+        Ok(())
+    }
+
+    /// A cluster has at most one witness.
+    fn replica(&self, number: usize) -> Member {
+        self.member(number + usize::from(self.member(number).is_witness))
+    }
+}

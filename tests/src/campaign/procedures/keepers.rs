@@ -1,0 +1,102 @@
+//! Two clients that keep their locks until the next restore, one of them through one address. They also run daily jobs.
+//!
+//! The campaign's other clients hold a lock only for a moment, so they can miss a return to an older state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lock_client::{LockClient, Mode, QueryError, Tls};
+use tokio::time::timeout;
+
+use super::site::{FORWARD_PORT, PORT, endpoints};
+use crate::campaign::balancer;
+use crate::campaign::fleet::DEADLINE;
+use crate::campaign::library::{Granted, Library, Patience, Refused};
+use crate::lab::{Checked, Failure, wrong};
+
+/// The longest lease of all clients, and so the wait after a restore.
+pub(super) const LEASE: Duration = Duration::from_secs(8);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Outlasts each outage of a sequence.
+const GRACE: Duration = Duration::from_secs(600);
+
+/// The start of the period in which each numbered daily job has run, in ms.
+pub(super) type Marks = BTreeMap<u64, u64>;
+
+#[derive(Default)]
+pub(super) struct Keepers {
+    keepers: Vec<Keeper>,
+    /// Marks that the cluster must have.
+    pub(super) marks: Marks,
+    /// Number of names used so far.
+    names: u64,
+}
+
+struct Keeper {
+    client: LockClient,
+    locks: Vec<(String, Granted<<LockClient as Library>::Hold>)>,
+}
+
+impl Keepers {
+    /// Replaces the sessions, and forgets their locks.
+    pub(super) async fn connect(&mut self, tls: &Tls) -> Checked<()> {
+        self.keepers.clear();
+        for endpoints in [endpoints(PORT), vec![balancer::start(&endpoints(FORWARD_PORT)).await?]] {
+            let builder = LockClient::builder(endpoints).name("keeper").tls(tls.clone()).lease(LEASE);
+            let client = builder.connect_timeout(DEADLINE).connect().await?;
+            self.keepers.push(Keeper { client, locks: Vec::new() });
+        }
+        Ok(())
+    }
+
+    /// Checks the locks and marks, and adds new ones.
+    pub(super) async fn check(&mut self) -> Checked<()> {
+        for (index, way) in ["directly", "through one address"].into_iter().enumerate() {
+            match timeout(DEADLINE, self.check_keeper(index)).await {
+                Ok(Err(Failure::Wrong(what))) => return wrong(format!("{what} (connected {way})")),
+                Ok(checked) => checked?,
+                Err(_) => return wrong(format!("a keeper is not served: it is connected {way}")),
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_keeper(&mut self, index: usize) -> Checked<()> {
+        let refused = |why: Refused| Failure::Wrong(format!("a keeper is refused: {why}"));
+        let Keeper { client, locks } = &mut self.keepers[index];
+        // A lost session takes all its locks along, and a return to an older state takes the last ones.
+        if let Some((name, granted)) = locks.last() {
+            let is_valid = Library::confirm(client, &granted.hold).await.map_err(refused)?;
+            if !is_valid || !is_listed(client, name, granted.token).await? {
+                return wrong(format!("a held lock is lost: {name}"));
+            }
+        }
+        self.names += 1;
+        let (name, patience) = (format!("kept/{}", self.names), Patience { timeout: None, grace: GRACE });
+        let granted = Library::acquire(client, 0, &name, Mode::Exclusive, patience).await.map_err(refused)?;
+        locks.push((name, granted));
+        if index == 0 {
+            self.marks.insert(self.names, 0);
+            for (job, last_ms) in self.marks.iter_mut().rev().take(2) {
+                let job = &format!("daily/{job}");
+                match Library::run_once(client, 0, job, DAY).await {
+                    Ok(from_ms) if from_ms == *last_ms => return wrong(format!("a daily job runs twice: {job}")),
+                    Ok(from_ms) => *last_ms = from_ms,
+                    Err(Refused::ForNow(_)) => {}
+                    Err(why) => return Err(refused(why)),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the primary knows this grant. Waits for a primary.
+async fn is_listed(client: &LockClient, name: &str, token: u64) -> Checked<bool> {
+    loop {
+        match client.inspect(name).await {
+            Err(QueryError::NoPrimary { .. }) => {}
+            entry => return Ok(entry?.holders.iter().any(|holder| holder.token.0 == token)),
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The procedures that use `lock-server setup`, or change the members.
+
+use rsm::Durability;
+
+use super::sequence::{HOLDERS, Sequence, Stage, tls};
+use super::site::{HOSTS, Member, run};
+use super::step::Action;
+use crate::campaign::fleet::DEADLINE;
+use crate::lab::{Checked, wrong};
+
+/// No client connects to this address, because each has its own load balancer.
+const ADDRESS_FLAG: &str = "--address 127.0.0.1:7121";
+
+impl Sequence {
+    pub(super) async fn set_up(&mut self, size: usize) -> Checked<()> {
+        let mut flags = format!("{ADDRESS_FLAG} --client lab");
+        for choice in &self.choices {
+            match choice {
+                Action::WithRing if size >= 3 => self.mode = Durability::Ring,
+                Action::WithEpochSs if size >= 3 => self.mode = Durability::EpochSs,
+                Action::WithPreferredPrimary => flags += " --preferred-primaries 1",
+                Action::WithEarlierVersion => self.stage = Stage::Earlier,
+                _ => {}
+            }
+        }
+        for id in 1..=size as u64 {
+            let member = self.new_member(id, id == 3 && self.choices.contains(&Action::WithWitness)).await?;
+            self.members.push(member);
+        }
+        let setup = format!("lock-server setup locks --cluster {}", self.list());
+        run(&format!("ln -s {} programs\n{setup} {flags}", self.stage.version())).await?;
+        for member in &self.members {
+            let (id, host) = (member.id, member.address());
+            let commands = format!("scp -r locks/member-{id} {host}:\nssh -t {host} sudo sh member-{id}/install");
+            self.install(*member, &commands).await?;
+        }
+        run("lockctl init locks/bootstrap-code").await?;
+        if self.stage == Stage::Earlier {
+            // The operator's machine is upgraded first, with the step that the changelog asks for.
+            run(&format!("ln -sfn current programs\n{setup} {ADDRESS_FLAG}")).await?;
+        }
+        self.start_holders(HOLDERS).await?;
+        self.keepers.connect(&tls()?).await
+    }
+
+    /// Adds a member with the lowest free id, which a removed member may have had.
+    pub(super) async fn grow(&mut self, updates_lists: bool) -> Checked<()> {
+        let index = self.members.iter().zip(1..).take_while(|(member, id)| member.id == *id).count();
+        let member = self.new_member(index as u64 + 1, false).await?;
+        self.members.insert(index, member);
+        self.install(member, &self.commands("members", "members add", member)?).await?;
+        if updates_lists {
+            self.update_lists()?;
+        }
+        self.renew_operator().await
+    }
+
+    pub(super) async fn shrink(&mut self, number: usize) -> Checked<()> {
+        let member = self.members.remove(number % self.members.len());
+        run(&self.commands("members", "members remove", member)?).await?;
+        stops_by_itself(member).await?;
+        self.update_lists()?;
+        self.renew_operator().await
+    }
+
+    /// The old host returns afterwards.
+    pub(super) async fn replace_host(&mut self, number: usize) -> Checked<()> {
+        let (old, index) = (self.member(number), number % self.members.len());
+        old.systemctl("kill").await?;
+        let new = self.new_member(old.id, old.is_witness).await?;
+        self.members[index] = new;
+        self.install(new, &self.commands("members", "members replace", new)?).await?;
+        self.update_lists()?;
+        self.renew_operator().await?;
+        old.systemctl("start").await?;
+        if self.mode == Durability::EpochSs {
+            // It has lost its log, so it only waits.
+            self.check_service().await?;
+            return old.systemctl("stop").await;
+        }
+        stops_by_itself(old).await
+    }
+
+    pub(super) async fn replace_disk(&self, number: usize) -> Checked<()> {
+        let member = self.member(number);
+        member.systemctl("kill").await?;
+        member.run(&format!("find {} -mindepth 1 -delete", member.data_dir())).await?;
+        member.systemctl("start").await
+    }
+
+    /// Renews the certificates of all members and of the operator.
+    pub(super) async fn renew(&self) -> Checked<()> {
+        for member in &self.members {
+            run(&self.commands("security", "rm -r locks/member-", *member)?).await?;
+            run(&format!("diff -rq locks/member-{}/tls host-{}/etc/plumeria/tls", member.id, member.host)).await?;
+        }
+        self.renew_operator().await
+    }
+
+    /// Sets `cluster` on each host.
+    pub(super) fn update_lists(&self) -> Checked<()> {
+        self.members.iter().try_for_each(|member| member.configure("cluster", Some(&format!("\"{}\"", self.list()))))
+    }
+
+    /// Gives the operator a new certificate and the current endpoints.
+    async fn renew_operator(&self) -> Checked<()> {
+        run(&self.commands("members", "rm -r locks/operator", self.members[0])?).await.map(drop)
+    }
+
+    async fn new_member(&mut self, id: u64, is_witness: bool) -> Checked<Member> {
+        loop {
+            self.last_host = self.last_host % HOSTS + 1;
+            if self.members.iter().all(|member| member.host != self.last_host) {
+                let member = Member { id, host: self.last_host, is_witness, ..Member::default() };
+                return member.provide_host(self.stage.version()).await.map(|()| member);
+            }
+        }
+    }
+
+    /// Runs commands that install a member. Before they copy its folder, it gets the settings of the other hosts.
+    async fn install(&self, member: Member, commands: &str) -> Checked<()> {
+        let mut lines: Vec<_> = self.settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
+        lines.extend((self.mode != Durability::Nvm).then(|| format!("durability = \"{}\"", self.mode)));
+        let append = |line| format!("echo '{line}' >> locks/member-{}/plumeria.toml\n", member.id);
+        let edits: String = lines.iter().map(append).collect();
+        run(&commands.replacen("scp ", &format!("{edits}scp "), 1)).await.map(drop)
+    }
+}
+
+async fn stops_by_itself(member: Member) -> Checked<()> {
+    match member.ends_within(DEADLINE).await {
+        true => Ok(()),
+        false => wrong(format!("a former member does not stop: {} on host {}", member.id, member.host)),
+    }
+}

@@ -1,0 +1,328 @@
+//! One sequence: its state, its faults and its checks.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use lock_client::{Tls, ViewSummary, member_status};
+use rsm::Durability;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::keepers::{Keepers, Marks};
+use super::site::{self, FORWARD_PORT, HOSTS, Member, PORT, ROOT, endpoints, note, run};
+use super::step::{Action, Step, commas};
+use crate::campaign::fault::Nodes;
+use crate::campaign::fleet::{Books, Client, Crew, DEADLINE, all_are_granted};
+use crate::campaign::ground::{Ground, MEMBERS_MAX, client_node};
+use crate::campaign::languages::Languages;
+use crate::campaign::network::{HUB, Link};
+use crate::lab::{Checked, client_tls, wrong};
+use crate::simulator::dice::Dice;
+
+/// Begins the line of the transcript that announces a step.
+pub(super) const STEP_PREFIX: &str = "== ";
+/// Client processes. Each second one uses one address.
+pub(super) const HOLDERS: usize = 4;
+/// The first holders are on the minority's side of a partition.
+pub(super) const HOLDERS_APART: usize = 2;
+const HOLDER_LEASE: Duration = Duration::from_secs(4);
+/// Outlasts the lease of a holder.
+const PARTITION: Duration = Duration::from_secs(5);
+/// Outlasts a failover.
+const DOWNTIME: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(500);
+/// Words that must not appear in a member's log.
+const BAD_WORDS: [&str; 3] = ["panicked at", "this is a bug", "committed entries are lost"];
+
+/// How far the upgrade from the earlier version has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Earlier,
+    /// The members run the current version, and can go back.
+    Trial,
+    Current,
+}
+
+impl Stage {
+    /// Folder with the members' programs.
+    pub(super) fn version(self) -> &'static str {
+        if self == Stage::Earlier { "earlier" } else { "current" }
+    }
+}
+
+pub(super) struct Sequence {
+    ground: Ground,
+    has_earlier_version: bool,
+    /// The steps before the setup.
+    pub(super) choices: Vec<Action>,
+    /// In the order of their ids.
+    pub(super) members: Vec<Member>,
+    /// The host that was provided last.
+    pub(super) last_host: u8,
+    pub(super) mode: Durability,
+    pub(super) stage: Stage,
+    /// Changed settings of all members, with their values in TOML.
+    pub(super) settings: BTreeMap<&'static str, &'static str>,
+    /// The marks in the operator's backup file, if there is one.
+    pub(super) backup: Option<Marks>,
+    pub(super) keepers: Keepers,
+    holders: BTreeMap<usize, Client>,
+    started_holders: u64,
+    books: Books,
+}
+
+impl Sequence {
+    pub(super) fn new(ground: Ground, has_earlier_version: bool) -> Sequence {
+        Sequence {
+            ground,
+            has_earlier_version,
+            choices: Vec::new(),
+            members: Vec::new(),
+            last_host: 0,
+            mode: Durability::Nvm,
+            stage: Stage::Current,
+            settings: BTreeMap::new(),
+            backup: None,
+            keepers: Keepers::default(),
+            holders: BTreeMap::new(),
+            started_holders: 0,
+            books: Books::default(),
+        }
+    }
+
+    /// Takes a step and checks its result. Returns false if the manual does not allow it in this state.
+    pub(super) async fn take(&mut self, step: Step) -> Checked<bool> {
+        if !self.allows(step) {
+            return Ok(false);
+        }
+        println!("{STEP_PREFIX}{step}");
+        Box::pin(self.apply(step)).await?;
+        if !self.members.is_empty() {
+            self.await_sync().await?;
+            self.check_service().await?;
+        }
+        Ok(true)
+    }
+
+    /// The answer depends only on the earlier steps, so a seed always gives the same sequence.
+    fn allows(&self, Step { action, number }: Step) -> bool {
+        let (size, is_upgraded) = (self.members.len(), self.stage != Stage::Earlier);
+        match action {
+            _ if (action <= Action::Setup) != (size == 0) => false,
+            Action::WithEarlierVersion => self.has_earlier_version,
+            Action::Setup => (1..=usize::from(MEMBERS_MAX)).contains(&number),
+            Action::Grow | Action::GrowOnly => size < usize::from(MEMBERS_MAX),
+            Action::Shrink => {
+                let keeps_witness = self.members.iter().any(|it| it.is_witness && *it != self.member(number));
+                size > if keeps_witness || self.has_log_in_memory() { 3 } else { 1 }
+            }
+            Action::ReplaceHost | Action::ReplaceDisk | Action::Partition => size >= 3,
+            Action::MoveAndReturn => is_upgraded && self.mode == Durability::Ring,
+            Action::RevertSetting => !self.settings.is_empty(),
+            Action::ChangeMode => is_upgraded && size >= 3,
+            Action::Upgrade => !is_upgraded,
+            Action::GoBack | Action::FinishUpgrade => self.stage == Stage::Trial,
+            Action::Restore => is_upgraded,
+            Action::RestoreFile => is_upgraded && self.backup.is_some(),
+            Action::RestoreCutOff => is_upgraded && size >= 3,
+            Action::KillAll => self.mode != Durability::EpochSs,
+            _ => true,
+        }
+    }
+
+    async fn apply(&mut self, Step { action, number }: Step) -> Checked<()> {
+        match action {
+            Action::WithRing
+            | Action::WithEpochSs
+            | Action::WithWitness
+            | Action::WithPreferredPrimary
+            | Action::WithEarlierVersion => {
+                self.choices.push(action);
+                Ok(())
+            }
+            Action::Setup => self.set_up(number).await,
+            Action::Grow | Action::GrowOnly => self.grow(action == Action::Grow).await,
+            Action::Shrink => self.shrink(number).await,
+            Action::ReplaceHost => self.replace_host(number).await,
+            Action::ReplaceDisk => self.replace_disk(number).await,
+            Action::Restart => self.restart_each().await,
+            Action::MoveDirectory => self.move_directory(number).await,
+            Action::MoveAndReturn => self.move_and_return(number).await,
+            Action::ChangeSetting => self.change_setting(number).await,
+            Action::RevertSetting => self.revert_setting().await,
+            Action::ChangeMode => self.change_mode(number).await,
+            Action::Renew => self.renew().await,
+            Action::Upgrade => self.change_version(Stage::Trial).await,
+            Action::GoBack => self.change_version(Stage::Earlier).await,
+            Action::FinishUpgrade => self.finish_upgrade().await,
+            Action::BackUp => self.back_up(number).await,
+            Action::Restore => self.restore(number).await,
+            Action::RestoreFile => self.restore_file(number).await,
+            Action::RestoreCutOff => self.restore_cut_off(number).await,
+            Action::Kill => crash(&[self.member(number)]).await,
+            Action::KillAll => crash(&self.members).await,
+            Action::Partition => {
+                self.set_apart(&self.minority(self.member(number)));
+                sleep(PARTITION).await;
+                self.heal();
+                Ok(())
+            }
+        }
+    }
+
+    /// Checks that the cluster serves without any one member. A smaller cluster first grows to three.
+    pub(super) async fn lose_each_member(&mut self) -> Checked<()> {
+        if self.members.is_empty() {
+            return wrong("the sequence has no setup: begin it with setup:3, for example");
+        }
+        note("the final check begins");
+        while self.members.len() < 3 {
+            self.grow(true).await?;
+        }
+        await_status().await?;
+        for member in self.members.clone() {
+            member.systemctl("kill").await?;
+            self.check_service().await?;
+            member.systemctl("start").await?;
+            self.await_sync().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the holders, and checks their history and the members' logs.
+    pub(super) async fn judge(&mut self) -> Checked<()> {
+        for holder in std::mem::take(&mut self.holders).into_values() {
+            holder.kill().await?;
+        }
+        let (operations, is_undecided) =
+            self.books.check().await.or_else(|failure| wrong(format!("the checker refuses the history: {failure}")))?;
+        note(&format!("the history has {operations} operations"));
+        for (host, log) in site::logs() {
+            if let Some(line) = log.lines().find(|line| BAD_WORDS.iter().any(|word| line.contains(word))) {
+                return wrong(format!("a member logs a fault: host {host}: {line}"));
+            }
+        }
+        if is_undecided { wrong("the checker cannot decide the history") } else { Ok(()) }
+    }
+
+    /// Stores the history and the logs.
+    pub(super) fn keep(&self, evidence: &Path) -> std::io::Result<()> {
+        self.books.open().calls.end().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
+        site::logs().try_for_each(|(host, log)| fs::write(evidence.join(format!("host-{host}.log")), log))
+    }
+
+    pub(super) async fn check_service(&mut self) -> Checked<()> {
+        let holders: Vec<u64> = self.holders.values().map(Client::number).collect();
+        tokio::try_join!(self.keepers.check(), all_are_granted(&self.books, &holders)).map(drop)
+    }
+
+    pub(super) async fn await_sync(&self) -> Checked<()> {
+        run("lockctl members wait --timeout 1m").await.map(drop)
+    }
+
+    /// Starts or restarts this number of holders.
+    pub(super) async fn start_holders(&mut self, count: usize) -> Checked<()> {
+        for slot in 0..count {
+            let crew = Crew {
+                program: std::env::current_exe()?,
+                endpoints: endpoints(PORT),
+                forwarding_ports: if slot % 2 == 1 { endpoints(FORWARD_PORT) } else { Vec::new() },
+                lease: HOLDER_LEASE,
+                locks: 2,
+                is_calm: true,
+                languages: Languages::default(),
+                books: self.books.clone(),
+            };
+            self.started_holders += 1;
+            let number = self.started_holders;
+            let mut through = self.ground.client_entrance(slot, &mut Dice::new(number));
+            through.extend(["env".into(), format!("LOCK_TLS_CERT={ROOT}/locks/lab/tls/lab.crt")]);
+            if let Some(old) = self.holders.insert(slot, crew.start(number, slot, number, &through)?) {
+                old.kill().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Cuts these members and the first holders off from all other machines.
+    pub(super) fn set_apart(&self, members: &[Member]) {
+        note(&format!("members {} are cut off", commas(members.iter().map(|member| member.id))));
+        let hosts: Vec<u8> = (1..=HOSTS).collect();
+        let clients: Vec<u8> = (0..HOLDERS).map(client_node).chain([HUB]).collect();
+        let is_apart = |node| members.iter().any(|it| it.host == node) || clients[..HOLDERS_APART].contains(&node);
+        let (nodes, cut) = (Nodes { members: &hosts, clients: &clients }, Link { cut: true, ..Link::default() });
+        let shape = nodes.with(cut, |from, to| is_apart(from) != is_apart(to));
+        self.ground.network().iter().for_each(|network| network.shape(&shape));
+    }
+
+    pub(super) fn heal(&self) {
+        note("the partition ends");
+        self.ground.network().iter().for_each(|network| network.heal());
+    }
+
+    pub(super) fn member(&self, number: usize) -> Member {
+        self.members[number % self.members.len()]
+    }
+
+    /// The largest minority that begins with this member.
+    pub(super) fn minority(&self, first: Member) -> Vec<Member> {
+        self.members.iter().copied().cycle().skip_while(|it| *it != first).take((self.members.len() - 1) / 2).collect()
+    }
+
+    pub(super) fn has_log_in_memory(&self) -> bool {
+        matches!(self.mode, Durability::Ring | Durability::EpochSs)
+    }
+
+    /// The value of `--cluster`.
+    pub(super) fn list(&self) -> String {
+        let suffix = |member: &Member| if member.is_witness { "/witness" } else { "" };
+        commas(self.members.iter().map(|member| format!("{}={}{}", member.id, member.endpoint(), suffix(member))))
+    }
+
+    /// See [`super::manual::commands`].
+    pub(super) fn commands(&self, page: &str, words: &str, member: Member) -> Checked<String> {
+        super::manual::commands(page, words, member, &self.list())
+    }
+}
+
+/// The certificate of the holders and keepers.
+pub(super) fn tls() -> Checked<Tls> {
+    client_tls(&Path::new(ROOT).join("locks/lab/tls"))
+}
+
+/// Waits until `lockctl status` succeeds. On a loaded machine, a failover can come at any time.
+pub(super) async fn await_status() -> Checked<()> {
+    let until = Instant::now() + DEADLINE;
+    loop {
+        match run("lockctl status --wide").await {
+            Err(_) if Instant::now() < until => sleep(POLL).await,
+            status => return status.map(drop),
+        }
+    }
+}
+
+/// Waits until this member reports a view.
+pub(super) async fn view_of(member: Member) -> Checked<ViewSummary> {
+    let (until, tls) = (Instant::now() + DEADLINE, tls()?);
+    while Instant::now() < until {
+        if let Ok(Ok(status)) = timeout(DEADLINE, member_status(&member.endpoint(), Some(&tls))).await
+            && let Some(view) = status.view
+        {
+            return Ok(view);
+        }
+        sleep(POLL).await;
+    }
+    wrong(format!("a member reports no view: {}", member.id))
+}
+
+/// Runs `systemctl` on the hosts of these members at the same time.
+pub(super) async fn systemctl_all(members: &[Member], verb: &str) -> Checked<()> {
+    futures::future::try_join_all(members.iter().map(|member| member.systemctl(verb))).await.map(drop)
+}
+
+async fn crash(members: &[Member]) -> Checked<()> {
+    systemctl_all(members, "kill").await?;
+    sleep(DOWNTIME).await;
+    systemctl_all(members, "start").await
+}

@@ -1,0 +1,163 @@
+//! The procedures that restart members: with other settings, directories, modes or versions.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use rsm::Durability;
+
+use super::sequence::{Sequence, Stage, systemctl_all, view_of};
+use super::site::{Member, run};
+use crate::lab::Checked;
+
+/// Settings that an operator may change at any time, with their values in TOML.
+const SETTINGS: [(&str, &str); 4] =
+    [("network-threads", "2"), ("log-format", "\"json\""), ("history-mib", "0"), ("listen", "\"0.0.0.0:7101\"")];
+const CHECK_CONFIG: &str = "sudo -u plumeria lock-server check-config /etc/plumeria/plumeria.toml";
+/// A member with an outdated log waits about half of this time for its neighbour's copy.
+const REFUSAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Directory {
+    Data,
+    Memory,
+}
+
+impl Sequence {
+    pub(super) async fn restart_each(&self) -> Checked<()> {
+        for member in self.primary_last().await? {
+            self.restart(member).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn change_setting(&mut self, number: usize) -> Checked<()> {
+        let (key, value) = SETTINGS[number % SETTINGS.len()];
+        self.settings.insert(key, value);
+        self.roll_out(key, Some(value)).await
+    }
+
+    pub(super) async fn revert_setting(&mut self) -> Checked<()> {
+        let Some((key, _)) = self.settings.pop_first() else { return Ok(()) };
+        self.roll_out(key, None).await
+    }
+
+    pub(super) async fn change_mode(&mut self, number: usize) -> Checked<()> {
+        let (old, was_in_memory) = (self.mode, self.has_log_in_memory());
+        let others: Vec<_> = Durability::ALL.into_iter().filter(|mode| *mode != old).collect();
+        self.mode = others[number % others.len()];
+        let new = format!("\"{}\"", self.mode);
+        if !was_in_memory && !self.has_log_in_memory() {
+            return self.roll_out("durability", Some(&new)).await;
+        }
+        self.back_up(number).await?;
+        for member in self.primary_last().await? {
+            member.systemctl("stop").await?;
+            member.configure("durability", Some(&new))?;
+            member.configure("previous-durability", Some(&format!("\"{old}\"")))?;
+            let memory = if old == Durability::Ring { "/dev/shm" } else { "" };
+            member.run(&format!("sudo find {} {memory} -mindepth 1 -delete", member.data_dir())).await?;
+            member.systemctl("start").await?;
+            self.await_sync().await?;
+        }
+        self.members.iter().try_for_each(|member| member.configure("previous-durability", None))
+    }
+
+    pub(super) async fn change_version(&mut self, stage: Stage) -> Checked<()> {
+        self.stage = stage;
+        for member in self.primary_last().await? {
+            member.install(stage.version()).await?;
+            member.run(CHECK_CONFIG).await?;
+            if stage == Stage::Earlier && self.mode == Durability::Ring {
+                member.run(&format!("rm {}/current-memory", member.data_dir())).await?;
+            }
+            self.restart(member).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn finish_upgrade(&mut self) -> Checked<()> {
+        self.stage = Stage::Current;
+        run("lockctl upgrade --yes").await.map(drop)
+    }
+
+    /// Moves a directory of one member away, or back.
+    pub(super) async fn move_directory(&mut self, number: usize) -> Checked<()> {
+        let index = number % self.members.len();
+        let removal = self.move_and_restart(index, self.directory(number)).await?;
+        self.members[index].run(&removal).await.map(drop)
+    }
+
+    /// The manual forbids this return. The members must refuse their outdated logs, and its remedy must work.
+    pub(super) async fn move_and_return(&mut self, number: usize) -> Checked<()> {
+        let (directory, mut removals) = (self.directory(number), Vec::new());
+        for index in 0..self.members.len() {
+            removals.push(self.move_and_restart(index, directory).await?);
+        }
+        self.check_service().await?;
+        self.move_all_at_once(directory).await?;
+        join_all(self.members.iter().map(|member| member.ends_within(REFUSAL))).await;
+        if run("lockctl status").await.is_ok() {
+            self.check_service().await?;
+        }
+        self.move_all_at_once(directory).await?;
+        for (member, removal) in self.members.iter().zip(removals) {
+            member.run(&removal).await?;
+        }
+        Ok(())
+    }
+
+    /// In the mode `ring`, a move of this directory changes the place of each member's log.
+    fn directory(&self, number: usize) -> Directory {
+        let is_memory = number % 2 == 1 || self.members.iter().any(|member| member.has_moved_memory);
+        if is_memory && self.mode == Durability::Ring { Directory::Memory } else { Directory::Data }
+    }
+
+    /// Returns the command that removes the old `memory-dir`.
+    async fn move_and_restart(&mut self, index: usize, directory: Directory) -> Checked<String> {
+        let member = &mut self.members[index];
+        let removal = member.run("echo rm -rf $(ls -dt /dev/shm/* 2> /dev/null | head -n 1)").await?;
+        member.systemctl("stop").await?;
+        switch(member, directory).await?;
+        member.systemctl("start").await?;
+        self.await_sync().await.map(|()| removal)
+    }
+
+    async fn move_all_at_once(&mut self, directory: Directory) -> Checked<()> {
+        systemctl_all(&self.members, "kill").await?;
+        for member in &mut self.members {
+            switch(member, directory).await?;
+        }
+        systemctl_all(&self.members, "start").await
+    }
+
+    async fn roll_out(&self, key: &str, value: Option<&str>) -> Checked<()> {
+        for member in self.primary_last().await? {
+            member.configure(key, value)?;
+            member.run(CHECK_CONFIG).await?;
+            self.restart(member).await?;
+        }
+        Ok(())
+    }
+
+    async fn restart(&self, member: Member) -> Checked<()> {
+        run(&self.commands("members", "systemctl restart", member)?).await.map(drop)
+    }
+
+    async fn primary_last(&self) -> Checked<Vec<Member>> {
+        let (view, mut members) = (view_of(self.members[0]).await?, self.members.clone());
+        members.sort_by_key(|member| member.id == view.primary);
+        Ok(members)
+    }
+}
+
+/// Switches a stopped member between the default path of a directory and another one.
+async fn switch(member: &mut Member, directory: Directory) -> Checked<()> {
+    if directory == Directory::Memory {
+        member.has_moved_memory ^= true;
+        return member.configure("memory-dir", member.has_moved_memory.then_some("\"/dev/shm/moved\""));
+    }
+    let from = member.data_dir();
+    member.has_moved_data ^= true;
+    member.run(&format!("mv -T {from} {}", member.data_dir())).await?;
+    member.configure("data-dir", Some(&format!("\"{}\"", member.data_dir())))
+}

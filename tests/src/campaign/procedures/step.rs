@@ -1,0 +1,121 @@
+//! The steps of a sequence, and their text form.
+
+use std::fmt;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+
+use crate::simulator::dice::Dice;
+
+/// Sequences in which two correct procedures can endanger each other.
+pub(super) const FIXED: [(&str, &str); 4] = [
+    ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
+    ("return-to-memory-dir", "with-ring,setup:3,move-and-return:1"),
+    ("return-to-data-dir", "with-ring,setup:3,move-and-return"),
+    ("growth-behind-one-address", "setup:1,grow,grow"),
+];
+/// Bound of a step's number. Each size of a cluster divides it.
+const NUMBERS: u64 = 60;
+
+/// What a step does. The choices for the setup come first, then the procedures, then the faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum Action {
+    WithRing,
+    WithEpochSs,
+    WithWitness,
+    WithPreferredPrimary,
+    WithEarlierVersion,
+    /// Its number is that of the members.
+    Setup,
+    Grow,
+    /// Adds a member, and forgets to update `cluster` on the other hosts.
+    GrowOnly,
+    Shrink,
+    ReplaceHost,
+    ReplaceDisk,
+    Restart,
+    MoveDirectory,
+    /// Moves a directory on each host, and returns to the old paths on all hosts at once.
+    MoveAndReturn,
+    ChangeSetting,
+    RevertSetting,
+    ChangeMode,
+    Renew,
+    Upgrade,
+    GoBack,
+    FinishUpgrade,
+    BackUp,
+    Restore,
+    /// Restores from the last backup file, after the loss of all disks.
+    RestoreFile,
+    /// Restores on a minority of the hosts, while the others are cut off and still serve.
+    RestoreCutOff,
+    Kill,
+    KillAll,
+    Partition,
+}
+
+impl Action {
+    pub(super) fn is_procedure(self) -> bool {
+        Action::Setup < self && self < Action::Kill
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+/// An action with a number that chooses its member or variant, such as `shrink:2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) action: Action,
+    pub(super) number: usize,
+}
+
+impl Step {
+    /// The steps up to the setup.
+    pub(super) fn draw_setup(dice: &mut Dice) -> Vec<Step> {
+        let size = *dice.pick(&[1, 3, 3, 3, 5]);
+        let odds = [
+            (Action::WithRing, 3),
+            (Action::WithEpochSs, 8),
+            (Action::WithWitness, 4),
+            (Action::WithPreferredPrimary, 4),
+            (Action::WithEarlierVersion, 2),
+        ];
+        let choices = odds.into_iter().filter(|(_, one_in)| dice.below(*one_in) == 0);
+        let choices = choices.map(|(action, _)| Step { action, number: 0 });
+        choices.chain([Step { action: Action::Setup, number: size }]).collect()
+    }
+
+    /// A procedure or a fault. Those that are seldom possible are drawn more often.
+    pub(super) fn draw(dice: &mut Dice) -> Step {
+        use Action::{GoBack, Kill, Partition, RestoreFile, RevertSetting, Setup, Shrink, Upgrade};
+        let all = Action::value_variants().iter().copied().filter(|action| *action > Setup);
+        let again = [Upgrade, Upgrade, Upgrade, GoBack, GoBack, RestoreFile, RevertSetting, Shrink, Kill, Partition];
+        Step { action: *dice.pick(&all.chain(again).collect::<Vec<_>>()), number: dice.below(NUMBERS) as usize }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.number == 0 { write!(f, "{}", self.action) } else { write!(f, "{}:{}", self.action, self.number) }
+    }
+}
+
+impl FromStr for Step {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Step, String> {
+        let (action, number) = text.split_once(':').unwrap_or((text, "0"));
+        let number: u8 = number.parse().map_err(|_| format!("'{number}' is no number from 0 to 255"))?;
+        Ok(Step { action: Action::from_str(action, false)?, number: number.into() })
+    }
+}
+
+/// Joins the items with commas.
+pub(super) fn commas(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}
