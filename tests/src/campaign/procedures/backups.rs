@@ -57,7 +57,7 @@ impl Sequence {
         self.heal();
         let others: Vec<_> = self.members.iter().copied().filter(|member| !reached.contains(member)).collect();
         self.on_each(&others, "systemctl stop").await?;
-        self.on_each(&others, "mv -T").await?;
+        self.start_empty(&others, survivor).await?;
         self.await_restored(survivor).await
     }
 
@@ -85,7 +85,17 @@ impl Sequence {
         }
         self.on_each(&[first], if has_file { "restore - --config" } else { "restore --config" }).await?;
         let others: Vec<_> = reached.iter().copied().filter(|member| *member != first).collect();
-        self.on_each(&others, "mv -T").await
+        self.start_empty(&others, first).await
+    }
+
+    /// Step 4.
+    async fn start_empty(&self, members: &[Member], first: Member) -> Checked<()> {
+        for member in members {
+            if member.run(&format!("grep -F ={} /etc/plumeria/plumeria.toml", first.endpoint())).await.is_err() {
+                self.update_list(*member)?;
+            }
+        }
+        self.on_each(members, "mv -T").await
     }
 
     /// Steps 5 and 6.

@@ -85,6 +85,7 @@ impl Sequence {
         let member = self.member(number);
         member.systemctl("kill").await?;
         member.run(&format!("find {} -mindepth 1 -delete", member.data_dir())).await?;
+        self.update_list(member)?;
         member.systemctl("start").await
     }
 
@@ -99,7 +100,12 @@ impl Sequence {
 
     /// Sets `cluster` on each host.
     pub(super) fn update_lists(&self) -> Checked<()> {
-        self.members.iter().try_for_each(|member| member.configure("cluster", Some(&format!("\"{}\"", self.list()))))
+        self.members.iter().try_for_each(|member| self.update_list(*member))
+    }
+
+    /// An empty member needs this, because it knows the others only from its list.
+    pub(super) fn update_list(&self, member: Member) -> Checked<()> {
+        member.configure("cluster", Some(&format!("\"{}\"", self.list())))
     }
 
     /// Gives the operator a new certificate and the current endpoints.

@@ -41,14 +41,12 @@ impl Sequence {
         self.roll_out(key, None).await
     }
 
+    /// The disks are in memory, so a restart is not enough even between `nvm` and `full-ss`.
     pub(super) async fn change_mode(&mut self, number: usize) -> Checked<()> {
-        let (old, was_in_memory) = (self.mode, self.has_log_in_memory());
+        let old = self.mode;
         let others: Vec<_> = Durability::ALL.into_iter().filter(|mode| *mode != old).collect();
         self.mode = others[number % others.len()];
         let new = format!("\"{}\"", self.mode);
-        if !was_in_memory && !self.has_log_in_memory() {
-            return self.roll_out("durability", Some(&new)).await;
-        }
         self.back_up(number).await?;
         for member in self.primary_last().await? {
             member.systemctl("stop").await?;
@@ -56,6 +54,7 @@ impl Sequence {
             member.configure("previous-durability", Some(&format!("\"{old}\"")))?;
             let memory = if old == Durability::Ring { "/dev/shm" } else { "" };
             member.run(&format!("sudo find {} {memory} -mindepth 1 -delete", member.data_dir())).await?;
+            self.update_list(member)?;
             member.systemctl("start").await?;
             self.await_sync().await?;
         }

@@ -1,8 +1,8 @@
 //! The operator's machine and the hosts of the members.
 //!
 //! All files are below `/run/site`, which exists only in the campaign's namespaces. A command on host N sees the
-//! folders of `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. The link `programs` of each machine leads to its
-//! installed version.
+//! folders of `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. The link `programs` of each machine leads to
+//! its installed version.
 
 use std::fs;
 use std::net::Ipv4Addr;
