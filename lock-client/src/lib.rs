@@ -204,6 +204,8 @@ pub use crate::shell::locks::acquire::TRY_WAIT;
 pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use crate::shell::state::{SessionState, StateChange};
 pub use crate::shell::validity::Loss;
+#[doc(hidden)]
+pub use lock_protocol::reservation;
 pub use lock_protocol::{
     About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
     PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,

@@ -118,6 +118,16 @@ bug_switch::known_bugs! {
         ClaimIgnoresSecret = "claim-ignores-secret",
         /// L40: a used ticket takes the lock from its present holder.
         ClaimsTwice = "claims-twice",
+        /// L41: a reservation ends after half of its term.
+        TermEndsEarly = "term-ends-early",
+        /// L41: the release of a reservation that has ended frees a later one.
+        FreesLaterTake = "frees-later-take",
+        /// L42: an operator does not wait for a promise.
+        BreaksPromise = "breaks-promise",
+        /// L43: a borrowed lock does not return to its reservation.
+        LosesReturn = "loses-return",
+        /// L44: a take succeeds during the wait after a restore.
+        ReservesDuringWait = "reserves-during-wait",
     }
 }
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tarpc::RequestName;
 
 use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
+use crate::reservation::{Reservation, ReservationAnswer, ReservationCall};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, SessionId, Submission, TicketUse};
 
 /// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
@@ -70,6 +71,19 @@ pub enum AddedCall {
     /// Asks whether this member has the setting `forward-listen`. It needs revision 10.
     #[doc(hidden)]
     Forwards,
+    /// Takes, extends or frees a reservation. It needs revision 10.
+    #[doc(hidden)]
+    Reservation(ReservationCall),
+    /// Lists the reservations by name and id. It needs revision 10.
+    #[doc(hidden)]
+    Reservations {
+        /// Common beginning of the names.
+        prefix: String,
+        /// Whether the prefix is the whole name.
+        is_exact: bool,
+        /// Last entry of the previous page.
+        after: Option<(LockName, SessionId)>,
+    },
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -105,6 +119,12 @@ pub enum AddedAnswer {
     /// To `Forwards`.
     #[doc(hidden)]
     Forwards(bool),
+    /// To `Reservation`.
+    #[doc(hidden)]
+    Reservation(ReservationAnswer),
+    /// To `Reservations`.
+    #[doc(hidden)]
+    Reservations(Page<Reservation>),
 }
 
 /// The features that a cluster has enabled, and the files that the answering member uses.
@@ -156,6 +176,7 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             ) => "LockService.history",
             Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
             Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",
+            Extended::Added(AddedCall::Reservation(_) | AddedCall::Reservations { .. }) => "LockService.reservation",
             Extended::Added(AddedCall::MayBootstrap | AddedCall::AllowBootstrap(_)) => "LockService.bootstrap",
         }
     }

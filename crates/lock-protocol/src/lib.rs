@@ -132,6 +132,16 @@
 //!   (`lock-server/src/core/machine/runs.rs`)
 //! - **L40, transfer.** Until its deadline or a forced release, a parked lock goes only to the first claim with its
 //!   secret, and that grant has a new token. (`lock-server/src/core/machine/parking.rs`)
+//! - **L41, term.** A reservation lasts for each term that its holder has asked for, unless its identity frees it by
+//!   its id or an operator ends it. A repeated take keeps the id, and a waiting take does not renew a reservation that
+//!   its holder has freed meanwhile. (`lock-server/src/core/machine/reservations/calls.rs`)
+//! - **L42, promise of a reservation.** An operator ends or replaces a reservation only after its promises, unless the
+//!   operator skips the wait. (`lock-server/src/core/machine/reservations/mod.rs`)
+//! - **L43, borrowing.** A reserved lock goes only to its reservation and to the borrowers with that identity and
+//!   holder, each time with a new token. (`lock-server/src/core/machine/reservations/borrowing.rs`)
+//! - **L44, restored reservations.** A restore keeps the reservations of its source with new tokens. No take or
+//!   extension succeeds during its wait, which covers the promises in that source.
+//!   (`lock-server/src/core/machine/reservations/restore.rs`)
 //!
 //! # Limits
 //!
@@ -159,6 +169,8 @@ mod permit;
 pub mod phrases;
 mod query;
 mod recovery;
+#[doc(hidden)]
+pub mod reservation;
 mod service;
 mod session;
 mod ticket;

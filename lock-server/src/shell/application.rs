@@ -8,6 +8,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{CLOCK_REVISION, Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine, ViewStart};
 use tokio::sync::watch;
@@ -133,10 +134,10 @@ impl LockApplication {
 
     /// The op that enables all features that this member's settings allow. `None` if the state has them.
     pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<AddedOp> {
-        match self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens() {
-            true => Some(AddedOp::RaiseTokens { floor: majority_time_us }),
-            false => (self.machine.needed_revision() < CLOCK_REVISION).then_some(AddedOp::EnableLevel7),
-        }
+        let floor =
+            (self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens()).then_some(majority_time_us);
+        let is_needed = floor.is_some() || self.machine.needed_revision() < RESERVATION_REVISION;
+        is_needed.then_some(AddedOp::EnableLevel10 { floor })
     }
 
     /// See [`Watches::read`].
@@ -278,11 +279,14 @@ impl Application for LockApplication {
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
         self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
-        let is_new = self.machine.applied() == 0 && start.founding_revision >= Some(CLOCK_REVISION);
-        match self.machine.has_clock_tokens() {
-            true => Some(AddedOp::RaiseTokens { floor: start.majority_time_us }.encode()),
-            false => self.upgrade_op(start.majority_time_us).filter(|_| is_new).map(|op| op.encode()),
-        }
+        let raise = AddedOp::RaiseTokens { floor: start.majority_time_us };
+        let op = match start.founding_revision.filter(|_| self.machine.applied() == 0) {
+            Some(RESERVATION_REVISION..) => self.upgrade_op(start.majority_time_us),
+            Some(CLOCK_REVISION..) if self.settings.wants_clock_tokens() => Some(raise),
+            Some(CLOCK_REVISION..) => Some(AddedOp::EnableLevel7),
+            _ => self.machine.has_clock_tokens().then_some(raise),
+        };
+        op.map(|op| op.encode())
     }
 
     fn may_bootstrap(&self) -> bool {

@@ -6,6 +6,7 @@ mod listings;
 mod locks;
 mod marks;
 mod of_client;
+mod reservations;
 mod usage;
 
 use std::sync::Arc;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lock_protocol::phrases::AT_MOST;
+use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{LEASE_MAX, LockName, Open, Opened, RequestNumber, SessionId, SessionOptions};
 use rsm::{RunningHash, SnapshotPart, StateMachine};
 
@@ -11,7 +12,7 @@ use super::JobFault;
 use super::effects::Effects;
 use super::limits::Limits;
 use super::marks::Marks;
-use super::op::{AddedOp, Op, Reply};
+use super::op::{AddedOp, Op, Reply, ReservationReply};
 use super::owners::quota_reached;
 use super::permits::PermitStatistics;
 use super::semaphores::Semaphores;
@@ -46,6 +47,8 @@ pub struct Machine {
     pub(super) has_permits_enabled: bool,
     /// See [`Machine::needed_revision`].
     pub(super) has_teams_enabled: bool,
+    /// See [`Machine::needed_revision`].
+    pub(super) has_level_10: bool,
     /// See [`Machine::has_published`].
     pub(super) has_published: bool,
     /// Not part of the state.
@@ -76,7 +79,8 @@ impl Machine {
     /// Without sessions, this is then the longest possible lease.
     pub fn shortest_lease(&self) -> Option<Duration> {
         self.sessions
-            .shortest_lease()
+            .leases
+            .shortest()
             .or_else(|| (self.waits_after_restore().is_some() || self.marks.can_expire()).then_some(LEASE_MAX))
     }
 
@@ -185,12 +189,18 @@ impl Machine {
         }
     }
 
-    fn dispatch_added(&mut self, op: AddedOp) -> Reply {
+    fn dispatch_added(&mut self, op: AddedOp) -> Vec<u8> {
         self.enable_teams();
         self.sessions.has_level_7 = true;
-        match op {
-            AddedOp::RaiseTokens { floor } => self.on_raise_tokens(floor),
-            AddedOp::EnableLevel7 => Reply::Enabled,
+        self.has_level_10 |= op.revision() >= RESERVATION_REVISION;
+        let reply = match op {
+            AddedOp::Reservation { call, owner, quota } => {
+                return ReservationReply(self.on_reservation(call, &owner, quota)).encode();
+            }
+            AddedOp::RaiseTokens { floor } | AddedOp::EnableLevel10 { floor: Some(floor) } => {
+                self.on_raise_tokens(floor)
+            }
+            AddedOp::EnableLevel7 | AddedOp::EnableLevel10 { floor: None } => Reply::Enabled,
             AddedOp::BeginRunAt { run, owner, quota, time_ms } => self.on_begin_run(run, &owner, quota, Some(time_ms)),
             AddedOp::Transfer { session, floor, request, digest, within_ms, quota } => {
                 let transfer =
@@ -201,7 +211,8 @@ impl Machine {
                 let claim = |machine: &mut Self, request: &_| machine.claim(session, request, digest, quota);
                 Reply::Outcome(self.execute_once(session, floor, &request, claim))
             }
-        }
+        };
+        reply.encode()
     }
 
     fn on_open(&mut self, open: Open, options: SessionOptions, owner: &str, quota: Option<u64>) -> Reply {
@@ -281,11 +292,10 @@ impl StateMachine for Machine {
             Ok(op) => {
                 let reply = self.dispatch(op);
                 self.assign();
-                reply
+                reply.encode()
             }
-            Err(_) => AddedOp::decode(command).map_or(Reply::Malformed, |op| self.dispatch_added(op)),
+            Err(_) => AddedOp::decode(command).map_or_else(|_| Reply::Malformed.encode(), |op| self.dispatch_added(op)),
         };
-        let reply = reply.encode();
         self.hash.absorb(op, command, &reply);
         reply
     }

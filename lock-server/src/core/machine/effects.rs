@@ -22,6 +22,7 @@ use super::Machine;
 use super::changes::Watched;
 use super::history::Recorder;
 use super::lock::{Demand, FullLock, Grant, Lock, LockBefore};
+use super::reservations::NO_REQUEST;
 use super::steps::step;
 use crate::mutant::{self, Mutant};
 
@@ -122,7 +123,7 @@ pub(super) struct Effects {
     has_lost: bool,
     /// Locks that each session has to give up or downgrade, without widely held ones. No set is
     /// empty.
-    asked: BTreeMap<SessionId, BTreeSet<LockName>>,
+    pub(super) asked: BTreeMap<SessionId, BTreeSet<LockName>>,
     /// Widely held locks that have to be given up.
     widely_held: BTreeSet<LockName>,
     pub(super) watched: Watched<LockEvent>,
@@ -230,8 +231,12 @@ impl Machine {
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let lost = std::mem::take(&mut self.effects.has_lost).then_some(Effect::Lost);
         self.effects.pending.extend(lost);
-        self.effects.pending.retain(|effect| match effect {
-            Effect::Revoke { revoke, .. } => !self.sessions.is_parking(revoke.session),
+        self.effects.pending.retain_mut(|effect| match effect {
+            Effect::Revoke { revoke, .. } => {
+                revoke.target.take_if(|_| self.sessions.reservations.of_lock(&revoke.name).is_some());
+                !self.sessions.is_parking(revoke.session)
+            }
+            Effect::Granted { acquire, .. } => *acquire != NO_REQUEST,
             _ => true,
         });
         std::mem::take(&mut self.effects.pending)
@@ -306,7 +311,8 @@ impl Machine {
         self.sessions.live(session).filter(|entry| !entry.is_parking)?;
         let lock = self.table.get(name)?;
         let grant = lock.holder(session)?;
-        let target = lock.demand().target(grant.mode())?;
+        // A borrower cannot downgrade.
+        let target = lock.demand().target(grant.mode())?.filter(|_| self.sessions.reservations.of_lock(name).is_none());
         Some(Revoke { session, name: name.clone(), token: revoked_token(grant, lock.holders()), target })
     }
 }

@@ -28,6 +28,9 @@ impl Sessions {
 
 impl Machine {
     pub(super) fn on_evict(&mut self, session: SessionId, now: bool) -> Reply {
+        if let Some(answer) = self.evict_reservation(session, now) {
+            return Reply::Evicted { answer, more: false };
+        }
         // A recovery changes data under the locks of a dead session, so it counts like a lock.
         let is_recovering = self.recoveries_of(session).0.next().is_some();
         let Some(entry) = self.sessions.get_mut(session).filter(|entry| !entry.dead) else {

@@ -101,6 +101,12 @@ impl Machine {
             let is_unrecovered = self.sessions.get(session).is_some_and(|entry| entry.recovery().is_some());
             return Reply::Refused(if is_unrecovered { WAITS_FOR_RECOVERY } else { WAITS_FOR_DELAY }.into());
         }
+        if let Some(reservation) = self.sessions.reservations.of_lock(name)
+            && self.current_grant(reservation, name, *token).is_some()
+            && let Some(reply) = self.force_reservation(reservation, *now)
+        {
+            return reply;
+        }
         if let Some(parked) = self.parked_lock(name).filter(|parked| parked.token == *token) {
             self.on_evict(parked.session, true);
             return Reply::Forced(vec![ForcedGrant { session: parked.session, withheld_ms: None }]);

@@ -68,6 +68,11 @@ impl Limits {
     pub(super) fn marks(&self) -> u64 {
         self.entries / MARK_ENTRIES
     }
+
+    /// Most reservations. They take less than three quarters of the entries, so they cannot keep clients out.
+    pub(super) fn reservations(&self) -> u64 {
+        self.entries / 16
+    }
 }
 
 fn entries_max() -> u64 {

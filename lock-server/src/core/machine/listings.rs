@@ -42,7 +42,7 @@ impl Filled {
 }
 
 /// The first entries, and whether there are more.
-fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&str; 3]) -> (Vec<T>, bool) {
+pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&str; 3]) -> (Vec<T>, bool) {
     let (mut page, mut filled) = (Vec::new(), Filled::default());
     while let Some(entry) = entries.next() {
         let is_full = filled.add(texts(&entry));
@@ -118,7 +118,7 @@ impl Machine {
                 Listed::Marks { marks, more }
             }
             Listing::Sessions { after } => {
-                let sessions = self.sessions.after(*after).map(|(id, session)| self.session_entry(id, session));
+                let sessions = self.listed_sessions(*after).map(|(id, session)| self.session_entry(id, session));
                 let (sessions, more) = page(sessions, |entry| ["", &entry.client, &entry.host]);
                 Listed::Sessions { sessions, more }
             }
@@ -149,7 +149,7 @@ impl Machine {
 
     /// A page of the sessions with their owners.
     pub fn owned_sessions(&self, after: Option<SessionId>) -> Page<OwnedSession> {
-        let sessions = self.sessions.after(after).map(|(id, session)| OwnedSession {
+        let sessions = self.listed_sessions(after).map(|(id, session)| OwnedSession {
             entry: self.session_entry(id, session),
             identity: session.owner.to_string(),
             lock_entries: session.entries,
@@ -157,6 +157,11 @@ impl Machine {
         });
         let (entries, more) = page(sessions, |owned| [&owned.identity, &owned.entry.client, &owned.entry.host]);
         Page { entries, more }
+    }
+
+    /// Leaves out the reservations, so that a tool that ends the sessions of a host does not end them.
+    fn listed_sessions(&self, after: Option<SessionId>) -> impl Iterator<Item = (SessionId, &Session)> {
+        self.sessions.after(after).filter(|(_, session)| session.reservation().is_none())
     }
 
     /// A page of the nestings of live sessions.

@@ -14,7 +14,7 @@ use super::time::{ServiceTime, tick_cap_us};
 impl Machine {
     /// Adds the elapsed time of a tick.
     pub(super) fn advance_time(&mut self, elapsed_us: u64) {
-        let shortest = self.sessions.shortest_lease();
+        let shortest = self.sessions.leases.shortest();
         if !self.has_teams_enabled || elapsed_us <= tick_cap_us(shortest.unwrap_or(LEASE_MAX)) {
             return self.time.advance(elapsed_us, shortest);
         }
@@ -23,7 +23,7 @@ impl Machine {
             step.advance(elapsed_us, lease);
             step.0
         };
-        let longest = self.sessions.longest_lease();
+        let longest = self.sessions.leases.longest();
         self.time.advance(elapsed_us, longest);
         let excess = self.sessions.iter().map(|(id, session)| (id, step_us(longest) - step_us(Some(session.lease))));
         for (session, excess_us) in excess.filter(|(_, excess_us)| *excess_us > 0).collect::<Vec<_>>() {

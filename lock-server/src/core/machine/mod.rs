@@ -41,6 +41,8 @@
 //!
 //! **Parked locks.** Between a transfer and its claim, a session without a client holds the lock.
 //!
+//! **Reservations.** Such a session can also hold a lock or permit for a named holder, until its term ends.
+//!
 //! **Values.** The holder of a lock can publish a text with it. The text ends with the grant.
 //!
 //! **Semaphores** have a table of their own, because a session can hold several permits of one
@@ -81,6 +83,7 @@ mod effects;
 mod eviction;
 mod force;
 mod history;
+mod leases;
 mod limits;
 mod listings;
 mod lock;
@@ -94,6 +97,7 @@ mod queries;
 mod queue;
 mod recovery;
 mod requests;
+mod reservations;
 mod restored;
 mod retained;
 mod runs;
@@ -122,6 +126,8 @@ pub use compat::KeptCounts;
 pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
+#[doc(hidden)]
+pub use op::ReservationReply;
 pub use op::{AddedOp, FormatError, Op, Reply};
 pub(crate) use owners::quota_reached;
 pub(crate) use permits::PermitStatistics;

@@ -5,10 +5,11 @@
 //! Tests compare their bytes with fixed values. Bytes that are not decoded completely are refused,
 //! so a member stops at an op that this version knows only in part.
 
+use lock_protocol::reservation::{RESERVATION_REVISION, ReservationAnswer, ReservationCall};
 use lock_protocol::{
-    BeginRun, Begun, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked,
-    Nesting, Open, OpenWith, Opened, Outcome, Publish, Published, Query, QueryAnswer, RecoveryAnswer, RecoveryReport,
-    Request, RequestNumber, SessionEnd, SessionId, SetMark,
+    BeginRun, Begun, CLOCK_REVISION, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName,
+    Mark, Marked, Nesting, Open, OpenWith, Opened, Outcome, Publish, Published, Query, QueryAnswer, RecoveryAnswer,
+    RecoveryReport, Refusal, Request, RequestNumber, SessionEnd, SessionId, SetMark,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ const FORMAT: u8 = 1;
 const ADDED_FORMAT: u8 = 2;
 
 /// A command in the replicated log that came after [`Op`]. Append-only. Each of these ops needs
-/// [`lock_protocol::CLOCK_REVISION`] of all members, and records that.
+/// [`lock_protocol::CLOCK_REVISION`] or a later revision of all members, and records that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AddedOp {
@@ -70,7 +71,27 @@ pub enum AddedOp {
         /// Most lock entries of the session's owner.
         quota: Option<u64>,
     },
+    /// Records revision 10. Reply: `Enabled`.
+    #[doc(hidden)]
+    EnableLevel10 {
+        /// If set, the op also acts as [`AddedOp::RaiseTokens`].
+        floor: Option<u64>,
+    },
+    /// Executes a call for reservations. It needs revision 10. The reply is a [`ReservationReply`].
+    #[doc(hidden)]
+    Reservation {
+        /// The call, within its limits.
+        call: ReservationCall,
+        /// Identity of the client.
+        owner: String,
+        /// Most lock entries of the owner.
+        quota: Option<u64>,
+    },
 }
+
+/// The reply to [`AddedOp::Reservation`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReservationReply(pub Result<ReservationAnswer, Refusal>);
 
 /// A command in the replicated log. Programs match all its variants, so new ones belong in [`AddedOp`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -334,7 +355,29 @@ impl Op {
     }
 }
 
+impl ReservationReply {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        encode(ADDED_FORMAT, self)
+    }
+
+    /// Decodes a reply.
+    ///
+    /// # Errors
+    /// See [`FormatError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        decode(ADDED_FORMAT, bytes)
+    }
+}
+
 impl AddedOp {
+    /// The revision that all members need for this op.
+    pub(crate) fn revision(&self) -> u32 {
+        match self {
+            AddedOp::EnableLevel10 { .. } | AddedOp::Reservation { .. } => RESERVATION_REVISION,
+            _ => CLOCK_REVISION,
+        }
+    }
+
     /// The op as it is written to the log.
     pub fn encode(&self) -> Vec<u8> {
         encode(ADDED_FORMAT, self)

@@ -11,6 +11,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use lock_protocol::phrases::QUOTA;
+use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{
     Amounts, CLOCK_REVISION, Command, LockName, Mode, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION,
 };
@@ -60,6 +61,7 @@ impl Machine {
     /// The [`wire::REVISION`] that a member needs to execute the ops and read the snapshots (L36).
     pub fn needed_revision(&self) -> u32 {
         match () {
+            () if self.has_level_10 => RESERVATION_REVISION,
             () if self.sessions.has_level_7 => CLOCK_REVISION,
             () if self.has_teams_enabled => TEAM_REVISION,
             () if self.has_permits_enabled => PERMIT_REVISION,
@@ -127,9 +129,12 @@ impl Machine {
                 self.sessions.charge(grant.session, lock.value(grant.session).map_or(0, |value| value.entries()));
             }
         }
-        let parking = self.sessions.iter().filter(|(_, session)| session.is_parking);
+        let parking = self.sessions.iter().filter(|(_, session)| session.has_ticket());
         let parked: Vec<_> = parking.filter_map(|(id, session)| Some((id, session.held.first()?.clone()))).collect();
         parked.into_iter().for_each(|(session, name)| self.sessions.add_parked(session, name));
+        let parts: Vec<_> =
+            self.sessions.iter().filter_map(|(id, session)| session.part.as_ref().map(|_| id)).collect();
+        parts.into_iter().for_each(|session| self.sessions.add_part(session));
         for (_, permit) in self.semaphores.permits.iter() {
             self.sessions.charge(permit.session, PERMIT_ENTRIES);
         }

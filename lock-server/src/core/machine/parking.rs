@@ -4,6 +4,8 @@
 //! ticket's secret in the place of a nonce, and the time for the claim as its lease. So it expires,
 //! survives a restart and appears in listings like any other session.
 //!
+//! A reservation is a parking session, too, but has invariants of its own (`reservations/mod.rs`).
+//!
 //! # Invariants
 //!
 //! - A live parking session holds one exclusive lock and waits for nothing. No client can attach it, renew
@@ -79,6 +81,7 @@ impl Machine {
         match self.beyond_quota(session, PARKING_ENTRIES, quota) {
             _ if grant.mode() != Mode::Exclusive => return denied(ONLY_EXCLUSIVE),
             _ if sender.group().is_some() => return denied(NO_GROUPS),
+            _ if sender.is_borrower() => return denied("a borrower cannot transfer a lock"),
             _ if within.is_zero() || within > TRANSFER_MAX => return denied("a lock can be parked for 1 ms to 1 h"),
             Some(limit) => return Outcome::LimitReached { limit },
             None if self.has_room_for(PARKING_ENTRIES) => {}
@@ -98,7 +101,7 @@ impl Machine {
 
     pub(super) fn claim(&mut self, session: SessionId, request: &Request, digest: u128, quota: Option<u64>) -> Outcome {
         let Command::Acquire { name, mode: Mode::Exclusive } = &request.command else { return denied(ONLY_EXCLUSIVE) };
-        let fits = |(grant, holder): &(&Grant, &Session)| match holder.is_parking {
+        let fits = |(grant, holder): &(&Grant, &Session)| match holder.has_ticket() {
             true => holder.nonce == digest || mutant::is(Mutant::ClaimIgnoresSecret),
             false => mutant::is(Mutant::ClaimsTwice) && grant.session != session && holder.forced.is_empty(),
         };
@@ -160,7 +163,7 @@ impl Machine {
 
     /// The lock, if a claim could take it.
     pub(super) fn parked_lock(&self, name: &LockName) -> Option<ParkedLock> {
-        let (grant, parking) = self.exclusive_holder(name).filter(|(_, holder)| holder.is_parking)?;
+        let (grant, parking) = self.exclusive_holder(name).filter(|(_, holder)| holder.has_ticket())?;
         let client = parking.identity.client.split_once(BY)?.1.to_owned();
         let sender = ClientIdentity { client, ..parking.identity.clone() };
         // The deadline includes one tick cap, which the sender has not asked for.
@@ -170,10 +173,7 @@ impl Machine {
 
     /// The shortest lease that a client has to renew.
     pub(crate) fn shortest_client_lease(&self) -> Option<Duration> {
-        if self.sessions.parking_count == 0 {
-            return self.sessions.shortest_lease();
-        }
-        self.sessions.iter().filter(|(_, session)| !session.is_parking).map(|(_, session)| session.lease).min()
+        self.sessions.leases.shortest_of_clients()
     }
 
     /// Number of parked locks, including expired ones that are not swept yet.

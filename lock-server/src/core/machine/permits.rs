@@ -123,6 +123,17 @@ impl Machine {
         }
     }
 
+    /// Gives a held permit to another session, with its token and slot.
+    pub(super) fn move_permit(&mut self, token: FencingToken, session: SessionId) {
+        let Some(permit) = self.semaphores.remove(token) else { return };
+        self.sessions.refund(permit.session, PERMIT_ENTRIES);
+        self.report_permit(PermitChange::Released, token, &permit);
+        let permit = Permit { session, since_us: self.time.0, changed: self.applied, ..permit };
+        self.sessions.charge(session, PERMIT_ENTRIES);
+        self.report_permit(PermitChange::Granted, token, &permit);
+        self.semaphores.insert(token, permit);
+    }
+
     /// The permit of a dead session that the sweep ends next.
     pub(super) fn next_swept_permit(&self, session: SessionId) -> Option<FencingToken> {
         self.semaphores.of_session(session)?.by_acquire.values().next().copied()
@@ -143,7 +154,8 @@ impl Machine {
             PermitState::Held { .. } if !is_lost => PermitChange::Released,
             PermitState::Held { .. } | PermitState::Blocked { .. } => PermitChange::Lost,
         };
-        self.permit_statistics.lost += u64::from(change == PermitChange::Lost);
+        self.permit_statistics.lost +=
+            u64::from(change == PermitChange::Lost && !self.sessions.is_parking(permit.session));
         self.report_permit(change, token, &permit);
         self.grant_permits(&permit.name);
     }
@@ -178,6 +190,9 @@ impl Machine {
             PermitState::Blocked { until_us, .. } => until_us,
             _ => self.time.opened_until(holder.lease),
         };
+        if let Some(reply) = self.force_reservation(session, force.now) {
+            return reply;
+        }
         if !state.is_forced() {
             if self.semaphores.of_session(session).is_some_and(|owned| owned.forced.len() >= FORCED_PERMITS_MAX) {
                 return Reply::Busy(format!(

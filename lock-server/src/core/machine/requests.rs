@@ -325,6 +325,9 @@ impl Machine {
             _ if self.forced(session, name).is_some() => Outcome::NotHeld,
             None => Outcome::NotHeld,
             Some(Mode::Shared) => Outcome::Downgraded,
+            _ if self.sessions.reservations.of_lock(name).is_some() => {
+                Outcome::Denied { reason: "a borrower cannot downgrade its lock".into() }
+            }
             Some(Mode::Exclusive) => {
                 let (table, mut context) = self.table_and_context();
                 table.downgrade(&mut context, session, name);

@@ -1,7 +1,7 @@
 //! The first state of a cluster that is restored from a backup or a data directory.
 //!
-//! It contains the limits, the service time, the marks and the running hash of that source. Its
-//! sessions have ended, and all locks and permits are free, because what the clients did after the
+//! It contains the limits, the service time, the marks, the reservations and the running hash of that source. Its
+//! sessions have ended, and all other locks and permits are free, because what the clients did after the
 //! source is unknown. The new cluster has to guarantee:
 //!
 //! - *Its fencing tokens are above all tokens of the old cluster.* Tokens are op numbers, and the
@@ -10,8 +10,8 @@
 //!   at most the longest lease of the old cluster, and renewed it last before that cluster stopped.
 //!   So the new cluster opens no session until service time has advanced by that lease, and by the
 //!   lock delays in the source. Service time never runs faster than real time, and starts when the
-//!   new cluster serves. Without a session there is no grant, so no other rule has to consider the
-//!   wait.
+//!   new cluster serves. Without a session, only a reservation can get a grant or a promise, and its calls
+//!   wait, too (L44).
 //!
 //! The wait is part of the state. While it lasts, snapshots begin with it. All other snapshots do
 //! not mention it.
@@ -25,6 +25,7 @@ use super::Machine;
 use super::apply::OP_END;
 use super::marks::StoredMark;
 use super::op::Reply;
+use super::sessions::Sessions;
 use super::time::ServiceTime;
 
 /// "PLUMRS" and the version of the format. Precedes a snapshot, followed by the end of the wait:
@@ -36,7 +37,7 @@ const WAIT_MAX: Duration = LEASE_MAX.saturating_add(LOCK_DELAY_MAX);
 impl Machine {
     /// The first state of a restored cluster, from a snapshot of the old cluster. `op` is the last op
     /// that counts as applied. The new cluster opens no session for at least `longest_lease`, or for
-    /// the longest lease plus lock delay in the snapshot if that is longer.
+    /// the longest lease plus lock delay in the snapshot if that is longer. Each reservation takes one further op.
     ///
     /// # Errors
     /// One line if the bytes are not a snapshot, if the snapshot is of a later op than `op`, or if
@@ -48,7 +49,7 @@ impl Machine {
     }
 
     /// Like [`Machine::restored`], from the old cluster's machine.
-    pub(crate) fn into_restored(self, op: u64, longest_lease: Duration) -> Result<Machine, String> {
+    pub(crate) fn into_restored(mut self, op: u64, longest_lease: Duration) -> Result<Machine, String> {
         if op < self.applied || op >= OP_END {
             return Err(format!(
                 "it cannot begin after op {op}: the backup is of op {}, and the last is {OP_END}",
@@ -56,12 +57,17 @@ impl Machine {
             ));
         }
         let opens_from_us = self.time.renewed_until(self.longest_reliance().max(longest_lease).min(WAIT_MAX));
-        let Machine { limits, hash, time, marks, has_teams_enabled, .. } = self;
+        let marks = std::mem::take(&mut self.marks);
+        let Machine { limits, hash, time, has_teams_enabled, .. } = self;
         let mut new =
             Machine { limits, hash, time, marks, has_teams_enabled, applied: op, opens_from_us, ..Machine::default() };
         new.count_use();
         if has_teams_enabled || new.mark_count() > 0 {
             new.enable_permits();
+        }
+        if self.reservation_count() > 0 {
+            (new.sessions.has_level_7, new.has_level_10) = (true, true);
+            new.adopt_reservations(&self);
         }
         Ok(new)
     }
@@ -71,7 +77,8 @@ impl Machine {
     pub(crate) fn longest_reliance(&self) -> Duration {
         let clients = self.sessions.iter().filter(|(_, session)| !session.is_parking);
         let times = clients.map(|(_, session)| session.lease + session.lock_delay());
-        times.chain(self.waits_after_restore()).max().unwrap_or_default()
+        let promises = self.sessions.iter().map(|(_, session)| session.longest_promise());
+        times.chain(promises).chain(self.waits_after_restore()).max().unwrap_or_default()
     }
 
     /// Takes each mark of another history whose job is done until a later time there. Returns their number. The
@@ -118,7 +125,8 @@ pub(super) fn take_wait(snapshot: &[u8]) -> (u64, &[u8]) {
     wait.map_or((0, snapshot), |(until_us, rest)| (u64::from_le_bytes(*until_us), rest))
 }
 
-/// Whether a state with this time and number of sessions can wait until `until_us`.
-pub(super) fn may_wait(until_us: u64, now: ServiceTime, sessions: u64) -> bool {
-    until_us == 0 || (until_us > now.0 && until_us <= now.renewed_until(WAIT_MAX) && sessions == 0)
+/// Whether a state with this time and these sessions can wait until `until_us`.
+pub(super) fn may_wait(until_us: u64, now: ServiceTime, sessions: &Sessions) -> bool {
+    let has_no_clients = || sessions.iter().all(|(_, session)| session.reservation().is_some());
+    until_us == 0 || (until_us > now.0 && until_us <= now.renewed_until(WAIT_MAX) && has_no_clients())
 }

@@ -16,9 +16,11 @@ use lock_protocol::{
 };
 
 use super::force::{BlockedLocks, Forced};
+use super::leases::Leases;
 use super::limits::{EntryCount, PLACE_ENTRIES};
 use super::owners::{Owner, Owners};
 use super::recovery::Recoveries;
+use super::reservations::{Part, Reservations};
 use super::retained::{Retention, RetentionIndex, Swept, retention_of};
 use super::statistics::Statistics;
 use super::time::ServiceTime;
@@ -46,8 +48,9 @@ pub(super) struct Session {
     pub(super) parent: Option<SessionId>,
     /// Whether an operator has ended it; see `eviction.rs`.
     pub(super) is_evicted: bool,
-    /// Whether it holds a parked lock and has no client; see `parking.rs`.
+    /// Whether it has no client, because it is a parked lock (`parking.rs`) or a reservation.
     pub(super) is_parking: bool,
+    pub(super) part: Option<Box<Part>>,
     /// Lock entries that count for its owner's quota. Not part of snapshots.
     pub(super) entries: u64,
     pub(super) options: SessionOptions,
@@ -76,8 +79,7 @@ pub(super) struct Sessions {
     deadlines: BTreeSet<(u64, SessionId)>,
     /// Dead sessions that have to be swept.
     unswept: BTreeSet<SessionId>,
-    /// Number of sessions with each lease, including dead ones.
-    leases: BTreeMap<Duration, usize>,
+    pub(super) leases: Leases,
     pub(super) retained: RetentionIndex,
     pub(super) recoveries: Recoveries,
     pub(super) blocked: BlockedLocks,
@@ -85,8 +87,9 @@ pub(super) struct Sessions {
     pub(super) owners: Owners,
     /// Number of parking sessions, including dead ones.
     pub(super) parking_count: usize,
-    /// The locks that parking sessions hold.
+    /// The locks that wait for a claim.
     pub(super) parked: BTreeSet<LockName>,
+    pub(super) reservations: Reservations,
     /// Whether the log has had an [`super::AddedOp`]. [`Sessions::is_eligible`] depends on it.
     pub(super) has_level_7: bool,
 }
@@ -122,6 +125,7 @@ impl Session {
             parent: None,
             is_evicted: false,
             is_parking: false,
+            part: None,
             entries: 0,
             options: SessionOptions::default(),
             retention: None,
@@ -163,14 +167,6 @@ impl Sessions {
 
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
-    }
-
-    pub(super) fn shortest_lease(&self) -> Option<Duration> {
-        self.leases.first_key_value().map(|(&lease, _)| lease)
-    }
-
-    pub(super) fn longest_lease(&self) -> Option<Duration> {
-        self.leases.last_key_value().map(|(&lease, _)| lease)
     }
 
     /// The session with this id, if it is live.
@@ -242,7 +238,7 @@ impl Sessions {
             self.deadlines.insert((session.deadline_us, id));
             self.nonces.extend((!session.is_parking).then_some((session.nonce, id)));
         }
-        *self.leases.entry(session.lease).or_default() += 1;
+        self.leases.add(&session);
         self.owners.change(&session.owner, |used| used.sessions += u64::from(!session.is_parking));
         self.parking_count += usize::from(session.is_parking);
         self.by_id.entry(id).or_insert(session)
@@ -272,10 +268,21 @@ impl Sessions {
         true
     }
 
-    /// Moves the ends of a session's lease, lock delay and blocked locks.
+    /// Gives a live session another lease and deadline.
+    pub(super) fn reschedule(&mut self, op: u64, id: SessionId, lease: Duration, deadline_us: u64) {
+        let Some(session) = self.by_id.get_mut(&id) else { return };
+        self.deadlines.remove(&(session.deadline_us, id));
+        self.leases.remove(session);
+        (session.lease, session.deadline_us, session.changed) = (lease, deadline_us, op);
+        self.deadlines.insert((deadline_us, id));
+        self.leases.add(session);
+    }
+
+    /// Moves the ends of a session's lease, promise, lock delay and blocked locks.
     pub(super) fn postpone(&mut self, op: u64, id: SessionId, by_us: u64) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         session.changed = op;
+        session.postpone_promise(by_us);
         if self.deadlines.remove(&(session.deadline_us, id)) {
             session.deadline_us = session.deadline_us.saturating_add(by_us);
             self.deadlines.insert((session.deadline_us, id));
@@ -362,7 +369,7 @@ impl Sessions {
         let (mut expired, mut forced) = (0, Vec::new());
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline_us, _)| has_expired(*deadline_us, now)) {
             if self.is_parking(id) {
-                *unclaimed += 1;
+                *unclaimed += u64::from(self.get(id).is_some_and(Session::has_ticket));
             } else {
                 statistics.lost += self.get(id).map_or(0, |session| session.held.len() as u64);
                 expired += 1;
@@ -383,6 +390,7 @@ impl Sessions {
         ending: Ending,
         now: ServiceTime,
     ) -> Vec<(SessionId, LockName)> {
+        self.remove_part(id);
         let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) else { return Vec::new() };
         session.dead = true;
         session.ending = Some(ending);
@@ -469,12 +477,7 @@ impl Sessions {
         if self.nonces.get(&session.nonce) == Some(&id) {
             self.nonces.remove(&session.nonce);
         }
-        if let Some(count) = self.leases.get_mut(&session.lease) {
-            *count -= 1;
-            if *count == 0 {
-                self.leases.remove(&session.lease);
-            }
-        }
+        self.leases.remove(&session);
     }
 }
 

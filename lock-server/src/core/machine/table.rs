@@ -4,7 +4,8 @@
 //! lock to the head of the queue while the head is compatible with the holders, and stops at the
 //! first waiter that is not. So the queue is served in order, no waiter overtakes an exclusive one,
 //! and shared waiters at the head are granted together. If the session of the head is not eligible,
-//! the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`.
+//! the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`. A reserved lock
+//! does not follow its queue; see `reservations/borrowing.rs`.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{Entry, VacantEntry};
@@ -152,6 +153,9 @@ impl Table {
             panic!("session {session} releases '{name}', which is free")
         };
         let shared_name = entry.key().clone();
+        if context.sessions.reservations.of_lock(name).is_some() {
+            entry.get_mut().full(context.op);
+        }
         let lock = match entry.get_mut() {
             Lock::Simple(grant) => {
                 context.remove_holder(session, name, grant, None);
@@ -341,6 +345,7 @@ pub(super) fn pass_on(
     mut granted: Vec<Grant>,
 ) {
     let token = FencingToken(context.op);
+    granted.extend(context.pass_reserved(lock, name));
     while let Some((place, head)) = next_single(lock) {
         let is_eligible = context.sessions.is_eligible(head.session) || mutant::is(Mutant::GrantsDead);
         if is_eligible && !lock.admits(head.mode) {
@@ -419,7 +424,7 @@ impl OpContext<'_> {
         session.exclusive -= u64::from(grant.mode() == Mode::Exclusive);
         assert!(session.held.remove(name), "'{name}' is released by a session that does not hold it");
         let is_dead = session.dead;
-        if session.is_parking {
+        if session.has_ticket() {
             self.sessions.remove_parked(grant.session, name);
         }
         self.note_hold(name, lock, grant, is_dead, Ended::Released);

@@ -52,7 +52,7 @@ pub(super) fn tick_cap_us(lease: Duration) -> u64 {
     micros(2 * tick_interval(lease))
 }
 
-fn micros(duration: Duration) -> u64 {
+pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 

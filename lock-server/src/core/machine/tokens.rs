@@ -63,7 +63,7 @@ impl Machine {
         for entry in &stored.entries {
             let Payload::Batch(commands) = &entry.payload else { continue };
             for (op, command) in (entry.first_op()..).zip(commands) {
-                if let Ok(AddedOp::RaiseTokens { .. }) = AddedOp::decode(command) {
+                if let Ok(AddedOp::RaiseTokens { .. } | AddedOp::EnableLevel10 { .. }) = AddedOp::decode(command) {
                     machine.apply(op, command);
                 }
             }

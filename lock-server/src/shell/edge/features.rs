@@ -9,6 +9,7 @@
 
 use std::time::{Duration, Instant};
 
+use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{
     AddedAnswer, AddedCall, BACKUP_VIEW_REVISION, CLOCK_REVISION, Level, PERMIT_REVISION, Refusal, TEAM_REVISION,
 };
@@ -43,8 +44,8 @@ pub(crate) async fn enable_in_new_cluster(handle: Handle, mut pulse: watch::Rece
 
 /// See [`rsm::Application::revision_of_command`].
 pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
-    if AddedOp::decode(command).is_ok() {
-        return CLOCK_REVISION;
+    if let Ok(op) = AddedOp::decode(command) {
+        return op.revision();
     }
     if machine.needed_revision() >= TEAM_REVISION {
         return TEAM_REVISION;
@@ -126,6 +127,13 @@ impl Service {
             AddedCall::AllowBootstrap(code) => {
                 self.on_allow_bootstrap(code).await.map(|()| AddedAnswer::BootstrapAllowed)
             }
+            AddedCall::Reservation(call) => {
+                self.count(Request::Reservation, self.on_reservation(call)).await.map(AddedAnswer::Reservation)
+            }
+            AddedCall::Reservations { prefix, is_exact, after } => {
+                let page = self.count(Request::Query, self.on_reservations(prefix, is_exact, after));
+                page.await.map(AddedAnswer::Reservations)
+            }
             _ => Err(Refusal::Invalid("this member does not know the call".into())),
         }
     }
@@ -146,7 +154,7 @@ impl Service {
 
     async fn upgrade(&self) -> Result<Level, Refusal> {
         self.caller.may(Action::Members, "")?;
-        self.check_revision(CLOCK_REVISION, "the new features").await?;
+        self.check_revision(RESERVATION_REVISION, "the new features").await?;
         self.confirm_primary().await?;
         let time_us = self.edge.handle.majority_time_us();
         let op = self.edge.handle.visit(move |application: &mut LockApplication| application.upgrade_op(time_us)).await;

@@ -13,6 +13,7 @@ mod owners;
 mod permits;
 pub(crate) mod refusals;
 mod requests;
+mod reservations;
 pub(crate) mod rounds;
 mod service;
 mod sessions;

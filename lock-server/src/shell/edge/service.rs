@@ -391,7 +391,7 @@ impl Service {
     }
 
     /// Returns a line for the operator if this member is the primary of a cluster that waits for old members.
-    fn check_old_members(&self) -> Result<(), String> {
+    pub(super) fn check_old_members(&self) -> Result<(), String> {
         let pulse = *self.edge.pulse.borrow();
         let awaited = pulse.serving.and_then(|_| OldMembers::awaited(&pulse, &self.edge.handle.status()));
         awaited.map_or(Ok(()), |old| Err(old.to_string()))

@@ -38,6 +38,7 @@ label! {
         SetMark = "set_mark",
         DeleteMark = "delete_mark",
         Attach = "attach",
+        Reservation = "reservation",
     }
 }
 

@@ -18,6 +18,8 @@ rsm_service::families! {
     EXPIRED: Counter "sessions_expired_total" "Sessions whose lease expired.";
     PARKED: Gauge "parked_locks" "Locks that were transferred and wait for their claim.";
     UNCLAIMED: Counter "tickets_unclaimed_total" "Parked locks that became free because no client claimed them in time.";
+    RESERVATIONS: Gauge "reservations" "Reservations of locks and permits.";
+    RESERVATION_WAIT: Gauge "oldest_reservation_wait_seconds" "Longest service time for which one reservation has kept a present waiter waiting.";
     LOST: Counter "tenures_lost_total" "Locks that were held by a session when its lease expired.";
     FORCED: Counter "tenures_forced_total" "Locks that an operator took by force.";
     GRANTS: Counter "grants_total" "Locks granted: at once, or after waiting in the queue.";

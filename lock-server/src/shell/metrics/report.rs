@@ -43,6 +43,8 @@ struct MachineReport {
     sessions: usize,
     locks: usize,
     parked: usize,
+    reservations: usize,
+    reservation_wait: Duration,
     shortest_lease: Option<Duration>,
     retained: RetainedCounts,
     terms: u64,
@@ -64,6 +66,8 @@ impl Families for LockFamilies {
                 sessions: application.machine().session_count(),
                 locks: application.machine().lock_count(),
                 parked: application.machine().parked_count(),
+                reservations: application.machine().reservation_count(),
+                reservation_wait: application.machine().oldest_reservation_wait(),
                 shortest_lease: application.machine().shortest_client_lease(),
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
@@ -173,6 +177,8 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&CLOSED, statistics.closed);
     page.value(&EXPIRED, statistics.expired);
     page.value(&PARKED, report.parked);
+    page.value(&RESERVATIONS, report.reservations);
+    page.value(&RESERVATION_WAIT, report.reservation_wait.as_secs_f64());
     page.value(&UNCLAIMED, permits.unclaimed_tickets);
     page.value(&LOST, statistics.lost);
     page.value(&FORCED, statistics.forced);

@@ -150,8 +150,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     old.warnings.extend(parked_warning(&old.machine));
     let mut machine = old.machine.into_restored(op, longest_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
-    let op = op + 1;
-    machine.apply(op, &if is_counter { AddedOp::EnableLevel7 } else { AddedOp::RaiseTokens { floor: 0 } }.encode());
+    let op = machine.applied() + 1;
+    machine.apply(op, &AddedOp::EnableLevel10 { floor: (!is_counter).then_some(0) }.encode());
     let learners = if add_members { &slots[..] } else { &[] };
     let (cluster, aside) =
         rsm::make_restored_store_with_learners(node, op, &machine.snapshot(), replaces_store, learners)

@@ -105,7 +105,7 @@ impl Machine {
             moment: self.moment(),
             shortest_lease_ms: self.shortest_client_lease().and_then(|lease| lease.as_millis().try_into().ok()),
             oldest_session_op: self.sessions.iter().next().map(|(session, _)| session.0),
-            tick_cap_ms: tick_cap_us(self.sessions.longest_lease().unwrap_or(LEASE_MAX)) / 1000,
+            tick_cap_ms: tick_cap_us(self.sessions.leases.longest().unwrap_or(LEASE_MAX)) / 1000,
         }
     }
 }

@@ -19,7 +19,7 @@
 //!
 //! # Formats
 //!
-//! There are six formats, and a member writes the oldest one that can express the state. So members
+//! There are seven formats, and a member writes the oldest one that can express the state. So members
 //! of two releases can work together and exchange snapshots, and a downgrade is possible, until a
 //! client uses a feature that needs the newer format. The state alone determines the format, so all
 //! members write the same bytes.
@@ -81,6 +81,8 @@ pub(super) enum Format {
     /// Marks level 7. The optional offset of the tokens follows the numbers of permits and marks.
     /// Each session ends with whether it is a parking session.
     V10,
+    /// Marks level 10. Each session ends with its part in a reservation, if it has one.
+    V11,
 }
 
 impl Format {
@@ -92,6 +94,7 @@ impl Format {
             Format::V8 => 8,
             Format::V9 => 9,
             Format::V10 => 10,
+            Format::V11 => 11,
         };
         let mut magic = [number; 8];
         magic[..7].copy_from_slice(&MAGIC_NAME);
@@ -99,7 +102,7 @@ impl Format {
     }
 
     fn of(magic: [u8; 8]) -> Result<Format, SnapshotError> {
-        [Format::V3, Format::V6, Format::V7, Format::V8, Format::V9, Format::V10]
+        [Format::V3, Format::V6, Format::V7, Format::V8, Format::V9, Format::V10, Format::V11]
             .into_iter()
             .find(|format| format.magic() == magic)
             .ok_or(SnapshotError::Magic)
@@ -152,6 +155,9 @@ impl Machine {
 
     /// The oldest format that can express the state.
     fn snapshot_format(&self) -> Format {
+        if self.has_level_10 {
+            return Format::V11;
+        }
         if self.sessions.has_level_7 {
             return Format::V10;
         }
@@ -245,7 +251,6 @@ impl Machine {
         check(token_offset < Some(header.applied.min(FLOOR_END)), "the offset of its tokens is too large")?;
         check(header.applied < 1 << 53, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
-        check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
         let mut sessions = Sessions::default();
         sessions.has_level_7 = format >= Format::V10;
         let mut forced = Vec::new();
@@ -253,7 +258,7 @@ impl Machine {
         for _ in 0..header.sessions {
             let mut record = match format {
                 Format::V3 => SessionRecordV6::from(take::<SessionRecordV3>(&mut rest)?),
-                Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 => take(&mut rest)?,
+                Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => take(&mut rest)?,
             };
             let v3 = &mut record.v3;
             check(last < Some(v3.id), "sessions are out of order")?;
@@ -267,8 +272,10 @@ impl Machine {
                     (sessions.owners.shared(&owner), parent, is_evicted);
             }
             session.is_parking = format >= Format::V10 && take(&mut rest)?;
+            session.part = if format >= Format::V11 { take(&mut rest)? } else { None };
             sessions.insert(id, session);
         }
+        check(may_wait(opens_from_us, time, &sessions), "it waits after a restore, and has sessions")?;
         check_recoveries(&header, &sessions)?;
         sessions.recoveries.clear_pending();
         let room = usize::try_from(header.locks).unwrap_or(usize::MAX).min(rest.len() / LOCK_RECORD_MIN_BYTES);
@@ -278,7 +285,7 @@ impl Machine {
             let (name, lock) = match format {
                 Format::V3 => take::<LockRecord<WaiterRecordV3>>(&mut rest)?.check(&header, &mut sessions)?,
                 Format::V6 => take::<LockRecord<WaiterRecordV6>>(&mut rest)?.check(&header, &mut sessions)?,
-                Format::V7 | Format::V8 | Format::V9 | Format::V10 => {
+                Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {
                     take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?
                 }
             };
@@ -299,6 +306,7 @@ impl Machine {
             check(!holder.is_parking || (names.len(), exclusive) == (1, 1), "a parking session has other locks")?;
             (holder.held, holder.exclusive) = (names.into_iter().collect(), exclusive);
         }
+        check(sessions.are_reservations_sound(&table, &semaphores), "a reservation lacks its lock or permit")?;
         table.derive_sets().map_err(SnapshotError::Contradiction)?;
         let mut last = None;
         for (session, record) in forced {
@@ -323,6 +331,7 @@ impl Machine {
             marks,
             has_permits_enabled: format >= Format::V8,
             has_teams_enabled: format >= Format::V9,
+            has_level_10: format >= Format::V11,
             has_published: format >= Format::V7,
             permit_statistics: std::mem::take(&mut self.permit_statistics),
             job_faults: std::mem::take(&mut self.job_faults),
@@ -347,7 +356,7 @@ impl Object<SessionId> for Session {
         }
         match format {
             Format::V3 => put(bytes, &v3),
-            Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 => {
+            Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {
                 put(bytes, &SessionRecordV6::of(v3, self))
             }
         }
@@ -356,6 +365,9 @@ impl Object<SessionId> for Session {
         }
         if format >= Format::V10 {
             put(bytes, &self.is_parking);
+        }
+        if format >= Format::V11 {
+            put(bytes, &self.part);
         }
     }
 }
@@ -369,7 +381,9 @@ impl Object<LockName> for Lock {
         match format {
             Format::V3 => put(bytes, &LockRecord::of(name, self, WaiterRecordV3::of)),
             Format::V6 => put(bytes, &LockRecord::of(name, self, WaiterRecordV6::of)),
-            Format::V7 | Format::V8 | Format::V9 | Format::V10 => put(bytes, &LockRecordV7::of(name, self)),
+            Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {
+                put(bytes, &LockRecordV7::of(name, self))
+            }
         }
     }
 }

@@ -167,6 +167,7 @@ impl SessionRecordV6 {
             parent: None,
             is_evicted: false,
             is_parking: false,
+            part: None,
             entries: 0,
             options,
             retention,

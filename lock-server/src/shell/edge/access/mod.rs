@@ -6,7 +6,7 @@
 //! [[rule]]
 //! client = "indexer-7"            # a DNS name or URI in the client's certificate, or "*" for all
 //! prefix = "index/"               # beginning of the locks' names; without it, all locks
-//! may = ["acquire", "list"]       # also force-release; without a prefix, members, promote, backup
+//! may = ["acquire", "list"]       # also reserve, force-release; without a prefix, members, promote, backup
 //! quota = { sessions = 100 }      # also lock-entries, watches, marks; for all prefixes together
 //! ```
 //!
@@ -56,6 +56,8 @@ pub(crate) enum Action {
     Promote,
     /// Fetch the whole state, including the secrets of sessions.
     Backup,
+    /// Make and extend reservations. It also needs `Acquire`.
+    Reserve,
 }
 
 /// The rules in use. Clones share them.
@@ -310,6 +312,7 @@ impl Action {
             Action::List if target.is_empty() => "list all locks; name an allowed prefix".into(),
             Action::List => format!("list '{target}'"),
             Action::ForceRelease => format!("force-release '{target}'"),
+            Action::Reserve => format!("reserve '{target}'"),
             Action::Members => "change the members".into(),
             Action::Promote => "promote a member".into(),
             Action::Backup => "save a backup".into(),

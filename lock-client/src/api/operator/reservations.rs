@@ -1,0 +1,95 @@
+//! The calls for reservations, which `lockctl` and the HTTP service share.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use lock_protocol::reservation::{RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take};
+use lock_protocol::{AddedAnswer, AddedCall, LockName, Page, SessionId};
+
+use super::listings::collect;
+use super::{Operator, another_answer};
+use crate::api::client::LockClient;
+use crate::error::QueryError;
+use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
+
+/// Time after which a waiting take checks whether its repetition has succeeded, or its take-over can proceed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+#[doc(hidden)]
+impl Operator {
+    /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
+    pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
+        match self.ask_about_reservations(AddedCall::Reservation(call)).await? {
+            AddedAnswer::Reservation(answer) => Ok(answer),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// Returns the reservations with this prefix, by name and id.
+    pub async fn reservations(&self, prefix: &str) -> Result<Vec<Reservation>, QueryError> {
+        collect(|last: Option<&Reservation>| self.reservations_page(prefix, last.map(|it| (it.name.clone(), it.id))))
+            .await
+    }
+
+    /// Returns one page of [`Operator::reservations`].
+    pub async fn reservations_page(
+        &self,
+        prefix: &str,
+        after: Option<(LockName, SessionId)>,
+    ) -> Result<Page<Reservation>, QueryError> {
+        self.list_reservations(AddedCall::Reservations { prefix: prefix.to_owned(), is_exact: false, after }).await
+    }
+
+    /// Returns the first page of the reservations of the lock and the semaphore with this name. Servers of an older
+    /// version have none.
+    pub async fn reservations_of(&self, name: &LockName) -> Result<Vec<Reservation>, QueryError> {
+        let call = AddedCall::Reservations { prefix: name.as_str().to_owned(), is_exact: true, after: None };
+        match self.list_reservations(call).await {
+            Err(error) if error.is_unsupported() => Ok(Vec::new()),
+            page => Ok(page?.entries),
+        }
+    }
+
+    async fn list_reservations(&self, call: AddedCall) -> Result<Page<Reservation>, QueryError> {
+        match self.ask_about_reservations(call).await? {
+            AddedAnswer::Reservations(page) => Ok(page),
+            _ => Err(another_answer()),
+        }
+    }
+
+    async fn ask_about_reservations(&self, call: AddedCall) -> Result<AddedAnswer, QueryError> {
+        let ask = |service: Service| {
+            let call = call.clone();
+            async move { service.added(context(), call).await }
+        };
+        self.call(RESERVATION_REVISION, ask).await
+    }
+}
+
+impl LockClient {
+    /// Takes a reservation, and waits for it in this session. `acquire` must acquire the lock or permit of the take,
+    /// and its error ends the wait. Returns the answer, and the time from which its promise counts. The answer is
+    /// `InUse` only if the grant was lost before it became a reservation.
+    ///
+    /// The session must serve only this take, and the caller must close it afterwards.
+    #[doc(hidden)]
+    pub async fn reserve_after<Grant, E: From<QueryError>>(
+        &self,
+        take: &Take,
+        acquire: impl Future<Output = Result<Grant, E>>,
+    ) -> Result<(ReservationAnswer, Instant), E> {
+        let call = ReservationCall::Take(Box::new(Take { session: Some(self.session()), ..take.clone() }));
+        let (mut acquire, mut grant, mut is_waiting) = (pin!(acquire), None, false);
+        loop {
+            let sent = Instant::now();
+            match self.operator().reservation_call(call.clone()).await {
+                Ok(ReservationAnswer::InUse { .. }) if grant.is_none() => is_waiting = true,
+                // The acquire keeps its place during an outage, and reports the loss of the session.
+                Err(QueryError::NoPrimary { .. } | QueryError::Closed) if is_waiting && grant.is_none() => {}
+                answer => return Ok((answer?, sent)),
+            }
+            grant = tokio::time::timeout(CHECK_INTERVAL, &mut acquire).await.ok().transpose()?;
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Locks and permits that a name holds for a term (L41 to L44).
+//!
+//! A reservation is a parking session (`parking.rs`) without a ticket. Its deadline is the end of its term. Its lease
+//! only determines how often the primary ticks, and so how late the term can end.
+//!
+//! # Invariants
+//!
+//! - A live reservation of a permit holds that permit. A live reservation of a lock holds that lock exclusively, or
+//!   one of its borrowers does. So a lock has at most one live reservation. A reservation waits in no queue.
+//! - An identity has at most one live reservation for each holder and resource, apart from forced ones.
+//! - Only an operator moves a deadline back, and only to the end of the promises.
+
+mod borrowing;
+mod calls;
+mod listing;
+mod restore;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lock_protocol::reservation::{PROMISE_MAX, Term};
+use lock_protocol::{Evicted, ForcedGrant, LEASE_MAX, LockName, RequestNumber, Resource, SessionId};
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use super::limits::PARKING_ENTRIES;
+use super::op::Reply;
+use super::owners::Owner;
+use super::semaphores::Semaphores;
+use super::sessions::{Ending, Session, Sessions};
+use super::table::Table;
+use super::time::{ServiceTime, micros, tick_cap_us};
+use crate::mutant::{self, Mutant};
+
+/// Stands for the acquire in the grant of a reservation. Clients begin with the number 1.
+pub(super) const NO_REQUEST: RequestNumber = RequestNumber(0);
+/// A term is lengthened by this fraction, 200 ppm, because the clock of a member can run fast by 100 ppm.
+const DRIFT_DIVISOR: u32 = 5000;
+
+/// The part that a session plays for a holder. Its bytes are part of snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Part {
+    holder: String,
+    role: Role,
+}
+
+/// Append-only, because it is part of snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Role {
+    Reservation(Stored),
+    /// Its exclusive acquires borrow the holder's reserved locks.
+    Borrower,
+    /// It waits for a grant that is to become a reservation.
+    Taker,
+    /// A taker whose holder has got and freed the reservation through another call.
+    ObsoleteTaker,
+}
+
+/// The state of a reservation beyond that of its session. Times are service time in µs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stored {
+    resource: Resource,
+    note: String,
+    since_us: u64,
+    /// Time by which the deadline exceeds the term that the holder has asked for.
+    margin_us: u64,
+    promised_until_us: u64,
+    /// The holder can have got another promise of this length after a backup.
+    longest_promise_us: u64,
+    /// The session of the latest take-over that had to wait.
+    rival: Option<SessionId>,
+}
+
+/// Indexes of the live sessions that have a [`Part`]. They are not part of snapshots.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reservations {
+    by_name: BTreeSet<(LockName, SessionId)>,
+    by_holder: BTreeSet<(Resource, Owner, String, SessionId)>,
+    locks: BTreeMap<LockName, SessionId>,
+    /// Borrowers and takers, by identity and holder.
+    agents: BTreeSet<(Owner, String, SessionId)>,
+}
+
+impl Reservations {
+    pub(super) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
+    /// The live reservation of a lock.
+    pub(super) fn of_lock(&self, name: &LockName) -> Option<SessionId> {
+        self.locks.get(name).copied()
+    }
+}
+
+impl Session {
+    pub(super) fn reservation(&self) -> Option<&Stored> {
+        if let Role::Reservation(stored) = &self.part.as_ref()?.role { Some(stored) } else { None }
+    }
+
+    fn reservation_mut(&mut self) -> Option<&mut Stored> {
+        if let Role::Reservation(stored) = &mut self.part.as_mut()?.role { Some(stored) } else { None }
+    }
+
+    fn has_role(&self, role: &Role) -> bool {
+        self.part.as_ref().is_some_and(|part| part.role == *role)
+    }
+
+    pub(super) fn is_borrower(&self) -> bool {
+        self.has_role(&Role::Borrower)
+    }
+
+    /// Whether it is a parking session that waits for a claim.
+    pub(super) fn has_ticket(&self) -> bool {
+        self.is_parking && self.part.is_none()
+    }
+
+    pub(super) fn longest_promise(&self) -> Duration {
+        Duration::from_micros(self.reservation().map_or(0, |stored| stored.longest_promise_us))
+    }
+
+    pub(super) fn postpone_promise(&mut self, by_us: u64) {
+        if let Some(stored) = self.reservation_mut().filter(|stored| stored.promised_until_us > 0) {
+            stored.promised_until_us = stored.promised_until_us.saturating_add(by_us);
+        }
+    }
+}
+
+impl Sessions {
+    /// Enters a live session into the indexes, and counts the entries of a reservation.
+    pub(super) fn add_part(&mut self, id: SessionId) {
+        let Some((resource, owner, holder)) = self.key_of(id) else { return };
+        let index = &mut self.reservations;
+        let Some(resource) = resource else {
+            index.agents.insert((owner, holder, id));
+            return;
+        };
+        if let Resource::Lock(name) = &resource {
+            index.locks.insert(name.clone(), id);
+        }
+        index.by_name.insert((resource.name().clone(), id));
+        index.by_holder.insert((resource, owner, holder, id));
+        self.charge(id, PARKING_ENTRIES);
+    }
+
+    /// The opposite of [`Sessions::add_part`].
+    pub(super) fn remove_part(&mut self, id: SessionId) {
+        let Some((resource, owner, holder)) = self.key_of(id) else { return };
+        let index = &mut self.reservations;
+        let Some(resource) = resource else {
+            index.agents.remove(&(owner, holder, id));
+            return;
+        };
+        if let Resource::Lock(name) = &resource {
+            index.locks.remove(name);
+        }
+        index.by_name.remove(&(resource.name().clone(), id));
+        index.by_holder.remove(&(resource, owner, holder, id));
+        self.refund(id, PARKING_ENTRIES);
+    }
+
+    /// Whether the first invariant holds in a state from a snapshot.
+    pub(super) fn are_reservations_sound(&self, table: &Table, semaphores: &Semaphores) -> bool {
+        let mut locks = BTreeSet::new();
+        let mut holds = |id, resource: &Resource| match resource {
+            Resource::Semaphore(_) => semaphores.of_session(id).is_some_and(|owned| owned.counts.held == 1),
+            Resource::Lock(name) => {
+                let holder = table.get(name).and_then(|lock| lock.holders().next()).map(|grant| grant.session);
+                let is_lent = holder.and_then(|holder| self.get(holder)).is_some_and(Session::is_borrower);
+                locks.insert(name.clone()) && (holder == Some(id) || is_lent || mutant::is_any())
+            }
+        };
+        self.iter().filter(|(_, session)| !session.dead).all(|(id, session)| {
+            let is_passive = session.is_parking && session.waiting.is_empty();
+            session.reservation().is_none_or(|stored| is_passive && holds(id, &stored.resource))
+        })
+    }
+
+    /// The resource if the live session is a reservation, its identity, and its holder.
+    fn key_of(&self, id: SessionId) -> Option<(Option<Resource>, Owner, String)> {
+        let session = self.live(id)?;
+        let holder = session.part.as_ref()?.holder.clone();
+        Some((session.reservation().map(|stored| stored.resource.clone()), session.owner.clone(), holder))
+    }
+
+    /// The borrowers and takers that have the identity and the holder of a reservation.
+    fn agents_of(&self, reservation: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
+        let range = self.key_of(reservation).map(|(_, owner, holder)| {
+            (owner.clone(), holder.clone(), SessionId(0))..=(owner, holder, SessionId(u64::MAX))
+        });
+        let agents = range.into_iter().flat_map(|range| self.reservations.agents.range(range));
+        agents.filter_map(|&(_, _, id)| Some((id, self.live(id)?)))
+    }
+
+    /// Lets a reservation last for at least this term from now on (L41).
+    fn lengthen(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) {
+        let Some(session) = self.get_mut(id) else { return };
+        let term = if mutant::is(Mutant::TermEndsEarly) { term.duration() / 2 } else { term.duration() };
+        let lease = session.lease.max(term.min(LEASE_MAX));
+        let margin_us = micros(term / DRIFT_DIVISOR).saturating_add(tick_cap_us(lease));
+        let deadline_us = now.renewed_until(term).saturating_add(margin_us);
+        if deadline_us > session.deadline_us {
+            // With a longer lease, the next tick can add more time from before an earlier promise.
+            session.postpone_promise(tick_cap_us(lease) - tick_cap_us(session.lease));
+            session.reservation_mut().into_iter().for_each(|stored| stored.margin_us = margin_us);
+            self.reschedule(op, id, lease, deadline_us);
+        }
+    }
+
+    /// Records a promise within the term (L42). Returns its length in ms.
+    fn promise(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) -> Option<u64> {
+        let (session, promise) = (self.get_mut(id)?, term.duration().min(PROMISE_MAX));
+        let until_us = now.delayed_until(promise + promise / DRIFT_DIVISOR, session.lease);
+        session.changed = op;
+        let stored = session.reservation_mut()?;
+        stored.promised_until_us = stored.promised_until_us.max(until_us);
+        stored.longest_promise_us = stored.longest_promise_us.max(micros(promise));
+        Some(micros(promise) / 1000)
+    }
+}
+
+impl Machine {
+    /// Ends a reservation for an operator, at the end of its promises or `now` (L42). Returns `None` if the session
+    /// is no live reservation.
+    pub(super) fn evict_reservation(&mut self, id: SessionId, now: bool) -> Option<Evicted> {
+        let session = self.sessions.get_mut(id).filter(|session| !session.dead)?;
+        let (until_us, lease) = (session.reservation()?.promised_until_us.min(session.deadline_us), session.lease);
+        self.statistics.forced += u64::from(!std::mem::replace(&mut session.is_evicted, true));
+        if now || until_us <= self.time.0 || mutant::is(Mutant::BreaksPromise) {
+            self.end_now(id, Ending::Abandoned);
+            return Some(Evicted::Ended);
+        }
+        session.reservation_mut()?.margin_us = 0;
+        self.sessions.reschedule(self.applied, id, lease, until_us);
+        Some(Evicted::Ending { lease_left_ms: ServiceTime(until_us).ms_since(self.time.0) })
+    }
+
+    /// Like [`Machine::evict_reservation`], with the reply of a forced release.
+    pub(super) fn force_reservation(&mut self, session: SessionId, now: bool) -> Option<Reply> {
+        let withheld_ms = match self.evict_reservation(session, now)? {
+            Evicted::Ending { lease_left_ms } => Some(lease_left_ms),
+            Evicted::Ended | Evicted::NotFound => None,
+        };
+        Some(Reply::Forced(vec![ForcedGrant { session, withheld_ms }]))
+    }
+}

@@ -1,0 +1,37 @@
+//! Carries reservations into a restored cluster (L44).
+
+use lock_protocol::{FencingToken, Open, Resource};
+
+use crate::core::machine::Machine;
+use crate::core::machine::limits::PERMIT_ENTRIES;
+use crate::core::machine::semaphores::Permit;
+use crate::core::machine::sessions::Session;
+
+impl Machine {
+    /// Copies the reservations of the old cluster with their ids. Each takes one op number as its new token. No holder
+    /// can extend its term during the wait, so the terms end later by that time.
+    pub(in crate::core::machine) fn adopt_reservations(&mut self, old: &Machine) {
+        let wait_us = self.opens_from_us.saturating_sub(self.time.0);
+        for (id, session) in old.sessions.iter().filter(|(_, session)| !session.dead && !session.is_evicted) {
+            let Some(stored) = session.reservation() else { continue };
+            self.applied += 1;
+            let open = Open { nonce: 0, lease_ms: 0, identity: session.identity.clone() };
+            let copy = Session {
+                lease: session.lease,
+                deadline_us: session.deadline_us.saturating_add(wait_us),
+                is_parking: true,
+                part: session.part.clone(),
+                ..Session::new(self.applied, self.time, open, session.owner.clone())
+            };
+            self.sessions.insert(id, copy);
+            self.sessions.add_part(id);
+            if let Resource::Lock(name) = &stored.resource {
+                self.grant_free_lock(id, name);
+            }
+            for (_, permit) in old.permits_in(id, stored.resource.name()) {
+                self.sessions.charge(id, PERMIT_ENTRIES);
+                self.semaphores.insert(FencingToken(self.applied), Permit { changed: self.applied, ..permit.clone() });
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The handlers for reservations.
+
+use lock_protocol::reservation::{
+    RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take, TakeOver,
+};
+use lock_protocol::{LockName, Page, Refusal, SessionId, Ticket};
+
+use super::access::Action;
+use super::limits::shares::Lane;
+use super::service::Service;
+use crate::core::machine::{AddedOp, ReservationReply};
+
+const NOT_ENABLED: &str =
+    "this cluster has no reservations yet: install 0.1.7 on all members, and run `lockctl upgrade`";
+
+impl Service {
+    pub(super) async fn on_reservation(&self, call: ReservationCall) -> Result<ReservationAnswer, Refusal> {
+        call.check().map_err(Refusal::Invalid)?;
+        self.edge.wait_for_primary().await;
+        if !self.edge.uses_revision(RESERVATION_REVISION) {
+            // A member that was replaced as primary may not know of the upgrade.
+            self.confirm_primary().await?;
+            if !self.edge.uses_revision(RESERVATION_REVISION) {
+                return Err(Refusal::Invalid(NOT_ENABLED.into()));
+            }
+        }
+        // Like a release, the end of a reservation is always allowed.
+        let lane = match &call {
+            ReservationCall::Take(take) => self.may_take(take).await.map(|()| Lane::Acquire)?,
+            ReservationCall::Extend { id, .. } => self.may_extend(*id).await.map(|()| Lane::Acquire)?,
+            ReservationCall::Borrow { session, .. } => self.check_owner(*session).await.map(|()| Lane::Acquire)?,
+            ReservationCall::Free { .. } | ReservationCall::Find { .. } => Lane::Release,
+        };
+        let takes_over = matches!(&call, ReservationCall::Take(take) if take.take_over != TakeOver::Never);
+        let op = AddedOp::Reservation { call, owner: self.caller.identity(), quota: self.caller.quota().lock_entries };
+        let reply = self.submit_encoded(lane, op.encode()).await?;
+        let answer = ReservationReply::decode(&reply).map_err(|_| Refusal::Unknown)?.0?;
+        match &answer {
+            ReservationAnswer::LimitReached(limit) => self.edge.counters.limit(limit),
+            ReservationAnswer::Reserved(reserved) if takes_over && reserved.is_new => {
+                let Reservation { name, holder, .. } = &reserved.reservation;
+                tracing::warn!(%name, holder, client = %self.caller, "an operator reserved this lock with a take-over");
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// A take needs `acquire` even for a free lock, so that a missing rule shows before the first wait.
+    async fn may_take(&self, take: &Take) -> Result<(), Refusal> {
+        let force = (take.take_over != TakeOver::Never).then_some(Action::ForceRelease);
+        for name in take.names.iter().map(LockName::as_str) {
+            if name.parse::<Ticket>().is_ok() {
+                return Err(Refusal::Denied("this name is a ticket: claim it".into()));
+            }
+            [Action::Reserve, Action::Acquire].into_iter().chain(force).try_for_each(|it| self.caller.may(it, name))?;
+        }
+        self.check_old_members().map_err(Refusal::Busy)?;
+        match take.session {
+            Some(session) => self.check_owner(session).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn may_extend(&self, id: SessionId) -> Result<(), Refusal> {
+        if self.caller.may(Action::Reserve, "").is_ok() {
+            return Ok(());
+        }
+        let found = self.read_page(move |application| application.machine().reservation(id)).await?;
+        let own = found.filter(|found| found.identity == self.caller.identity());
+        own.map_or(Ok(()), |own| self.caller.may(Action::Reserve, own.name.as_str()))
+    }
+
+    pub(super) async fn on_reservations(
+        &self,
+        prefix: String,
+        is_exact: bool,
+        after: Option<(LockName, SessionId)>,
+    ) -> Result<Page<Reservation>, Refusal> {
+        self.caller.may(Action::List, &prefix)?;
+        self.read_page(move |application| application.machine().reservations(&prefix, is_exact, after)).await
+    }
+}
