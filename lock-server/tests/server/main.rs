@@ -19,6 +19,7 @@ mod monitoring;
 mod opentelemetry;
 mod operations;
 mod probes;
+mod reservations;
 mod restore;
 mod service;
 mod session_owner;

@@ -5,7 +5,7 @@
 //!
 //! # No lock has two holders
 //!
-//! The restore ends all sessions of the old cluster, so each lock is free. But a client whose lease
+//! The restore ends all sessions of the old cluster, so each unreserved lock is free. But a client whose lease
 //! was renewed just before the old cluster stopped still relies on its locks, until that lease ends
 //! by its own clock. So the new cluster opens no session before its service time has advanced by
 //! the longest lease of the old one. That time begins when the new cluster serves and never runs
@@ -51,6 +51,8 @@ const TIME_MAX_MS: u64 = 253_402_300_799_000;
 const WAIT_MIN: Duration = Duration::from_millis(1);
 /// Most parked locks that the warning names, so that it stays one readable line.
 const PARKED_NAMES_MAX: usize = 10;
+/// Most reservations that the report lists, so that its next steps stay on the screen.
+const RESERVATIONS_SHOWN_MAX: usize = 20;
 
 /// `lock-server restore`.
 #[derive(Debug, Args)]
@@ -215,6 +217,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
          configured members: {}\n\
          stored members: {}\n\
          marks restored: {}; a job that was marked after this state can run again\n\
+         {}\
          fencing tokens begin above {op}; clients can connect after the member has served for {wait}\n\
          do not restore on other hosts: each restore creates a cluster of its own\n\
          next: start member {} with the same --cluster and --name, and the others with empty data directories\n{last_steps}",
@@ -225,6 +228,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         list_text(&configured),
         if old.members.is_empty() { "unknown".into() } else { list_text(&old.members) },
         machine.mark_count(),
+        reservations(&machine),
         node.member,
     ))
 }
@@ -245,6 +249,16 @@ fn parked_warning(machine: &Machine) -> Option<String> {
             printable(&names.join(", ")).trim_end()
         )
     })
+}
+
+fn reservations(machine: &Machine) -> String {
+    let (count, page) = (machine.reservation_count(), machine.reservations("", false, None));
+    let head = format!("reservations restored: {count}; those made after this state are lost, and freed ones return\n");
+    let lines = page.entries.iter().take(RESERVATIONS_SHOWN_MAX).map(|it| {
+        printable(&format!("  {} {}, reserved by {}", it.permit.map_or("lock", |_| "permit of"), it.name, it.holder))
+    });
+    let more = (count > RESERVATIONS_SHOWN_MAX).then(|| "  'lockctl reservations' will list all\n".to_owned());
+    [head].into_iter().chain(lines).chain(more).collect()
 }
 
 /// Formats members like the value of `--cluster`.

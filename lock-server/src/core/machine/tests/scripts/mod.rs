@@ -8,6 +8,7 @@ mod parking;
 mod permits;
 mod queries;
 mod requests;
+mod reservations;
 mod restored;
 mod runs;
 mod schedule_change;

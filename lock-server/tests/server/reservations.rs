@@ -1,0 +1,52 @@
+//! Reservations at a member with access rules.
+
+use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
+use lock_protocol::{AddedAnswer, AddedCall, Refusal};
+
+use crate::cluster::metrics::wait_for;
+use crate::cluster::{name, run};
+use crate::teams::start;
+
+const RULES: &str = "rule = [
+    { client = 'shop', prefix = 'a/', may = ['acquire', 'reserve'], quota.lock-entries = 12 },
+    { client = 'mail', may = ['acquire'] },
+    { client = 'boss', may = ['acquire', 'reserve', 'force-release'] },
+]";
+
+#[test]
+fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
+    run(async {
+        let (secured, port) = start(RULES);
+        let session = secured.connect(secured.issue("shop")).await.open(1).await;
+        let ask = async |client: &str, call| {
+            let client = secured.connect(secured.issue(client)).await;
+            match secured.added(&client, AddedCall::Reservation(call)).await? {
+                AddedAnswer::Reservation(answer) => Ok(answer),
+                other => panic!("{other:?}"),
+            }
+        };
+        let term = Term::Forever;
+        let take = |lock, take_over| {
+            ReservationCall::Take(Box::new(Take { take_over, ..Take::new(vec![name(lock)], "ann", term) }))
+        };
+        let Ok(ReservationAnswer::Reserved(first)) = ask("shop", take("a/1", TakeOver::Never)).await else {
+            panic!("not reserved")
+        };
+        let id = first.reservation.id;
+        wait_for(port, "plumeria_reservations", |count| count == 1.0).await;
+        assert!(matches!(ask("shop", take("a/2", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_))));
+        for (client, call) in [
+            ("shop", take("b", TakeOver::Never)),
+            ("shop", take("a/1", TakeOver::Now)),
+            ("mail", take("b", TakeOver::Never)),
+            ("mail", ReservationCall::Free { id }),
+            ("boss", ReservationCall::Extend { id, term }),
+        ] {
+            assert!(matches!(ask(client, call.clone()).await, Err(Refusal::Denied(_))), "{client}: {call:?}");
+        }
+        assert!(ask("mail", ReservationCall::Borrow { session, holder: "ann".into() }).await.is_err());
+        assert!(matches!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Reserved(_))));
+        assert!(matches!(ask("boss", take("a/1", TakeOver::Now)).await, Ok(ReservationAnswer::Reserved(_))));
+        assert_eq!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Gone));
+    });
+}
