@@ -12,7 +12,7 @@ use tracing_subscriber::EnvFilter;
 use crate::acquire::holder;
 use crate::commands::{
     bench, completions, deadlocks, delete_mark, end_session, force, history, in_sync, init, locks, man, marks, members,
-    resources, semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
+    reservations, resources, semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
 use crate::options::deployment::MembersCommand;
@@ -86,6 +86,9 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
             Some(owner) => holder::hold(&options, &owner?, &common),
         },
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
+        Action::Reserve(options) => reservations::reserve(&options, &common),
+        Action::Unreserve(options) => on_main_thread(reservations::unreserve(&options, &common)),
+        Action::Reservations { prefix } => on_main_thread(reservations::list(&prefix, &common)),
         Action::CancelTicket(options) => run::tickets::cancel(&options, &common),
         Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
         Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),

@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, select_all};
 use lock_client::cores::{Hold, keep_claiming};
+use lock_client::reservation::ReservationCall;
 use lock_client::{
     AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError,
     PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket,
@@ -64,6 +65,8 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) period_end: Option<SystemTime>,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
+    /// The holder from whose reservation the only lock is borrowed.
+    pub(crate) holder: Option<&'a str>,
     /// If set, the only lock is claimed with this ticket.
     pub(crate) ticket: Option<&'a Ticket>,
     /// Whether a spent ticket is a failure. Otherwise the request then waits for the lock.
@@ -77,6 +80,9 @@ impl<'a> LockRequest<'a> {
         let permit = how.permit().map_err(Failure::usage)?;
         if permit.is_some() && names.len() > 1 {
             return Err(Failure::usage("--limit takes one name: a permit is not acquired together with others"));
+        }
+        if how.holder.is_some() && names.len() > 1 {
+            return Err(Failure::usage("--as takes one lock: for several, put one run inside the other"));
         }
         Ok(LockRequest {
             names,
@@ -92,6 +98,7 @@ impl<'a> LockRequest<'a> {
             },
             period_end: None,
             value: how.value.as_ref(),
+            holder: how.holder.as_deref(),
             ticket: None,
             must_claim: false,
             is_quiet: false,
@@ -135,6 +142,7 @@ impl From<QueryError> for NotAcquired {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::NoPrimary { .. } => NotAcquired::Unanswered(error.into()),
+            QueryError::Closed => NotAcquired::SessionLost,
             error => NotAcquired::Failed(error.into()),
         }
     }
@@ -165,30 +173,39 @@ pub(crate) async fn acquire(
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
-    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
-        // If an outer run holds the lock, the ticket is spent.
-        let status = if request.must_claim { exit::LOST } else { exit::NOT_HAD };
-        let never = |reason| NotAcquired::Failed(Failure::new(status, reason));
-        nesting::enter(client, request, common).await.map_err(never)?;
-        match (request.permit, request.names) {
-            (Some(size), [name]) => {
-                let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
-                permit.set_outage_grace(request.outage_grace);
-                let is_fresh = is_fresh(client, permit.lost()).await;
-                if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::Again) }
-            }
-            _ => {
-                let (guards, is_claimed) = acquire_locks(client, request, waiting).await?;
-                Ok((guards.into_iter().map(Hold::Lock).collect(), is_claimed))
-            }
-        }
-    };
+    let attempt =
+        async |client: &LockClient, waiting: &mut Waiting<'_>| acquire_holds(client, request, common, waiting).await;
     let (client, (holds, is_claimed), waited) = in_session(request, common, interrupted, attempt).await?;
     let has_outage_grace = !request.outage_grace.is_zero();
     let held = HeldLocks { client, holds, has_outage_grace, is_claimed, waited };
     let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
     tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
     Ok(held)
+}
+
+/// One attempt of [`acquire`]. Also returns whether a ticket has obtained the lock.
+pub(super) async fn acquire_holds(
+    client: &LockClient,
+    request: &LockRequest<'_>,
+    common: &Common,
+    waiting: &mut Waiting<'_>,
+) -> Result<(Vec<Hold>, bool), NotAcquired> {
+    // If an outer run holds the lock, the ticket is spent.
+    let status = if request.must_claim { exit::LOST } else { exit::NOT_HAD };
+    let never = |reason| NotAcquired::Failed(Failure::new(status, reason));
+    nesting::enter(client, request, common).await.map_err(never)?;
+    match (request.permit, request.names) {
+        (Some(size), [name]) => {
+            let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
+            permit.set_outage_grace(request.outage_grace);
+            let is_fresh = is_fresh(client, permit.lost()).await;
+            if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::Again) }
+        }
+        _ => {
+            let (guards, is_claimed) = acquire_locks(client, request, waiting).await?;
+            Ok((guards.into_iter().map(Hold::Lock).collect(), is_claimed))
+        }
+    }
 }
 
 /// Makes the attempt in a new session, and again after each loss of the session. Returns the
@@ -266,6 +283,10 @@ pub(super) async fn acquire_locks(
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
 ) -> Result<(Vec<LockGuard>, bool), NotAcquired> {
+    if let Some(holder) = request.holder {
+        let borrow = ReservationCall::Borrow { session: client.session(), holder: holder.to_owned() };
+        client.operator().reservation_call(borrow).await?;
+    }
     let (mut guards, is_claimed) = match request.ticket {
         Some(ticket) if request.must_claim => {
             let limit = request.patience(waiting.elapsed()).max(client.lease());

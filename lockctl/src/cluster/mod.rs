@@ -12,6 +12,7 @@ pub(crate) mod lock_request;
 pub(crate) mod nesting;
 pub(crate) mod observer;
 pub(crate) mod period_request;
+pub(crate) mod reservation_request;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod unreachable;

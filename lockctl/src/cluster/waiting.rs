@@ -3,6 +3,7 @@
 use std::io::stderr;
 use std::time::{Duration, Instant};
 
+use lock_client::reservation::Reservation;
 use lock_client::{
     LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, WatchedHolder, WatchedLock,
 };
@@ -13,6 +14,7 @@ use crate::cluster::lock_pages::WAITERS_MAX;
 use crate::cluster::lock_request::LockRequest;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::messages;
+use crate::output::reservation::describe;
 use crate::output::text::{age, cut, one_line, process, with_value};
 use crate::output::{columns, say};
 
@@ -124,12 +126,13 @@ impl<'a> Waiting<'a> {
     async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
         let mut all = Queued::default();
         for name in self.names {
-            let own = client.session();
+            let (own, operator) = (client.session(), client.operator());
+            let reservations = async || Ok(operator.reservations_of(name).await.unwrap_or_default());
             let answer = match self.permit {
-                Some(size) => first_permits(&client.operator(), name.as_str())
-                    .await
-                    .map(|page| queued_permit(name, size, &page, own)),
-                None => lock_with_values(&client.operator(), name).await.map(|entry| queued(&entry, own)),
+                Some(size) => tokio::try_join!(first_permits(&operator, name.as_str()), reservations())
+                    .map(|(page, reserved)| queued_permit(name, size, &page, own, &reserved)),
+                None => tokio::try_join!(lock_with_values(&operator, name), reservations())
+                    .map(|(entry, reserved)| queued(&entry, own, &reserved)),
             };
             let queued = match answer {
                 Ok(queued) => queued,
@@ -184,18 +187,24 @@ fn list(names: &[LockName]) -> String {
 }
 
 /// How `entry` describes the request of session `own`.
-fn queued(entry: &WatchedLock, own: SessionId) -> Queued {
+fn queued(entry: &WatchedLock, own: SessionId, reserved: &[Reservation]) -> Queued {
     let place = entry.waiters.iter().position(|waiter| waiter.session == own);
     let before = place.unwrap_or(entry.waiters.len());
     let others = entry.holders.iter().filter(|held| held.holder.session != own);
     let holders = held_by(others.map(|WatchedHolder { holder: it, value }| {
-        holding(&it.client, &it.host, it.pid, it.since_ms) + &with_value(value.as_ref())
+        holding(it.session, &process(&it.client, &it.host, it.pid), it.since_ms, reserved) + &with_value(value.as_ref())
     }));
     Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by: blocked_by(holders, before) }
 }
 
 /// How the first page of permits describes the request of session `own` for the semaphore `name`.
-fn queued_permit(name: &LockName, size: PermitSize, page: &(Vec<PermitEntry>, bool), own: SessionId) -> Queued {
+fn queued_permit(
+    name: &LockName,
+    size: PermitSize,
+    page: &(Vec<PermitEntry>, bool),
+    own: SessionId,
+    reserved: &[Reservation],
+) -> Queued {
     let (permits, has_more) = page;
     let is_cut = *has_more && permits.last().is_some_and(|last| last.name == *name);
     let (holders, waiters): (Vec<_>, Vec<_>) =
@@ -205,19 +214,26 @@ fn queued_permit(name: &LockName, size: PermitSize, page: &(Vec<PermitEntry>, bo
     }
     let place = waiters.iter().position(|waiter| waiter.session == own);
     let used: u64 = holders.iter().map(|holder| u64::from(holder.size.weight())).sum();
-    let held = held_by(holders.iter().map(|it| holding(&it.client, &it.host, it.pid, it.since_ms)));
+    let held = held_by(
+        holders.iter().map(|it| holding(it.session, &process(&it.client, &it.host, it.pid), it.since_ms, reserved)),
+    );
     let at_least = if is_cut && place.is_none() { "at least " } else { "" };
     let held = held.map(|held| format!("{at_least}{used} of {} in use, {held}", size.limit()));
     Queued { is_queued: place.is_some() || is_cut, blocked_by: blocked_by(held, place.unwrap_or(waiters.len())) }
 }
 
-fn holding(client: &str, host: &str, pid: u32, since_ms: u64) -> String {
-    format!("{} for {}", process(client, host, pid), age(since_ms))
+fn holding(session: SessionId, process: &str, since_ms: u64, reserved: &[Reservation]) -> String {
+    let held = format!("held by {process} for {}", age(since_ms));
+    match reserved.iter().find(|it| it.id == session || it.borrower == Some(session)) {
+        Some(reservation) if reservation.id == session => describe(reservation),
+        Some(reservation) => format!("{held}, {}", describe(reservation)),
+        None => held,
+    }
 }
 
 /// Names the first of the holders, and counts the others.
 fn held_by(mut holders: impl Iterator<Item = String>) -> Option<String> {
-    let first = format!("held by {}", holders.next()?);
+    let first = holders.next()?;
     Some(match holders.count() {
         0 => first,
         more => format!("{first} and {more} more"),
@@ -247,9 +263,9 @@ mod tests {
         let first = Holder { client: "indexer-7\u{1b}[31m".into(), since_ms: 3200, ..holder(3) };
         let who = Some("held by indexer-7 [31m (host db1, pid 42) for 3.2 s".to_owned());
         let held = entry("a", std::slice::from_ref(&first), &[]);
-        assert_eq!(queued(&held.into(), own), Queued { is_queued: false, blocked_by: who });
+        assert_eq!(queued(&held.into(), own, &[]), Queued { is_queued: false, blocked_by: who });
         let held = entry("a", &[first, holder(4)], &[5, 6, 7].map(waiter));
-        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held.into(), own) else {
+        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held.into(), own, &[]) else {
             panic!("in the queue")
         };
         assert!(who.ends_with("for 3.2 s and 1 more; 2 clients wait before this one"), "{who}");
@@ -260,7 +276,7 @@ mod tests {
         let first = permit("a", 3, Some(0));
         let (name, size) = (first.name.clone(), first.size);
         let of = |permits: &[PermitEntry], has_more, own| {
-            queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own))
+            queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own), &[])
         };
         let permits = [first, permit("a", 4, None), permit("a", 7, None), permit("ab", 9, Some(0))];
         let who = "2 of 3 in use, held by encoder (host gpu1, pid 42) for 1m 1s; 1 client waits before this one";
@@ -272,6 +288,6 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_free_or_just_granted_is_not_blocked() {
-        assert_eq!(queued(&entry("a", &[holder(7)], &[]).into(), SessionId(7)), Queued::default());
+        assert_eq!(queued(&entry("a", &[holder(7)], &[]).into(), SessionId(7), &[]), Queued::default());
     }
 }

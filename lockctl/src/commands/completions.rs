@@ -27,6 +27,8 @@ const NAMES: &[(&str, &str, &[Kind])] = &[
     ("run", "names", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("acquire", "name", &[Kind::Lock, Kind::Semaphore]),
     ("release", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("reserve", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("unreserve", "name", &[Kind::Lock, Kind::Semaphore]),
     ("inspect", "name", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("force-release", "name", &[Kind::Lock, Kind::Semaphore]),
     ("history", "prefix", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),

@@ -6,7 +6,7 @@ use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, Q
 use serde::Serialize;
 
 use crate::cluster::listings::if_supported;
-use crate::cluster::session::ask;
+use crate::cluster::session::operator;
 use crate::options::arguments::{self, Common};
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::table::Layout;
@@ -25,11 +25,12 @@ struct Report<'a> {
 pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) -> Result<u8, Failure> {
     let arguments::ForceRelease { name, token, now, without_recovery } = options;
     let (token, now) = (FencingToken(*token), *now);
-    let ended = ask(common, async |client| match without_recovery {
-        true => client.force_kept(name.as_str(), token).await,
-        false => force(client, ForceRelease { name: name.clone(), token, now }).await,
-    });
-    let ended = ended.await?;
+    let client = operator(common).await?;
+    let reserved = client.reservations_of(name).await.unwrap_or_default();
+    let ended = match without_recovery {
+        true => client.force_kept(name.as_str(), token).await?,
+        false => force(&client, ForceRelease { name: name.clone(), token, now }).await?,
+    };
     let printed = match common.json {
         true => print_json(&Report { name, token, ended: &ended }),
         false => print(&text(name, &ended, layout(false))),
@@ -40,7 +41,12 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         let line = format!("{who} {name} with token {token}; 'lockctl inspect {argument}' shows the holder");
         return Err(Failure::new(exit::NOT_HELD, line));
     }
-    if *without_recovery {
+    if let Some(lender) = reserved.iter().find(|it| it.borrower == Some(ended[0].session)) {
+        say(&format!("the lock returns to its reservation; 'lockctl end-session {}' ends that", lender.id));
+    }
+    if reserved.iter().any(|it| it.id == ended[0].session) {
+        say("the holder of the reservation learns of this only at its next call");
+    } else if *without_recovery {
         say("work that the dead session had not finished under this lock may be lost");
     } else if ended.iter().any(|ended| ended.withheld_ms.is_none() && ended.session.0 != token.0) {
         // No process uses a parked lock, whose session has the number of its token.

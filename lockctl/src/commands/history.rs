@@ -1,19 +1,23 @@
 //! `lockctl history`: who held a lock, who waited for it, and how jobs ended.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use clap::builder::styling::Style;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use lock_client::history::{self, Ended, History, HistoryError, HistoryQuery, Kind, Order, Outage, Record};
+use lock_client::reservation::{RESERVED_BY, Reservation};
 use lock_client::{ClientIdentity, Mode};
 
 use crate::cluster::observer::gather;
+use crate::cluster::session::ask;
 use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::Common;
 use crate::options::history::Options;
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
+use crate::output::reservation::sentence;
 use crate::output::table::{Align, BAD, Layout, Table, WARNING};
 use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted};
 use crate::output::{layout, print, print_json, say};
@@ -37,9 +41,25 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
     wildcard_hint_for("lock", &options.prefix).filter(|_| history.records.is_empty()).iter().for_each(|hint| say(hint));
     match common.json {
         true => print_json(&history)?,
-        false => print(&Report { history: &history, options, zone }.render(layout(options.wide)))?,
+        false => {
+            let layout = layout(options.wide);
+            print(&Report { history: &history, options, zone }.render(layout))?;
+            let reserved = present_reservations(&history, &options.prefix, common).await;
+            print(&reserved.iter().map(|it| layout.wrap(&sentence(it))).collect::<String>())?;
+        }
     }
     Ok(exit::OK)
+}
+
+/// The reservations among the records that still exist. The history needs no primary, so a failure is ignored.
+async fn present_reservations(history: &History, prefix: &str, common: &Common) -> Vec<Reservation> {
+    let is_present = |it: &&Record| it.outcome == Ended::Ongoing && it.identity.client.starts_with(RESERVED_BY);
+    let ids: BTreeSet<_> = history.records.iter().filter(is_present).map(|record| record.session).collect();
+    if ids.is_empty() {
+        return Vec::new();
+    }
+    let all = ask(common, async |client| client.reservations(prefix).await).await;
+    all.unwrap_or_default().into_iter().filter(|it| ids.contains(&it.id)).collect()
 }
 
 /// If no member answers at all, the message has the same remedy as that of other commands.

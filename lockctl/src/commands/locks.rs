@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use lock_client::reservation::Reservation;
 use lock_client::{
     ForcedGrant, LockName, Mode, Operator, ParkedLock, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
     WatchedHolder, WatchedLock,
@@ -20,6 +21,7 @@ use crate::commands::semaphores::{self, SemaphoreJson};
 use crate::options::arguments::{Common, Locks};
 use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
+use crate::output::reservation::{ReservationJson, sentence};
 use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, client_on_host, lock_name, process, quoted};
 use crate::output::{json, layout, print, print_json, say};
@@ -169,6 +171,7 @@ pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Fail
 pub(super) struct Named {
     lock: WatchedLock,
     parked: Option<ParkedLock>,
+    reservations: Vec<Reservation>,
     forced: Vec<ForcedGrant>,
     dead: Vec<RetainedLocks>,
     semaphore: Option<SemaphoreEntry>,
@@ -187,7 +190,8 @@ impl Named {
         let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
         let jobs = if_supported(JobState::page(client, name.as_str(), None).await)?;
         let job = jobs.and_then(|page| page.entries.into_iter().find(|state| state.job.run.name == *name));
-        Ok(Named { parked: client.parked(&lock).await?, lock, forced, dead, semaphore, job })
+        let reservations = client.reservations_of(name).await?;
+        Ok(Named { parked: client.parked(&lock).await?, reservations, lock, forced, dead, semaphore, job })
     }
 
     fn has_lock(&self) -> bool {
@@ -214,13 +218,15 @@ impl Named {
         });
         let semaphore = self.semaphore.as_ref().map(|entry| semaphores::details(entry, layout));
         let mark = self.job.as_ref().map(|job| job.text(layout));
-        [lock, semaphore, mark].into_iter().flatten().collect::<Vec<_>>().join("\n")
+        let reserved = self.reservations.iter().map(|it| layout.wrap(&sentence(it))).reduce(|all, next| all + &next);
+        [lock, semaphore, reserved, mark].into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
     fn json(&self) -> Inspected<'_> {
         Inspected {
             entry: LockJson::from(&self.lock),
             parked: self.parked.as_ref(),
+            reservations: self.reservations.iter().map(ReservationJson::from).collect(),
             forced: &self.forced,
             kept: &self.dead,
             semaphore: self.semaphore.as_ref().map(SemaphoreJson::from),
@@ -237,6 +243,8 @@ struct Inspected<'a> {
     entry: LockJson<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parked: Option<&'a ParkedLock>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reservations: Vec<ReservationJson<'a>>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     forced: &'a [ForcedGrant],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -367,6 +375,7 @@ mod tests {
                 entry: (&entry("a")).into(),
                 forced,
                 parked: None,
+                reservations: Vec::new(),
                 kept: &[],
                 semaphore: None,
                 mark: None,

@@ -16,6 +16,7 @@ pub(crate) mod man;
 pub(crate) mod marks;
 pub(crate) mod members;
 mod parties;
+pub(crate) mod reservations;
 pub(crate) mod resources;
 mod screen;
 pub(crate) mod semaphores;

@@ -1,8 +1,10 @@
 //! Holders and waiters in the output of `lockctl why` and `lockctl deadlocks`.
 
+use lock_client::reservation::Reservation;
 use lock_client::{LockName, LockValue, Mode, ParkedLock, Party, Resource, SessionId, Share, WaitGraph};
 use serde::Serialize;
 
+use crate::output::reservation::ReservationJson;
 use crate::output::text::{age, lock_name, one_line};
 
 /// A lock or semaphore in JSON output. The keys are promised to programs.
@@ -38,6 +40,8 @@ pub(super) struct PartyJson<'a> {
     value: Option<&'a LockValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parked: Option<&'a ParkedLock>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reservation: Option<ReservationJson<'a>>,
     /// Sessions of the runs that enclose a waiter, the nearest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     inside: Vec<SessionId>,
@@ -76,6 +80,7 @@ impl<'a> PartyJson<'a> {
             blocked_ms,
             value: None,
             parked: None,
+            reservation: None,
             inside: Vec::new(),
         }
     }
@@ -86,6 +91,10 @@ impl<'a> PartyJson<'a> {
 
     pub(super) fn with_parked(self, parked: Option<&'a ParkedLock>) -> Self {
         PartyJson { parked, ..self }
+    }
+
+    pub(super) fn with_reservation(self, reservation: Option<&'a Reservation>) -> Self {
+        PartyJson { reservation: reservation.map(ReservationJson::from), ..self }
     }
 
     pub(super) fn with_outer_runs(self, graph: &WaitGraph) -> Self {

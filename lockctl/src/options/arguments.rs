@@ -13,6 +13,7 @@ use crate::options::deployment::{self, Init, MembersCommand};
 use crate::options::help;
 use crate::options::locking::{Acquire, CancelTicket, Run};
 use crate::options::operating::{self, DeleteMark, EndSession, Marks};
+use crate::options::reservations::{self, Reserve, Unreserve};
 use crate::options::serve::{self, Serve};
 use crate::options::values::{bench_prefix, duration, endpoint, interval, lock_name, member_address, process};
 
@@ -129,6 +130,19 @@ pub(crate) enum Action {
         /// Process for which the lock was acquired [default: the calling script]
         #[arg(long, value_name = "PID", value_parser = process)]
         pid: Option<Pid>,
+    },
+    /// Hold a lock or permit for a person or host, without a process
+    #[command(after_help = reservations::RESERVE)]
+    Reserve(Reserve),
+    /// Free a reservation
+    #[command(after_help = reservations::UNRESERVE)]
+    Unreserve(Unreserve),
+    /// List the reservations with their holders and remaining times
+    #[command(after_help = reservations::RESERVATIONS)]
+    Reservations {
+        /// List only names that start with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
     },
     /// List the locks that are held or waited for
     #[command(after_help = help::LOCKS)]

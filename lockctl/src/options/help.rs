@@ -6,6 +6,7 @@ Examples:
   lockctl run --try backup -- ./backup.sh  skip it if another host runs it
   lockctl run --limit 3 encode -- ./job    run at most three at once
   lockctl run --once-per 1h sync -- ./job  run it on one host each hour
+  lockctl reserve lab --as ann --for 2d    keep a lock without a process
   lockctl why backup                       show why a job waits for this lock
   lockctl locks orders/                    show which clients hold which locks
   lockctl usage                            show which client fills the cluster
@@ -22,7 +23,7 @@ Exit status:
   69  the cluster or its majority does not answer, or a quota or limit is full
   71  an operation of this host failed
   77  the access rules of the cluster do not allow it
-'lockctl run --help', 'acquire --help' and 'release --help' list further ones.";
+The help of run, acquire, release and reserve lists further ones.";
 
 pub(crate) const ACQUIRE: &str = "\
 For scripts that cannot be one command. Prefer 'lockctl run' where possible: it
@@ -116,7 +117,7 @@ Examples:
   lockctl semaphores --json | jq '.[] | select(.waiters != []) | .name'";
 
 pub(crate) const INSPECT: &str = "\
-It also shows the semaphore and the mark of this name, if they exist.
+It also shows the semaphore, the reservations and the mark of this name.
 
 Examples:
   lockctl inspect deploy/web
@@ -157,6 +158,9 @@ lock when the holder has confirmed, or when its lease would have ended. With
 --now they can get it immediately, while the old holder may still use it. Then
 only fencing tokens protect your data. The same holds for a permit of a
 semaphore. The token says which lock or permit is meant.
+
+A reservation ends immediately, or after the valid_ms that its holder has got
+over HTTP. A borrowed lock returns to its reservation.
 
 A dead session retains its locks for its lock delay, or until a client of its
 recovery group has recovered its work. --without-recovery frees such a lock.

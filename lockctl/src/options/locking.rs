@@ -10,11 +10,11 @@ use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
 use crate::options::values::{
-    duration, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, within,
+    duration, holder, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, within,
 };
 
 /// Mode, wait and lease of `run` and `acquire`.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct LockOptions {
     /// Share the lock with other shared holders
     #[arg(long)]
@@ -38,6 +38,9 @@ pub(crate) struct LockOptions {
     /// With --limit: count as this many holders [default: 1]
     #[arg(long, value_name = "N", value_parser = units, requires = "limit", conflicts_with_all = ["shared", "value"])]
     pub(crate) weight: Option<u32>,
+    /// Borrow the lock from this holder's reservation, if the holder has one
+    #[arg(long = "as", value_name = "HOLDER", value_parser = holder, conflicts_with_all = ["shared", "limit", "weight"])]
+    pub(crate) holder: Option<String>,
 }
 
 impl LockOptions {
@@ -74,8 +77,8 @@ pub(crate) struct OnceOptions {
 }
 
 /// Options with which a run holds something other than a plain exclusive lock.
-const NOT_PASSED: [&str; 8] =
-    ["shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed"];
+const NOT_PASSED: [&str; 9] =
+    ["holder", "shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed"];
 
 /// The options of `run` that pass a lock from one run to the next.
 #[derive(Clone, Debug, Args)]
@@ -129,7 +132,8 @@ pub(crate) struct Acquire {
 }
 
 /// Arguments that need the name of the lock before the run.
-const NOT_ANY: [&str; 11] = [
+const NOT_ANY: [&str; 12] = [
+    "holder",
     "names",
     "limit",
     "weight",
@@ -144,7 +148,7 @@ const NOT_ANY: [&str; 11] = [
 ];
 
 /// A list or pattern after `--any` would be taken as one further lock, which protects none of the named ones.
-fn one_name(text: &str) -> Result<LockName, String> {
+pub(super) fn one_name(text: &str) -> Result<LockName, String> {
     match text.contains(|character: char| character.is_whitespace() || ",*".contains(character)) {
         true => Err("write one name without a comma, a space or '*', and repeat --any for each lock".into()),
         false => lock_name(text),

@@ -7,6 +7,7 @@ mod help;
 pub(crate) mod history;
 pub(crate) mod locking;
 pub(crate) mod operating;
+pub(crate) mod reservations;
 mod run_help;
 pub(crate) mod serve;
 pub(crate) mod usage;

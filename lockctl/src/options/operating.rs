@@ -89,6 +89,8 @@ permits. Other clients can get them when the session's lease has ended. With
 Then only fencing tokens protect your data. A lock delay and a recovery group
 apply in both cases.
 
+The ID of a reservation also names a session. --identity ends no reservations.
+
 A parked lock has a session with its sender's host and identity, but it waits
 for another process. So the command skips that session unless you pass --parked.
 
@@ -108,8 +110,8 @@ Examples:
 
 pub(crate) const UPGRADE: &str = "\
 Run this command when all members have the new version and are connected.
-Afterwards, clients can transfer locks, and a job whose schedule changes runs at
-its next start.
+Afterwards, clients can reserve and transfer locks, backups name the members,
+and a job whose schedule changes runs at its next start.
 
 The command also enables clock tokens, unless the members have the setting
 tokens = counter. Fencing tokens then jump to the time of day in microseconds,

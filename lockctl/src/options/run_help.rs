@@ -63,6 +63,10 @@ token. A ticket works once. After that, --ticket waits for the lock as usual,
 and --claim fails. If the command fails, the lock is released. To free a parked
 lock early, use 'lockctl cancel-ticket FILE'.
 
+With --as, the run borrows the lock from that holder's reservation, ahead of all
+other waiters. The lock returns to the reservation however the command ends. If
+the holder has no reservation, it is an ordinary run. See 'lockctl reserve'.
+
 With --limit, NAME is a semaphore, which is independent of the lock of that
 name. Clients get their permits in the order in which they asked. If their
 limits differ, each waits until it fits under its own.

@@ -3,6 +3,7 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
+use lock_client::reservation::{Term, check_holder};
 use lock_client::{
     Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PERIOD_MAX, TRANSFER_MAX,
 };
@@ -74,6 +75,18 @@ pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
 }
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    Ok(exact_duration(text)?.min(DURATION_MAX))
+}
+
+pub(crate) fn term(text: &str) -> Result<Term, String> {
+    exact_duration(text).and_then(Term::new).map_err(|error| format!("{error}; for no end, write --forever"))
+}
+
+pub(crate) fn holder(text: &str) -> Result<String, String> {
+    check_holder(text).map(|()| text.to_owned())
+}
+
+fn exact_duration(text: &str) -> Result<Duration, String> {
     const EXAMPLES: &str = "write 500ms, 30s, 5m or 2h";
     if text.trim().starts_with('-') {
         return Err(format!("a time cannot be negative; {EXAMPLES}"));
@@ -82,8 +95,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     if text.contains('M') {
         return Err(format!("unknown time unit \"M\"; {EXAMPLES}"));
     }
-    let duration = humantime::parse_duration(text.trim());
-    duration.map(|duration| duration.min(DURATION_MAX)).map_err(|error| format!("{error}; {EXAMPLES}"))
+    humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; {EXAMPLES}"))
 }
 
 pub(crate) fn within(text: &str) -> Result<Duration, String> {

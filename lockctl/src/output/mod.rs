@@ -2,6 +2,7 @@
 
 pub(crate) mod failure;
 pub(crate) mod messages;
+pub(crate) mod reservation;
 pub(crate) mod table;
 pub(crate) mod text;
 

@@ -9,6 +9,7 @@ use std::future::pending;
 use std::io;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use nix::sys::signal::Signal::{SIGCHLD, SIGINT, SIGTSTP, SIGTTIN, SIGTTOU};
 use nix::sys::signal::{SigSet, raise};
 use rustix::process::Signal;
@@ -16,9 +17,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::output::failure::Failure;
+use crate::output::{messages, say_failure};
 use crate::platform::command_processes::is_lockctl;
 use crate::platform::processes::Sender;
 use crate::platform::{SignalSource, program_name};
+use crate::process::on_main_thread;
 
 /// Requests that can wait. Further signals wait in the kernel.
 const REQUESTS_MAX: usize = 16;
@@ -150,8 +153,24 @@ fn suspend() {
     }
 }
 
+/// Does the work. If Ctrl-C has ended it, this process then dies by SIGINT (P6).
+pub(crate) fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
+    on_main_thread(async {
+        let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
+        let done = work(&mut signals).await;
+        while signals.next().now_or_never().is_some() {}
+        if !signals.ends_by_ctrl_c {
+            return done;
+        }
+        let exit = done.unwrap_or_else(say_failure);
+        messages::finish();
+        die_by_sigint();
+        Ok(exit)
+    })
+}
+
 /// Ends this process as Ctrl-C does by default. Returns if the kernel refuses that, as for process 1 of a container.
-pub(crate) fn die_by_sigint() {
+fn die_by_sigint() {
     SigSet::from(SIGINT).thread_unblock().and_then(|()| raise(SIGINT)).ok();
 }
 

@@ -31,12 +31,11 @@ use crate::options::arguments::Common;
 use crate::options::locking::Run;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
+use crate::output::say;
 use crate::output::text::utc;
-use crate::output::{say, say_failure};
 use crate::platform;
 use crate::process::descriptors;
-use crate::process::on_main_thread;
-use crate::process::signals::{self, Signals};
+use crate::process::signals::{self, Signals, with_signals};
 use crate::run::core::schedule::Schedule;
 use crate::run::ending::{Ending, SILENT_WAIT};
 use crate::run::reports::{Reports, SentSignal};
@@ -84,22 +83,6 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     descriptors::check()?;
     platform::check_visible()?;
     with_signals(async |signals| run_locked(options, &request, once.as_ref(), common, signals).await)
-}
-
-/// Does the work. If Ctrl-C has ended it, this process then dies by SIGINT (P6).
-fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
-    on_main_thread(async {
-        let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
-        let done = work(&mut signals).await;
-        while signals.next().now_or_never().is_some() {}
-        if !signals.ends_by_ctrl_c {
-            return done;
-        }
-        let exit = done.unwrap_or_else(say_failure);
-        messages::finish();
-        signals::die_by_sigint();
-        Ok(exit)
-    })
 }
 
 async fn run_locked(

@@ -18,6 +18,7 @@ mod one_address;
 mod operating;
 mod outages;
 mod program;
+mod reservations;
 mod restore;
 mod run;
 mod semaphores;

@@ -14,7 +14,7 @@ const CLAIM: &str = "lockctl run --claim ticket a -- true";
 
 /// Runs a script in the server's folder, and checks its exit status. Returns all its output.
 #[track_caller]
-fn shell(server: &Server, script: &str, status: i32) -> String {
+pub(crate) fn shell(server: &Server, script: &str, status: i32) -> String {
     let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a folder");
     let mut command = Command::new("sh");
     command.args(["-ec", &format!("PATH=$0:$PATH; exec 2>&1; {script}")]).arg(programs);

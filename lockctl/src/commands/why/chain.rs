@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
+use lock_client::reservation::Reservation;
 use lock_client::{
     ChainStep, LockName, LockValue, Operator, ParkedLock, Party, QueryError, Resource, SessionId, WaitGraph,
     WatchedHolder,
@@ -11,6 +12,7 @@ use serde::Serialize;
 
 use crate::cluster::listings::lock_with_values;
 use crate::commands::parties::{PartyJson, ResourceJson, deadline, resource, share, wait, who};
+use crate::output::reservation::describe;
 use crate::output::table::Layout;
 use crate::output::text::{age, count, with_value};
 
@@ -29,6 +31,8 @@ pub(super) struct Chain<'a> {
     /// By lock, session and token, so that a later holder's value is not shown for an earlier one.
     values: BTreeMap<(Resource, SessionId, u64), LockValue>,
     parked: BTreeMap<SessionId, ParkedLock>,
+    /// By the session that holds the lock or permit.
+    reservations: BTreeMap<SessionId, Reservation>,
 }
 
 /// What `why NAME --json` prints. The keys are promised to programs.
@@ -69,14 +73,24 @@ impl<'a> Chain<'a> {
             let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
             blockers.extend(holders(step).iter().filter(is_end).map(|holder| (&step.queue.resource, holder)));
         }
-        Chain { name, steps, blockers, graph, values: BTreeMap::new(), parked: BTreeMap::new() }
+        Chain {
+            name,
+            steps,
+            blockers,
+            graph,
+            values: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            reservations: BTreeMap::new(),
+        }
     }
 
-    /// Reads the values of the steps and blockers that the text shows. Each lock costs one request, and a
-    /// parked lock a second one for its deadline.
+    /// Reads the values, deadlines and reservations of the steps and blockers that the text shows.
     pub(super) async fn read_values(&mut self, client: &Operator) -> Result<(), QueryError> {
         let steps = self.steps.iter().take(STEPS_MAX).map(|step| &step.queue.resource);
         let shown = steps.chain(self.blockers.iter().take(PARTIES_MAX).map(|(held, _)| *held));
+        let names: BTreeSet<_> = shown.clone().map(Resource::name).collect();
+        let reservations = try_join_all(names.into_iter().map(|name| client.reservations_of(name))).await?;
+        self.reservations = reservations.into_iter().flatten().map(|it| (it.borrower.unwrap_or(it.id), it)).collect();
         let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
         for lock in try_join_all(locks.iter().map(|lock| lock_with_values(client, lock.name()))).await? {
             self.parked.extend(client.parked(&lock).await?.map(|parked| (parked.session, parked)));
@@ -168,7 +182,12 @@ impl<'a> Chain<'a> {
             }
         };
         let state = with_value(self.value(held, holder)) + &state;
-        format!("holds {:>7}  {}, {}, token {}{state}", age(holder.since_ms), who(holder), share(holder), holder.number)
+        let (who, state) = match self.reservations.get(&holder.session) {
+            Some(reservation) if reservation.id == holder.session => (describe(reservation), state),
+            Some(reservation) => (who(holder), format!("{state}; {}", describe(reservation))),
+            None => (who(holder), state),
+        };
+        format!("holds {:>7}  {who}, {}, token {}{state}", age(holder.since_ms), share(holder), holder.number)
     }
 
     /// ", inside the run of session 3" for each run that encloses the waiter.
@@ -182,7 +201,10 @@ impl<'a> Chain<'a> {
     }
 
     fn holder_json(&self, held: &Resource, holder: &'a Party) -> PartyJson<'_> {
-        PartyJson::holder(holder).with_value(self.value(held, holder)).with_parked(self.parked.get(&holder.session))
+        PartyJson::holder(holder)
+            .with_value(self.value(held, holder))
+            .with_parked(self.parked.get(&holder.session))
+            .with_reservation(self.reservations.get(&holder.session))
     }
 }
 

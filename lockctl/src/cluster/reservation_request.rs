@@ -1,0 +1,38 @@
+//! Waits for a lock or permit in an ordinary session, and turns its grant into a reservation.
+
+use lock_client::LockClient;
+use lock_client::reservation::{ReservationAnswer, Reserved, Take};
+
+use crate::cluster::lock_request::{LockRequest, NotAcquired, acquire_holds, in_session};
+use crate::cluster::session::close;
+use crate::cluster::waiting::Waiting;
+use crate::options::arguments::Common;
+use crate::output::failure::{Failure, exit};
+
+/// `request` must ask for the locks or the permit of `take`.
+pub(crate) async fn reserve(
+    take: &Take,
+    request: &LockRequest<'_>,
+    common: &Common,
+    interrupted: impl AsyncFnMut() -> Failure,
+) -> Result<Box<Reserved>, Failure> {
+    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
+        let failure = match client.reserve_after(take, acquire_holds(client, request, common, waiting)).await?.0 {
+            ReservationAnswer::Reserved(reserved) => return Ok(reserved),
+            ReservationAnswer::LimitReached(limit) => Failure::new(exit::UNAVAILABLE, limit),
+            ReservationAnswer::Gone => Failure::new(
+                exit::LOST,
+                "another call of this holder has got and freed the reservation during the wait",
+            ),
+            _ => {
+                // An operator has taken the grant. The client may still have it cached.
+                close(client).await;
+                return Err(NotAcquired::SessionLost);
+            }
+        };
+        Err(NotAcquired::Failed(failure))
+    };
+    let (client, reserved, _) = in_session(request, common, interrupted, attempt).await?;
+    close(&client).await;
+    Ok(reserved)
+}

@@ -1,0 +1,116 @@
+//! `reserve`, `unreserve`, `reservations` and `run --as`.
+
+use test_cluster::Program;
+
+use crate::job::Job;
+use crate::program::until;
+use crate::server::Server;
+use crate::transfer::shell;
+
+const RESERVE: &str = "lockctl reserve a --as ann --for 3d --note \"$(printf 'big\\033[2J test')\"";
+
+fn until_waiting(server: &Server, count: usize) {
+    until("they wait", || server.json(&["inspect", "a"])["waiters"].as_array().map(Vec::len) == Some(count));
+}
+
+#[test]
+fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
+    let (mut server, _client) = Server::serving();
+    shell(&server, &format!("{RESERVE}; {RESERVE}"), 0);
+    server.kill(0);
+    server.restart(0);
+    server.text(&["members", "wait"]);
+    let waiter = Job::spawn(&server, "--shared a");
+    until_waiting(&server, 1);
+    shell(&server, "lockctl run --as ann a -- false", 1);
+    let mut crashed = Job::spawn(&server, "--as ann --lease 3s a");
+    let token = crashed.started().token;
+    crashed.process.0.kill().expect("it runs");
+    until("it is back", || server.json(&["reservations"])[0]["token"].as_u64() > Some(token));
+    until("the history has it", || server.text(&["history", "a"]).contains(" left"));
+    for (command, status) in [
+        ("run --try a -- true", 75),
+        ("reserve a --as bob --for 1h --wait 1s", 75),
+        ("unreserve a --as bob", 0),
+        ("why a", 0),
+        ("inspect a", 0),
+        ("history a", 0),
+        ("reservations", 0),
+    ] {
+        let text = shell(&server, &format!("lockctl {command}"), status);
+        assert!(["ann", "2d 23h", "[2J test"].iter().all(|part| text.contains(part)), "{command}: {text}");
+        assert!(!text.contains('\u{1b}'), "{command}: {text}");
+    }
+    shell(&server, "lockctl unreserve a --as ann; lockctl unreserve a --as ann", 0);
+    assert!(waiter.started().token > token);
+    waiter.end(0);
+}
+
+#[test]
+fn two_waiting_calls_of_a_holder_get_one_reservation_and_a_take_over_goes_ahead_of_the_queue() {
+    let (server, _client) = Server::serving();
+    let job = Job::spawn(&server, "a");
+    job.started();
+    shell(&server, &format!("for i in 1 2; do ({RESERVE}; touch done$i) > /dev/null 2>&1 & done"), 0);
+    until_waiting(&server, 2);
+    job.end(0);
+    until("both have it", || ["done1", "done2"].iter().all(|file| server.cluster.dir.path().join(file).exists()));
+    let waiter = Job::spawn(&server, "a");
+    until_waiting(&server, 1);
+    let taken = server.json(&["reserve", "a", "--as=freeze", "--for=1s", "--take-over"]);
+    assert!(Some(waiter.started().token) > taken["token"].as_u64());
+    waiter.end(0);
+}
+
+#[test]
+fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_free() {
+    let (server, client) = Server::serving();
+    let any =
+        |holder| server.json(&["reserve", "--any=a", "--any=b", "--try", "--forever", "--as", holder])["name"].clone();
+    drop(client.acquire("b", lock_client::Mode::Exclusive));
+    assert_eq!([any("ann"), any("bob")], ["a", "b"]);
+    server.text(&["unreserve", "a", "--as=ann"]);
+    assert_eq!(any("bob"), "b");
+    for (host, status) in [("h1", 0), ("h1", 0), ("h2", 0), ("h3", 75)] {
+        shell(&server, &format!("lockctl reserve boot --limit 2 --forever --try --as {host}"), status);
+    }
+    shell(&server, "(sleep 1; lockctl unreserve boot --as h2) & lockctl reserve boot --limit 2 --forever --as h3", 0);
+    assert_eq!(server.json(&["reservations", "boot"])[1]["slot"], 1);
+}
+
+#[test]
+fn a_restore_keeps_and_lists_the_reservations() {
+    let mut server = Server::start();
+    server.text(&["members", "wait"]);
+    let old = server.json(&["reserve", "a", "--as=ann", "--forever"]);
+    server.kill(0);
+    let source = format!("--old-data-dir={}", server.cluster.data_dir(1).display());
+    let flags = ["restore", "--max-lease=1s", &source].map(str::to_owned);
+    let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
+    let said = String::from_utf8(restore.output().expect("it runs").stdout).expect("text");
+    assert!(said.contains("reservations restored: 1;") && said.contains("lock a, reserved by ann"), "{said}");
+    server.restart(0);
+    let new = server.json(&["reserve", "a", "--as=ann", "--forever", "--wait=1m"]);
+    assert!(new["id"] == old["id"] && new["token"].as_u64() > old["token"].as_u64(), "{old} {new}");
+}
+
+#[test]
+fn a_mistake_is_refused_with_its_cause() {
+    let server = Server::start();
+    for (command, cause) in [
+        ("reserve a --as ann", "--for"),
+        ("reserve a --for 1h", "--as"),
+        ("reserve a --for 1h --as ''", "empty"),
+        ("reserve a --as ann --for 367d", "366 days"),
+        ("reserve a --as ann --for 0s", "--forever"),
+        ("reserve a --as ann --for 1h --note $(printf %0513d 0)", "at most 512 bytes"),
+        ("reserve a --for 1h --as $(printf %0129d 0)", "at most 128 bytes"),
+        ("reserve a --as ann --for 1h --limit 2 --take-over", "--take-over"),
+        ("run --as ann a b -- true", "one lock"),
+        ("run --as ann --shared a -- true", "--shared"),
+        ("run --as ann --transfer t --within 1m a -- true", "--as"),
+    ] {
+        let text = shell(&server, &format!("lockctl {command}"), 2);
+        assert!(text.contains(cause), "{command}: {text}");
+    }
+}
