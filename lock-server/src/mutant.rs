@@ -123,7 +123,7 @@ bug_switch::known_bugs! {
         /// L41: the release of a reservation that has ended frees a later one.
         FreesLaterTake = "frees-later-take",
         /// L42: an operator does not wait for a promise.
-        BreaksPromise = "breaks-promise",
+        BreaksPromise = "ends-before-promise",
         /// L43: a borrowed lock does not return to its reservation.
         LosesReturn = "loses-return",
         /// L44: a take succeeds during the wait after a restore.
