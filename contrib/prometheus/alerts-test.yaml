@@ -246,6 +246,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="PlumeriaPermitStuck", job="a"}', value: 1}
 
+  - name: one reservation blocks a client until it is freed, and another has no waiter
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x70}
+      - {series: 'plumeria_oldest_reservation_wait_seconds{job="a", instance="a1"}', values: 0+60x65 0x4}
+      - {series: 'plumeria_oldest_reservation_wait_seconds{job="b", instance="b1"}', values: 0x70}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 59m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 61m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaReservationBlocks", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 67m
+        exp_samples: []
+
   - name: a permit is lost
     interval: 1m
     input_series:

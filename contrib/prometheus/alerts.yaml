@@ -278,6 +278,15 @@ groups:
           summary: "A client of {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a permit."
           description: "`lockctl why` finds the holders."
 
+      - alert: PlumeriaReservationBlocks
+        expr: max by (job) (plumeria_oldest_reservation_wait_seconds) > 3600
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-reservation-blocks-others
+          summary: "A reservation in {{ $labels.job }} has kept a client waiting for {{ $value | humanizeDuration }}."
+          description: "`lockctl why` lists the waiters, and `lockctl reservations` the holders with their notes."
+
       - alert: PlumeriaPermitsLost
         expr: max by (job) (increase(plumeria_permits_lost_total[5m])) > 0
         labels:
