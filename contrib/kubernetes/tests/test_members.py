@@ -73,7 +73,7 @@ class Members(Case):
     def test_access_rules_apply_and_change_without_a_restart(self):
         def values(prefix):
             rules = [
-                {"client": "me", "prefix": prefix, "may": ["acquire"], "quota": {"lock-entries": 2_000_000}},
+                {"client": "me", "prefix": prefix, "may": ["acquire", "reserve"], "quota": {"lock-entries": 2_000_000}},
                 {"client": "spiffe://example.org/Shop", "may": ["list"]},
                 {"client": "*", "quota": {"marks": 0}},
             ]
@@ -91,6 +91,7 @@ class Members(Case):
         env = self.team.follow(notes)
         self.team.apply(objects)
         self.lockctl(env, "me", """run '<ä "\\>/x' -- true""")
+        self.lockctl(env, "me", """reserve '<ä "\\>/x' --as me --for 1h""")
         self.assertEqual(self.lockctl(env, "me", "run a -- true", check=False).returncode, DENIED)
         self.assertEqual(self.lockctl(env, "web", "run a -- true", check=False).returncode, DENIED)
         self.team.wait_until(lambda: get("http://localhost:7180/v1/locks")[0] == 200)

@@ -38,7 +38,7 @@
   {{- end -}}
   {{- if contains "*" ($rule.prefix | default "") -}}
     {{- fail (printf "access.rules[%d]: a prefix takes no '*'; write only the beginning of the names" $index) -}}
-  {{- else if and $rule.prefix (without $rule.may "acquire" "list" "force-release") -}}
+  {{- else if and $rule.prefix (without $rule.may "acquire" "reserve" "list" "force-release") -}}
     {{- fail (printf "access.rules[%d]: members, promote and backup need a rule without prefix" $index) -}}
   {{- end -}}
 {{- end -}}
