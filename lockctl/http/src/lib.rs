@@ -22,7 +22,7 @@
 //!
 //! # Limits of this implementation
 //!
-//! Sessions live in the memory of their service, and end with it.
+//! Sessions live in the memory of their service, and end with it. Reservations live only in the cluster.
 #![forbid(unsafe_code)]
 
 mod answers;

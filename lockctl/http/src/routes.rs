@@ -6,6 +6,7 @@ pub(crate) enum Route {
     OpenSession,
     /// A request with the header `Lock-Session`.
     OfSession(SessionRoute),
+    Reservation(ReservationRoute),
     Read(ReadRoute),
     /// A command that always needs the token.
     Operator(OperatorRoute),
@@ -28,6 +29,14 @@ pub(crate) enum SessionRoute {
     EndRun,
     Transfer,
     Claim,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReservationRoute {
+    Take,
+    Extend,
+    Free,
+    List,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +98,10 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("PUT", "/v1/once", Route::OfSession(SessionRoute::EndRun)),
     ("POST", "/v1/transfer", Route::OfSession(SessionRoute::Transfer)),
     ("POST", "/v1/claim", Route::OfSession(SessionRoute::Claim)),
+    ("POST", "/v1/reservations", Route::Reservation(ReservationRoute::Take)),
+    ("PUT", "/v1/reservations", Route::Reservation(ReservationRoute::Extend)),
+    ("DELETE", "/v1/reservations", Route::Reservation(ReservationRoute::Free)),
+    ("GET", "/v1/reservations", Route::Reservation(ReservationRoute::List)),
     ("GET", "/v1/locks", Route::Read(ReadRoute::Locks)),
     ("GET", "/v1/semaphores", Route::Read(ReadRoute::Semaphores)),
     ("GET", "/v1/marks", Route::Read(ReadRoute::Marks)),

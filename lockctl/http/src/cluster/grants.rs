@@ -209,7 +209,7 @@ async fn locks(
     Ok(guards.into_iter().map(Hold::Lock).collect())
 }
 
-async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Hold, Failure> {
+pub(crate) async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Hold, Failure> {
     Ok(Hold::Permit(Box::new(client.semaphore(name, size.limit())?.with_weight(size.weight())?.acquire().await?)))
 }
 
@@ -240,7 +240,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Re
 }
 
 /// Why one attempt has failed.
-enum Failure {
+pub(crate) enum Failure {
     Refused(Refusal),
     /// The next attempt needs a new cluster session.
     SessionLost,

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
 
-pub(crate) use self::grants::{Held, acquire};
+pub(crate) use self::grants::{Failure, Held, acquire, permit};
 pub(crate) use self::session::{ClusterSession, SessionLink};
 use crate::Backend;
 

@@ -77,6 +77,12 @@ impl SessionLink {
         }
     }
 
+    /// Waits until the session is open, or a limit has refused it.
+    pub(crate) async fn client_within_limits(&self) -> State {
+        drop(self.state.subscribe().wait_for(|state| matches!(state, Ok(_) | Err(Refusal::Limit(_)))).await);
+        self.current()
+    }
+
     /// Asks for a new session instead of this one.
     pub(super) fn on_lost(&self, lost: SessionId) {
         if self.current().is_ok_and(|client| client.session() == lost) {

@@ -2,6 +2,7 @@
 
 mod callers;
 mod observers;
+mod reservations;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +97,7 @@ impl Api {
             }
             // Boxed, so that the requests of callers do not pay for their size.
             Route::Read(route) => Box::pin(self.read(route, input)).await,
+            Route::Reservation(route) => Box::pin(self.reservation(route, input)).await,
             Route::Operator(route) => Box::pin(self.operate(route, input)).await,
             Route::Probe(probe) => Ok(self.probes.answer(probe, &self.service, &self.secrets)),
             Route::Page(content) => Ok(file(content)),

@@ -36,14 +36,18 @@ impl Api {
                 let resource = input.resource().map_err(bad)?;
                 let reader = cluster.reader()?;
                 let prefixes = self.scope.around(resource.name().as_str()).await?;
-                ok(&blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await)
+                let chain = blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await;
+                ok(&self.with_reservations(chain, "chain").await)
             }
             ReadRoute::Deadlocks => {
                 input.nothing().map_err(bad)?;
                 let reader = cluster.reader()?;
                 ok(&blockers::deadlocks(&reader, &reader.deadlocks_among(&self.scope.prefixes().await).await?).await)
             }
-            ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
+            ReadRoute::Search => {
+                let found = self.survey.search(input.search().map_err(bad)?).await?;
+                ok(&self.with_reservations(found, "rows").await)
+            }
             ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),
         }
     }
@@ -137,6 +141,6 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
     ok(&json!({ "jobs": listed, "more": more }))
 }
 
-fn other_answer() -> Problem {
+pub(super) fn other_answer() -> Problem {
     QueryError::Refused("the server answered another question".to_owned()).into()
 }

@@ -1,6 +1,7 @@
 //! Parses the requests of HTTP callers, and refuses invalid ones.
 
 mod parameters;
+mod reservations;
 
 use std::time::Duration;
 
@@ -182,9 +183,7 @@ impl Input<'_> {
 
     pub(crate) fn acquire_permit(self) -> Result<Acquire, String> {
         let given = self.with(&["name", "limit", "weight", "wait", "id"])?;
-        let units = |key| Ok::<_, String>(given.number(key, 1..=u32::MAX.into())?.and_then(|it| it.try_into().ok()));
-        let size = PermitSize::new(required("limit", units("limit")?)?, units("weight")?.unwrap_or(1));
-        let terms = Terms::Permit(size.map_err(|error| error.to_string())?);
+        let terms = Terms::Permit(required("limit", permit_size(&given)?)?);
         Ok(Acquire { wanted: Wanted { items: vec![permit(&given)?], terms }, wait: wait(&given)? })
     }
 
@@ -257,9 +256,7 @@ impl Input<'_> {
     }
 
     pub(crate) fn page(self) -> Result<Page, String> {
-        let given = self.with(&["prefix", "name", "after", "limit"])?;
-        let after = given.word("after")?.map(lock_name).transpose()?;
-        Ok(Page { names: names(&given)?, after, limit: limit(&given)? })
+        page(&self.with(&["prefix", "name", "after", "limit"])?)
     }
 
     /// The names to follow, and whether they are names of semaphores.
@@ -333,6 +330,22 @@ fn permit(given: &Parameters) -> Result<Item, String> {
         id if id.len() > NAME_MAX_BYTES => Err(format!("id has at most {NAME_MAX_BYTES} bytes")),
         id => Ok(Item::Permit { name: name(given)?, id: id.to_owned() }),
     }
+}
+
+/// `None` without a limit and a weight.
+fn permit_size(given: &Parameters) -> Result<Option<PermitSize>, String> {
+    let units = |key| Ok::<_, String>(given.number(key, 1..=u32::MAX.into())?.and_then(|it| it.try_into().ok()));
+    match (units("limit")?, units("weight")?) {
+        (None, None) => Ok(None),
+        (limit, weight) => {
+            PermitSize::new(required("limit", limit)?, weight.unwrap_or(1)).map(Some).map_err(|error| error.to_string())
+        }
+    }
+}
+
+fn page(given: &Parameters) -> Result<Page, String> {
+    let after = given.word("after")?.map(lock_name).transpose()?;
+    Ok(Page { names: names(given)?, after, limit: limit(given)? })
 }
 
 fn is_semaphore(given: &Parameters) -> Result<bool, String> {

@@ -1,6 +1,7 @@
 //! The shell around the sessions of HTTP callers: the clock, their cluster sessions, and the tasks that
 //! acquire locks.
 
+mod reserving;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -38,6 +39,8 @@ pub(crate) struct Service {
     sessions: Mutex<Sessions<Held>>,
     cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession>>,
     acquiring: Mutex<BTreeMap<WaitId, Acquiring>>,
+    /// One permit for each take of a reservation that has a cluster session.
+    takers: Semaphore,
     pub(crate) cluster: Arc<Cluster>,
 }
 
@@ -50,6 +53,7 @@ impl Service {
             sessions: Mutex::new(Sessions::new()),
             cluster_sessions: Mutex::default(),
             acquiring: Mutex::default(),
+            takers: Semaphore::new(reserving::TAKERS_MAX),
             cluster,
         });
         let weak = Arc::downgrade(&service);

@@ -16,7 +16,7 @@ use crate::sessions::{Asked, HeldLock, Item, Refusal, Sent, SessionKey, Terms, W
 /// that it only has cached.
 pub(crate) const TRY_WAIT: Duration = Duration::from_millis(250);
 /// Longest additional time in which the cluster grants the locks or reports them as in use.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
+pub(super) const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// Longest wait for a report after which the previous one still counts.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Number of waiters at which the cluster cuts the list of a lock.
@@ -130,7 +130,7 @@ async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, Quer
     Ok(Report { answer: Ok(Holders::OfPermits(semaphore.holders.into_iter().map(Into::into).collect())), is_final })
 }
 
-fn unanswered() -> Refusal {
+pub(super) fn unanswered() -> Refusal {
     Refusal::Unavailable(format!("no primary answered within {REPORT_WAIT:?}"))
 }
 

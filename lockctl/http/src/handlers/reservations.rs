@@ -1,0 +1,154 @@
+//! The requests about reservations.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use hyper::StatusCode;
+use lock_client::reservation::{RESERVED_BY, Reservation, ReservationAnswer, ReservationCall, Reserved, Take};
+use lock_client::{LockName, PermitSize, QueryError, SessionId, lease_margin};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::Api;
+use super::observers::other_answer;
+use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
+use crate::listed::{ListedLock, ListedPermit};
+use crate::requests::{Input, Page};
+use crate::routes::ReservationRoute;
+use crate::sessions::Refusal;
+
+/// Longest wait for details that only explain an answer.
+const DETAILS_WAIT: Duration = Duration::from_secs(2);
+/// Most names in one answer whose reservations the service looks up.
+const DETAILS_MAX: usize = 100;
+
+impl Api {
+    pub(super) async fn reservation(&self, route: ReservationRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+        let cluster = &self.service.cluster;
+        let answer = match route {
+            ReservationRoute::Take => {
+                let (take, wait) = input.take().map_err(bad)?;
+                match self.service.reserve(&take, wait).await? {
+                    ReservationAnswer::InUse { .. } => return Ok(self.in_use(&take).await),
+                    answer => answer,
+                }
+            }
+            ReservationRoute::Extend => {
+                let (id, term) = input.extension().map_err(bad)?;
+                cluster.reader()?.reservation_call(ReservationCall::Extend { id, term }).await?
+            }
+            ReservationRoute::Free => {
+                let id = input.reservation_id().map_err(bad)?;
+                cluster.reader()?.reservation_call(ReservationCall::Free { id }).await?
+            }
+            ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad)?).await,
+        };
+        match answer {
+            ReservationAnswer::Reserved(reserved) => Ok(promised(&reserved)),
+            // A call that was repeated after a failover finds nothing, so the answer does not say what it has found.
+            ReservationAnswer::Found(_) => ok(&json!({})),
+            ReservationAnswer::Gone => Err(Problem::new(StatusCode::GONE, "the reservation has ended")),
+            ReservationAnswer::LimitReached(limit) => Err(Refusal::Limit(limit).into()),
+            ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded => Err(other_answer()),
+        }
+    }
+
+    async fn reservations(&self, (page, after_id): (Page, SessionId)) -> Result<HttpAnswer, Problem> {
+        let (Page { names, after, limit }, reader) = (page, self.service.cluster.reader()?);
+        let page = match reader.reservations_page(names.prefix(), after.map(|name| (name, after_id))).await {
+            Err(error) if error.is_unsupported() => return ok(&json!({ "reservations": [], "more": false })),
+            page => page?,
+        };
+        let found: Vec<_> = page.entries.iter().filter(|it| names.admits(&it.name)).collect();
+        let more = found.len() > limit || page.more && found.len() == page.entries.len();
+        ok(&json!({ "reservations": found.into_iter().take(limit).map(listed).collect::<Vec<_>>(), "more": more }))
+    }
+
+    /// Both lists are empty if the service cannot list the name.
+    async fn in_use(&self, take: &Take) -> HttpAnswer {
+        let name = &take.names[0];
+        let (holders, mut found) = tokio::join!(timeout(DETAILS_WAIT, self.holders(take)), self.reservations_of(name));
+        found.retain(|it| it.permit.is_some() == take.permit.is_some());
+        let error = match (found.first(), take.permit) {
+            (_, Some(_)) => format!("no permit of '{name}' is free"),
+            (Some(other), None) => format!("'{name}' is {RESERVED_BY}{}", other.holder),
+            (None, None) => format!("'{name}' is in use"),
+        };
+        let holders = holders.ok().and_then(Result::ok).unwrap_or_default();
+        let found: Vec<_> = found.iter().map(listed).collect();
+        json_answer(StatusCode::CONFLICT, &json!({ "error": error, "holders": holders, "reservations": found }))
+    }
+
+    async fn holders(&self, take: &Take) -> Result<Vec<Value>, QueryError> {
+        let (cluster, name) = (&self.service.cluster, &take.names[0]);
+        if take.permit.is_some() {
+            let holders = cluster.reader()?.inspect_semaphore(name.as_str()).await?.holders;
+            return Ok(holders.into_iter().map(|permit| json!(ListedPermit::from(permit))).collect());
+        }
+        let (locks, _) = cluster.reader()?.values_page(name.as_str(), None, 1).await?;
+        let locks = locks.into_iter().filter(|lock| lock.name == *name);
+        let holders = locks.flat_map(|lock| ListedLock::new(lock, |session| cluster.is_caller(session)).into_holders());
+        Ok(holders.map(|holder| json!(holder)).collect())
+    }
+
+    /// Adds `reservation` to each holder in `answer[list]` that is one. Any client can choose a name that looks like
+    /// that of a reservation, so the id decides.
+    pub(super) async fn with_reservations(&self, mut answer: Value, list: &str) -> Value {
+        let may_be_one = |holder: &Value| holder["client"].as_str().is_some_and(|name| name.starts_with(RESERVED_BY));
+        let mut lookups = Vec::new();
+        for entry in answer[list].as_array_mut().into_iter().flatten() {
+            if let Some(Ok(name)) = entry["name"].as_str().map(LockName::new)
+                && let Some(Value::Array(holders)) = entry.get_mut("holders")
+                && holders.iter().any(may_be_one)
+                && lookups.len() < DETAILS_MAX
+            {
+                lookups.push(async move {
+                    for found in self.reservations_of(&name).await {
+                        if let Some(holder) = holders.iter_mut().find(|holder| holder["session"] == found.id.0) {
+                            holder["reservation"] = listed(&found);
+                        }
+                    }
+                });
+            }
+        }
+        join_all(lookups).await;
+        answer
+    }
+
+    /// Empty after a failure.
+    async fn reservations_of(&self, name: &LockName) -> Vec<Reservation> {
+        let read = async { self.service.cluster.reader()?.reservations_of(name).await };
+        timeout(DETAILS_WAIT, read).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+/// The status is 200 only with a promise, so a caller that checks only the status does not work without one.
+fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
+    let mut answer = listed(reservation);
+    let (Some(token), Some(promise)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
+        let cause = if reservation.token.is_none() { "a command has borrowed the lock" } else { "a take-over waits" };
+        answer["error"] = json!(format!("the reservation lasts, but {cause}; do not begin work under it"));
+        return json_answer(StatusCode::LOCKED, &answer);
+    };
+    answer["token"] = json!(token);
+    answer["valid_ms"] = json!(promise.saturating_sub(lease_margin(promise)).as_millis());
+    json_answer(StatusCode::OK, &answer)
+}
+
+fn listed(reservation: &Reservation) -> Value {
+    json!({
+        "id": reservation.id,
+        "kind": if reservation.permit.is_some() { "semaphore" } else { "lock" },
+        "name": reservation.name,
+        "holder": reservation.holder,
+        "identity": reservation.identity,
+        "note": reservation.note,
+        "limit": reservation.permit.map(PermitSize::limit),
+        "weight": reservation.permit.map(PermitSize::weight),
+        "slot": reservation.slot,
+        "borrower": reservation.borrower,
+        "since_ms": reservation.since_ms,
+        "left_ms": reservation.left_ms,
+        "forced": reservation.is_forced,
+    })
+}

@@ -1,0 +1,55 @@
+//! The parameters of the requests about reservations.
+
+use std::time::Duration;
+
+use lock_client::SessionId;
+use lock_client::reservation::{Take, Term};
+
+use super::parameters::{Parameters, required};
+use super::{Input, Page, name, page, permit_size, wait};
+
+impl Input<'_> {
+    /// A take of exactly one name, and the time for which the caller waits.
+    pub(crate) fn take(self) -> Result<(Take, Option<Duration>), String> {
+        let given = self.with(&["name", "holder", "for", "note", "limit", "weight", "wait"])?;
+        let take = Take {
+            permit: permit_size(&given)?,
+            note: given.text("note")?.unwrap_or_default().to_owned(),
+            wants_promise: true,
+            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            pid: std::process::id(),
+            ..Take::new(vec![name(&given)?], required("holder", given.text("holder")?)?, term(&given)?)
+        };
+        take.check()?;
+        Ok((take, wait(&given)?))
+    }
+
+    pub(crate) fn extension(self) -> Result<(SessionId, Term), String> {
+        let given = self.with(&["id", "for"])?;
+        Ok((required("id", id(&given, "id")?)?, term(&given)?))
+    }
+
+    pub(crate) fn reservation_id(self) -> Result<SessionId, String> {
+        required("id", id(&self.with(&["id"])?, "id")?)
+    }
+
+    /// A page, and the id after which it begins among the reservations of the name [`Page::after`].
+    pub(crate) fn reservations_page(self) -> Result<(Page, SessionId), String> {
+        let given = self.with(&["prefix", "name", "after", "after_id", "limit"])?;
+        match (page(&given)?, id(&given, "after_id")?) {
+            (Page { after: None, .. }, Some(_)) => required("after", None),
+            (page, id) => Ok((page, id.unwrap_or(SessionId(u64::MAX)))),
+        }
+    }
+}
+
+fn id(given: &Parameters, key: &str) -> Result<Option<SessionId>, String> {
+    Ok(given.number(key, 0..=u64::MAX)?.map(SessionId))
+}
+
+fn term(given: &Parameters) -> Result<Term, String> {
+    match given.text("for") {
+        Ok(Some(word)) if word.eq_ignore_ascii_case("forever") => Ok(Term::Forever),
+        _ => Term::new(required("for", given.duration("for")?)?),
+    }
+}

@@ -1,0 +1,119 @@
+//! Takes a reservation for a caller. The service keeps no state about it, so any service can answer the next request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_client::cores::Hold;
+use lock_client::reservation::{ReservationAnswer, ReservationCall, Take};
+use lock_client::{LockClient, Mode, QueryError};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::waiting::{REPORT_WAIT, unanswered};
+use super::{Service, TICK, TRY_WAIT};
+use crate::cluster::{self, ClusterSession, Failure};
+use crate::sessions::{Ending, NewSession, Refusal, Sessions};
+
+/// Most takes that wait in a cluster session. Each of them costs the cluster two ops per second.
+pub(super) const TAKERS_MAX: usize = 1000;
+/// Begins the cluster's refusal of a repeated take with another weight.
+const OTHER_WEIGHT: &str = "this holder has reserved the weight";
+
+/// Why one attempt has no answer.
+enum Failed {
+    /// The connection, the session or the primary is missing. The next attempt can succeed.
+    Outage(Refusal),
+    Refused(Refusal),
+}
+
+impl Service {
+    /// The answer is `InUse` only if the cluster has said so last. After an error, the take may have succeeded.
+    pub(crate) async fn reserve(&self, take: &Take, wait: Option<Duration>) -> Result<ReservationAnswer, Refusal> {
+        let end = Instant::now() + wait.unwrap_or(TRY_WAIT);
+        let attempts = async {
+            loop {
+                match self.attempt(take, wait.map(|_| end)).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(Failed::Outage(_)) if Instant::now() < end => sleep(TICK).await,
+                    Err(Failed::Outage(refusal) | Failed::Refused(refusal)) => return Err(refusal),
+                }
+            }
+        };
+        timeout_at(end + REPORT_WAIT, attempts).await.map_err(|_| unanswered())?
+    }
+
+    /// `end` is the end of the wait, if the caller waits.
+    async fn attempt(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+        match self.cluster.reader()?.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
+            // A client may only have the lock cached, and only an acquire revokes it.
+            ReservationAnswer::InUse { is_reserved } if end.is_some() || !(is_reserved || take.permit.is_some()) => {
+                Box::pin(self.take_in_session(take, end)).await
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    async fn take_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+        let too_many = |_| Refusal::Limit(format!("{TAKERS_MAX} callers wait for a reservation already"));
+        let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
+        let new = NewSession { name: take.holder.clone(), lease: self.cluster.lease, request_id: None };
+        let session = ClusterSession::open(Arc::clone(&self.cluster), new);
+        let (link, _closing) = (session.link(), Closing(Some(session)));
+        let client = link.client_within_limits().await.map_err(Failed::Refused)?;
+        // An acquire that ends without a grant also leads to a last take, whose answer is the result.
+        Ok(client.reserve_after(take, Box::pin(self.grant(&client, take, end))).await?.0)
+    }
+
+    async fn grant(&self, client: &LockClient, take: &Take, end: Option<Instant>) -> Result<Option<Hold>, Failed> {
+        let name = take.names[0].as_str();
+        let Some(end) = end else {
+            return Ok(client.try_acquire(name, Mode::Exclusive).await.map_err(Failure::from)?.map(Hold::Lock));
+        };
+        let acquire = async {
+            match take.permit {
+                Some(size) => cluster::permit(client, name, size).await,
+                None => Ok(Hold::Lock(client.acquire(name, Mode::Exclusive).await?)),
+            }
+        };
+        let stopping = async {
+            while !self.look(Sessions::is_stopping) {
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            hold = acquire => Ok(Some(hold?)),
+            () = sleep_until(end.max(Instant::now() + TRY_WAIT)) => Ok(None),
+            () = stopping => Err(Failed::Refused(Refusal::Stopping)),
+        }
+    }
+}
+
+/// Closes the session of a take, also if the caller's connection closes first.
+struct Closing(Option<ClusterSession>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if let Some(session) = self.0.take() {
+            session.end(Ending::Closed, Vec::new());
+        }
+    }
+}
+
+impl From<QueryError> for Failed {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::NoPrimary { .. } | QueryError::Closed => Failed::Outage(error.into()),
+            QueryError::Refused(why) if why.starts_with(OTHER_WEIGHT) => Failed::Refused(Refusal::Conflict(why)),
+            error => Failed::Refused(error.into()),
+        }
+    }
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(refusal) => Failed::Refused(refusal),
+            Failure::SessionLost | Failure::Again => QueryError::Closed.into(),
+        }
+    }
+}
