@@ -1,12 +1,13 @@
 // Who blocks whom: the chain from a lock to the processes behind it, and possible deadlocks.
 
-import { $, age, ask, count, element, nameLink, number, patch, pill, quiet, who } from './common.js';
+import { $, age, ask, count, element, nameLink, number, patch, pill, quiet, term, who } from './common.js';
 import { showValue } from './records.js';
 
 const DEADLOCKS_SHOWN = 3;
 
-/** What a holder's lease says about it. */
+/** What a holder's lease or term says about it. */
 function lease(holder) {
+  if (holder.reservation) return term(holder.reservation);
   if (holder.blocked_ms !== null) return pill('bad', `taken by force, blocks at most ${age(holder.blocked_ms)}`);
   if (holder.lease_left_ms === null) return pill('bad', 'dead, its locks are retained');
   return quiet(`· lease left: ${age(holder.lease_left_ms)}`);
@@ -36,7 +37,7 @@ function showHolders(step) {
   const waitsOf = (session) => step.next.filter((next) => waitingSessions(next).includes(session));
   const item = (session, ...text) => element('li', {}, ...text,
     element('ul', { className: 'chain' }, ...waitsOf(session).map((next) => showWait(next, session))));
-  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)} by `, who(it), ...showValue(it.value), ' ', lease(it)));
+  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)}${it.reservation ? ',' : ' by'} `, who(it), ...showValue(it.value), ' ', lease(it)));
   const ahead = new Map(step.next.map(({ waiter }) => [waiter.session, waiter]));
   step.holders.flatMap((it) => waitsOf(it.session)).forEach(({ waiter }) => ahead.delete(waiter.session));
   const others = step.holder_count - step.holders.length;

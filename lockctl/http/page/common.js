@@ -85,6 +85,12 @@ export const problemOf = (error) => (error.status ? error.message : 'The service
 export const who = (it) => element('span', { className: 'who' },
   element('span', { className: 'client' }, it.client), ' ', quiet(`on ${it.host}, pid\u00a0${it.pid}`));
 
+/** The rest of a reservation's term. */
+export function term({ left_ms: leftMs, forced }) {
+  if (forced) return pill('bad', `taken by force, ends in ${age(leftMs)}`);
+  return pill('', leftMs === null ? 'no end' : `${age(leftMs)} left`);
+}
+
 /** What the page shows is in its address, so every view has a link. */
 export const place = () => new URLSearchParams(location.hash.slice(1));
 

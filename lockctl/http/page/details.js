@@ -1,7 +1,7 @@
 // One lock or semaphore: its holders, waiters and recent changes, and its forced release.
 
 import { showChain } from './blockers.js';
-import { $, age, ask, element, link, number, patch, place, problemOf, quiet, report, who, write } from './common.js';
+import { $, age, ask, element, link, number, patch, place, problemOf, quiet, report, term, who, write } from './common.js';
 import { updateHistory } from './history.js';
 import { updateJob } from './jobs.js';
 
@@ -52,6 +52,13 @@ function showParked({ sender, left_ms: leftMs }) {
   return element('p', { className: 'notice' }, 'Parked by ', who(sender), `. It is released in ${age(leftMs)} unless its ticket is claimed.`);
 }
 
+function showReservation(it) {
+  const text = (content) => element('span', { className: 'client' }, content);
+  return element('li', { className: 'reservation' }, text(it.holder), ...(it.identity ? [' ', quiet('of ', text(it.identity))] : []),
+    `, made ${age(it.since_ms)} ago, id ${it.id} `, term(it), ...(it.borrower === null ? [] : [' ', pill('', 'borrowed')]),
+    ...(it.note ? [element('br'), quiet('Note: '), text(it.note)] : []));
+}
+
 function showHistory({ changes, watched_ms: watchedMs }) {
   const items = changes.map((it) => element('li', {},
     element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
@@ -77,15 +84,19 @@ export async function updateDetails() {
   updateJob(asked);
   updateHistory(asked);
   const [list, query] = [`${asked.kind}s`, new URLSearchParams(asked)];
-  const [state, why, changes] = await Promise.allSettled(
-    [`${list}?${new URLSearchParams({ name: asked.name })}`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
+  const named = new URLSearchParams({ name: asked.name });
+  const [state, reserved, why, changes] = await Promise.allSettled(
+    [`${list}?${named}`, `reservations?${named}&limit=1000`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
   if (!isSame(asked, shown)) return;
-  if (!state.value) return patch($('details-content'), [element('p', { className: 'problem' }, problemOf(state.reason))]);
+  const failure = state.reason ?? reserved.reason;
+  if (failure) return patch($('details-content'), [element('p', { className: 'problem' }, problemOf(failure))]);
   const { holders = [], waiters = [], parked } = state.value[list][0] ?? {};
-  shown.holders = holders;
   shown.parked = parked;
+  shown.reservations = reserved.value.reservations.filter((it) => it.kind === asked.kind);
+  shown.holders = holders.map((it) => ({ ...it, reservation: shown.reservations.find(({ id }) => id === it.session) }));
   patch($('details-content'), [
     element('div', {}, ...(parked ? [showParked(parked)] : [])),
+    element('div', {}, ...section('Reservations', shown.reservations, showReservation)),
     element('div', {}, ...(why.value ? showChain(why.value) : [])),
     element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'No session holds it now.')])),
     ...section('Waiters, in order', waiters, (it) => element('li', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}`)),
@@ -101,16 +112,26 @@ $('details').addEventListener('close', () => {
   shown = null;
 });
 
-const nameLosers = () => losers.map((it) => `${it.client} on ${it.host}`).join(', ');
+const nameLosers = () => losers.map((it) => it.reservation?.holder ?? `${it.client} on ${it.host}`).join(', ');
 const othersKeepIt = () => shown.holders.some((it) => it.token !== losers[0].token);
+
+/** What follows if the operator confirms. */
+function consequence() {
+  if (shown.parked) return 'Its ticket becomes invalid at once.';
+  if (losers[0].reservation) {
+    return 'The reservation ends at once, or within about 15 minutes if an HTTP caller was promised that time. '
+      + 'Its holder is not notified, and can reserve it again.';
+  }
+  if (othersKeepIt()) return 'The other holders keep it.';
+  const lender = shown.reservations.find((it) => it.borrower === losers[0].session);
+  const next = lender ? `The reservation of ${lender.holder} stays, and gets it back` : 'The next client gets it';
+  return `${next} when the loss is confirmed, or when the lease of the holder has ended.`;
+}
 
 $('details-content').addEventListener('click', ({ target }) => {
   if (!target.matches('.take')) return;
   losers = shown.holders.filter((it) => `${it.token}` === target.value);
-  const next = othersKeepIt()
-    ? 'The other holders keep it.'
-    : 'The next client gets it when the loss is confirmed, or when the lease of the holder has ended.';
-  write($('force-text'), `This takes “${shown.name}” from ${nameLosers()}. ${shown.parked ? 'Its ticket becomes invalid at once.' : next}`);
+  write($('force-text'), `This takes “${shown.name}” from ${nameLosers()}. ${consequence()}`);
   write($('force-problem'), '');
   [$('force').hidden, $('force-done').hidden] = [false, true];
   $('force-token').focus();
@@ -128,7 +149,8 @@ $('force').addEventListener('submit', async (event) => {
   try {
     const { ended } = await ask('v1/force-release', { method: 'POST', headers, body });
     const withheldMs = ended[0].withheld_ms;
-    const next = withheldMs === null ? 'The grant has ended.' : `The grant ends when the loss is confirmed, in ${age(withheldMs)} at the latest.`;
+    const [what, when] = losers[0].reservation ? ['reservation', 'its promised time is over'] : ['grant', 'the loss is confirmed'];
+    const next = withheldMs === null ? `The ${what} has ended.` : `The ${what} ends when ${when}, in ${age(withheldMs)} at the latest.`;
     $('force-token').value = '';
     report(`“${name}” was taken from ${nameLosers()}`);
     write($('force-done'), `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${nameLosers()}. ${next}`);

@@ -1,6 +1,6 @@
 // The lists of locks, jobs, waits and sessions. The service searches and sorts, and the page shows one part.
 
-import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, who } from './common.js';
+import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, term, who } from './common.js';
 import { updateElsewhere } from './elsewhere.js';
 import { JOBS } from './jobs.js';
 import { markOld } from './outage.js';
@@ -21,6 +21,7 @@ const position = ({ waiters }, waiter) => (waiters.at(-1).position > waiters.len
 function state(row) {
   if (row.kind === 'semaphore') return `${number(row.used)} of ${number(row.limit)} used`;
   if (row.holder_count === 0) return 'No holder';
+  if (row.holders.some((it) => it.reservation)) return 'Reserved';
   return (row.use === 'in_use' ? 'In use' : 'Held') + (row.mode === 'shared' ? ', shared' : '');
 }
 
@@ -35,7 +36,7 @@ const LISTS = {
         nameLink(row), ...(row.kind === 'semaphore' ? [' ', pill('', 'semaphore')] : []), ...(row.value ? [small(row.value)] : [])] },
       { title: 'State', kind: 'short', cell: (row) => [state(row)] },
       { title: 'Holder', sort: ['holder', 'ascending'], cell: (row) => [
-        ...row.holders.map((it) => line(who(it))), ...more(row.holders.length, row.holder_count)] },
+        ...row.holders.map((it) => line(who(it), ...(it.reservation ? [' ', term(it.reservation)] : []))), ...more(row.holders.length, row.holder_count)] },
       { title: 'Held for', kind: 'number', sort: ['time', 'descending'],
         cell: (row) => row.holders.map((it) => line(age(it.since_ms))) },
       { title: 'Waiting', sort: ['waiting', 'descending'], cell: (row) => [
