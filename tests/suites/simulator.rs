@@ -8,7 +8,7 @@ const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
 /// If a change of the simulator moved a branch to other seeds, the test searches it here.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 /// Short runs that together execute every op. If they miss one, the test tries further seeds.
-const OP_SEEDS: [u64; 5] = [11, 31, 44, 67, 81];
+const OP_SEEDS: [u64; 6] = [11, 31, 44, 67, 81, 525];
 /// Largest share of runs whose history is too long to decide: one in this many.
 const UNDECIDED_ONE_IN: u64 = 100;
 /// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
@@ -161,6 +161,17 @@ fn l40_users_pass_locks_under_faults_and_no_ticket_works_twice() {
     let seeds = (44..).step_by(5).take(short_or_long(3, 20));
     let guards = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters.get("guards from tickets"));
     assert!(guards.sum::<u64>() > 0);
+}
+
+#[test]
+fn l41_to_l43_reservations_last_for_their_terms_and_get_their_borrowed_locks_back() {
+    let options = Options { workload: Some(Workload::Locks), ..Options::default() };
+    let mut counters = Counters::default();
+    // Every seventh seed has reservations.
+    for seed in (525..).step_by(7).take(short_or_long(3, 40)) {
+        counters.merge(&expect_whole_with(seed, options.clone()).counters);
+    }
+    assert!(counters.get("reservations expired") > 0 && counters.get("reserved locks returned by a release") > 0);
 }
 
 #[test]

@@ -42,6 +42,7 @@ impl Plan {
         (locks.shared, locks.features.sets, locks.watches.watchers) = (0, 0, 0);
         (locks.jobs.jobs, locks.jobs.marks, locks.teams, locks.has_transfers) = (0, 0, None, false);
         (locks.others.companions, locks.others.spread_us, locks.has_storm) = (0, 0, has_storm);
+        locks.reservations = None;
         plan
     }
 }

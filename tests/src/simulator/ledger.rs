@@ -74,6 +74,10 @@ impl Ledger {
         self.plan.locks.watches.watchers > 0
     }
 
+    pub(crate) fn has_reservations(&self) -> bool {
+        self.plan.locks.reservations.is_some()
+    }
+
     /// State after everything committed.
     pub(crate) fn reference(&self) -> &Replicated {
         self.reference.as_ref().expect("it is away only while an entry is executed")

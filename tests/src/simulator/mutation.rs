@@ -37,7 +37,7 @@ mod present {
     use super::{Durability, Known, Workload};
 
     /// Bugs that this simulator does not show, with the file and the test that catches each.
-    const ELSEWHERE: [(&str, &str, &str); 5] = [
+    const ELSEWHERE: [(&str, &str, &str); 6] = [
         // Needs a primary that is asked for changes twice just before its view starts.
         (
             "changes-before-barrier",
@@ -59,6 +59,8 @@ mod present {
             "lock-client/src/shell/tests/session/sharing.rs",
             "l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient",
         ),
+        // Needs a restore.
+        ("reserves-during-wait", "lock-server/src/core/tests/bugs.rs", "each_known_bug_makes_its_scenario_fail"),
         // In the simulator, watchers publish values instead of the holders.
         (
             "caches-value",

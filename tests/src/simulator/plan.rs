@@ -263,6 +263,7 @@ impl Plan {
             plan.clock_rate = plan.locks.clock_rate;
             plan.ballast_bytes = 0;
             plan.make_room_for_transfers(seed);
+            plan.draw_reservations(seed);
             // Leases rely on clocks with about the right rate.
             plan.faults.retain(|fault| *fault != Fault::ClockJump);
         }

@@ -3,7 +3,7 @@
 use lock_protocol::{Command, FencingToken, LockSet, Notice, Outcome, RecoveryStep, RequestNumber, SessionId};
 use rsm::StateMachine;
 
-use super::{Primary, S, X, ms, name, permits, token, watches};
+use super::{Primary, S, X, ms, name, permits, restored_reservations, token, watches};
 use crate::core::machine::Op;
 use crate::mutant::{self, MUTANTS, Mutant};
 
@@ -50,6 +50,7 @@ fn scenario(mutant: Mutant) -> Option<Scenario> {
         Mutant::PermitIgnoresWeights => permits::weights_exceed_the_limit,
         Mutant::ForcesPermitAtOnce => permits::forced_permit_passes_on_before_its_holder_knows,
         Mutant::MarkGoesBack => permits::period_has_two_starts,
+        Mutant::ReservesDuringWait => restored_reservations::lock_is_promised_twice,
         Mutant::QuotaPerSession
         | Mutant::QuotaIgnoresSets
         | Mutant::QuotaLeaks
@@ -64,6 +65,10 @@ fn scenario(mutant: Mutant) -> Option<Scenario> {
         | Mutant::TransferFrees
         | Mutant::ClaimIgnoresSecret
         | Mutant::ClaimsTwice
+        | Mutant::TermEndsEarly
+        | Mutant::FreesLaterTake
+        | Mutant::BreaksPromise
+        | Mutant::LosesReturn
         | Mutant::RaiseLowers
         | Mutant::RaiseUnbounded => return None,
     };

@@ -27,6 +27,7 @@ mod force;
 mod leases;
 mod permits;
 mod recovery;
+mod restored_reservations;
 mod watches;
 mod widely_held;
 

@@ -16,7 +16,7 @@ impl Invariants {
     pub(super) fn number_of(&mut self, position: u64, command: &[u8], machine: &Machine) -> Result<u64, Violation> {
         let mut number = position + self.locks.token_offset;
         let added = AddedOp::decode(command).ok();
-        if let Some(AddedOp::RaiseTokens { floor }) = added {
+        if let Some(AddedOp::RaiseTokens { floor } | AddedOp::EnableLevel10 { floor: Some(floor) }) = added {
             self.counters.hit(match floor {
                 FLOOR_END.. => "raises by a clock beyond the limit",
                 _ if floor <= number => "raises by a slow clock",

@@ -18,6 +18,7 @@ use super::lock_leases::Leases;
 use super::lock_permits::PermitTruth;
 use super::lock_quotas::Quotas;
 use super::lock_recovery::HooksEnded;
+use super::lock_reservations::ReservationTruth;
 use super::lock_retained::Retained;
 use super::lock_runs::LatestRun;
 use super::lock_transfers::Parking;
@@ -104,6 +105,7 @@ pub(crate) struct LockTruth {
     pub(super) watches: WatchTruth,
     pub(crate) permits: PermitTruth,
     pub(super) quotas: Quotas,
+    pub(crate) reservations: ReservationTruth,
     pub(super) runs: BTreeMap<LockName, LatestRun>,
 }
 
@@ -131,6 +133,9 @@ impl LockTruth {
 impl Invariants {
     /// An op was committed.
     pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
+        if self.ledger.has_reservations() {
+            return self.seen_with_reservations(seen);
+        }
         let (mut op, mut is_timed) = (Op::decode(seen.command), false);
         if let Ok(added) = AddedOp::decode(seen.command) {
             self.counters.hit(name_of(&added));

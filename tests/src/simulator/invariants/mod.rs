@@ -49,6 +49,8 @@
 //! - Retained locks become free after recovery and lock delay, or by force (L25): `lock_retained`.
 //! - One living session at a time recovers a dead one (L25): `lock_recovery`.
 //! - A parked lock goes only to the first claim with its secret (L40): `lock_transfers`.
+//! - A reservation lasts for its terms and promises, and lends its lock only to its borrowers (L41 to L43):
+//!   `lock_reservations`.
 //! - Query answers match the state (queries): `lock_queries`.
 //! - A watcher gets every change once and in order (L26): `lock_watches`.
 //! - Each request is executed at most once (L20): `lock_requests`.
@@ -84,6 +86,7 @@ mod lock_queries;
 mod lock_quotas;
 mod lock_recovery;
 mod lock_requests;
+mod lock_reservations;
 mod lock_retained;
 mod lock_runs;
 mod lock_sessions;

@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use lock_client::cores::WatchQuestion;
+use lock_protocol::reservation::ReservationAnswer;
 use lock_protocol::{
     Changes, ForcedGrant, LocksPage, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal,
     Submission,
 };
-use lock_server::machine::{AddedOp, Op, Reply};
+use lock_server::machine::{AddedOp, Op, Reply, ReservationReply};
 use lock_server::primary::answers;
 use rsm::Rejection;
 
@@ -43,6 +44,8 @@ pub(crate) enum Caller {
     Watcher(usize, u64),
     /// A holder that publishes a value or sets a mark.
     Publisher,
+    /// A caller of reservations, with the nonce of its session if the call belongs to one.
+    Reserver(Option<u64>),
 }
 
 /// A request.
@@ -67,6 +70,7 @@ pub(crate) enum CallAnswer {
     Marked(Marked),
     Page(LocksPage),
     Changes(Changes),
+    Reservation(ReservationAnswer),
     /// Only the invariants read the reply.
     Executed,
 }
@@ -82,6 +86,7 @@ pub(crate) enum Kind {
     Publish,
     Mark,
     Run,
+    Reservation,
     Other,
 }
 
@@ -95,7 +100,7 @@ pub(crate) struct Calls {
 impl Kind {
     fn of(op: &Op) -> Kind {
         match op {
-            Op::Open(_) | Op::OpenWith(_) => Kind::Open,
+            Op::Open(_) | Op::OpenWith(_) | Op::OpenAs { .. } => Kind::Open,
             Op::Close { .. } | Op::End { .. } => Kind::Close,
             Op::ForceRelease(_) | Op::ForceKept { .. } | Op::ForcePermit(_) => Kind::Force,
             Op::Recovery(_) => Kind::Recovery,
@@ -118,6 +123,9 @@ impl Kind {
                 Ok(Reply::Begun(begun)) => Ok(CallAnswer::Marked(begun.marked)),
                 other => panic!("a run is answered {other:?}"),
             },
+            Kind::Reservation => {
+                ReservationReply::decode(&bytes).expect("replies decode").0.map(CallAnswer::Reservation)
+            }
             Kind::Read => answers::answer(&bytes).map(CallAnswer::Answer),
             Kind::Force => answers::forced(&bytes).map(CallAnswer::Forced),
             Kind::Recovery => answers::recovery(&bytes).map(CallAnswer::Recovery),
@@ -165,6 +173,9 @@ impl World {
                 self.on_submission(Submitter::Call(call), member, submission, &tickets);
             }
             Asking::Watch(question) => self.on_watch_question(member, call, question),
+            Asking::Added(op @ AddedOp::Reservation { .. }) => {
+                self.submit_command(member, op.encode(), false, Asked::Call(call, Kind::Reservation));
+            }
             Asking::Added(op) => self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other)),
             Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
                 let op = AddedOp::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
@@ -204,7 +215,8 @@ impl World {
                 (Marked::Taken(_), _) => self.invariants.counters.hit("jobs skipped"),
                 _ => {}
             },
-            (Caller::Operator | Caller::Publisher, _) => {}
+            (Caller::Reserver(nonce), Ok(answer)) => self.reserver_hears(nonce, answer),
+            (Caller::Operator | Caller::Publisher | Caller::Reserver(_), _) => {}
             (Caller::Stranger(stranger, life), answer) => self.stranger_hears(stranger, life, asking, answer),
         }
         Ok(())

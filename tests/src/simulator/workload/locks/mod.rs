@@ -26,6 +26,7 @@ mod other_member;
 mod pending;
 mod plan;
 mod recoveries;
+mod reservers;
 mod rest;
 mod session;
 
@@ -69,6 +70,7 @@ pub(crate) struct LockWorld {
     jobs: Vec<Vec<jobs::Job>>,
     operators: Operators,
     rules: teams::Rules,
+    reservers: reservers::Reservers,
     strangers: Vec<Stranger>,
     watchers: Vec<Watcher>,
     calls: Calls,
@@ -131,6 +133,8 @@ pub(crate) enum LockEvent {
     Administrator,
     /// A stranger acts.
     Stranger(usize),
+    /// A caller of reservations acts.
+    Reserver(usize),
     /// A watcher asks.
     Watcher(usize),
     /// A call arrives at a member.
@@ -182,6 +186,7 @@ impl World {
             self.schedule(wait, Event::Lock(LockEvent::Watcher(watcher)));
         }
         self.begin_jobs();
+        self.begin_reservers();
     }
 
     pub(crate) fn on_lock(&mut self, event: LockEvent) -> Check {
@@ -218,6 +223,7 @@ impl World {
             LockEvent::Administrator => self.on_administrator(),
             LockEvent::Operator => self.on_operator(),
             LockEvent::Stranger(stranger) => self.on_stranger(stranger),
+            LockEvent::Reserver(caller) => self.on_reserver(caller),
             LockEvent::Watcher(watcher) => self.on_watcher(watcher),
             LockEvent::Call { member, call, asking } => self.on_call(member, call, asking),
             LockEvent::CallAnswered { call, answer } => return self.on_call_answered(call, answer),
@@ -260,6 +266,7 @@ impl World {
             | LockEvent::Operator
             | LockEvent::Administrator
             | LockEvent::Stranger(_)
+            | LockEvent::Reserver(_)
             | LockEvent::Watcher(_)
             | LockEvent::CallAnswered { .. }
             | LockEvent::Vault(VaultEvent::Arrive { .. }) => 0,

@@ -9,6 +9,7 @@ use lock_server::machine::Limits;
 use super::faults::ClientFault;
 use super::feature_plan::FeaturePlan;
 use super::jobs::JobPlan;
+use super::reservers::ReservationPlan;
 use super::teams::TeamPlan;
 use super::watchers::WatchPlan;
 use crate::simulator::dice::{Dice, MILLION};
@@ -62,6 +63,7 @@ pub(crate) struct LockPlan {
     pub(crate) watches: WatchPlan,
     pub(crate) jobs: JobPlan,
     pub(crate) teams: Option<TeamPlan>,
+    pub(crate) reservations: Option<ReservationPlan>,
 }
 
 /// Operators, strangers and limits. They have their own random numbers, so that they do not change
@@ -171,6 +173,7 @@ impl LockPlan {
             watches: WatchPlan::draw(seed),
             jobs: JobPlan::draw(seed, clients, teams.is_some()),
             teams,
+            reservations: None,
         }
     }
 

@@ -1,0 +1,24 @@
+//! The scenario of the known bug that needs a restore, which the simulator does not have.
+
+use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, Term};
+use rsm::StateMachine;
+
+use super::{ms, name};
+use crate::core::machine::{AddedOp, Machine, ReservationReply};
+
+/// L44: the old cluster has promised a lock after the backup. Another holder asks the restored cluster at once.
+pub(super) fn lock_is_promised_twice() -> bool {
+    let mut old = Machine::default();
+    assert!(is_promised(&mut old, "kept", "alice"));
+    let backup = old.snapshot();
+    assert!(is_promised(&mut old, "lost", "alice"));
+    let mut new = Machine::restored(&backup, 1_000, ms(5_000)).expect("a snapshot");
+    is_promised(&mut new, "lost", "bob")
+}
+
+fn is_promised(machine: &mut Machine, lock: &str, holder: &str) -> bool {
+    let take = Take { wants_promise: true, ..Take::new(vec![name(lock)], holder, Term::Ms(5_000)) };
+    let op = AddedOp::Reservation { call: ReservationCall::Take(Box::new(take)), owner: String::new(), quota: None };
+    let reply = ReservationReply::decode(&machine.apply(machine.applied() + 1, &op.encode())).expect("replies decode");
+    matches!(reply.0, Ok(ReservationAnswer::Reserved(reserved)) if reserved.promise_ms.is_some())
+}

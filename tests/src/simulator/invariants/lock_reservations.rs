@@ -1,0 +1,308 @@
+//! A reservation lasts for its terms and promises, and its lock goes only to it and its borrowers (L41 to L43).
+//!
+//! Terms and promises count in true time, by the fastest clock. They begin when the call is first sent. An op can
+//! know only the time at which the last tick was closed, so that is the time of a reservation's end.
+//!
+//! In a run with reservations, these checks replace those of `lock_truth.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
+use lock_protocol::{Listed, Listing, LockEntry, LockName, Mode, PermitEntry, Query, QueryAnswer, SessionId};
+use lock_server::machine::{AddedOp, Effect, Op, Reply, ReservationReply};
+
+use super::lock_leases::SLACK_US;
+use super::{Check, Invariants, Seen, Violation, ensure};
+use crate::simulator::dice::MILLION;
+use crate::simulator::variants::name_of;
+
+const TERM: &str = "a reservation lasts for its term";
+const FREE: &str = "a release ends only the reservation that it names";
+const REPEAT: &str = "a repeated take finds its reservation, and none that has ended";
+const PROMISE: &str = "an operator waits for the promises of a reservation";
+const BORROW: &str = "a reserved lock is held by its reservation or by one of its borrowers";
+
+/// What these checks remember.
+#[derive(Debug, Default)]
+pub(crate) struct ReservationTruth {
+    /// True time at which each command was first sent, µs.
+    sent: BTreeMap<Vec<u8>, u64>,
+    live: BTreeMap<SessionId, Live>,
+    /// Identity and holder of each borrower and of each waiting take, also after the end of its session.
+    borrowers: BTreeMap<SessionId, (String, String)>,
+    takers: BTreeMap<SessionId, (String, String)>,
+    /// Takers that want to replace a reservation.
+    rivals: BTreeSet<SessionId>,
+    /// Takers that waited when their holder freed the reservation.
+    obsolete: BTreeSet<SessionId>,
+    evicted: BTreeSet<SessionId>,
+    /// Locks and permits after the previous op.
+    locks: BTreeMap<LockName, LockEntry>,
+    permits: Vec<PermitEntry>,
+}
+
+/// A reservation that has not ended. Times are true time in µs.
+#[derive(Debug)]
+struct Live {
+    /// Its entry after the previous op.
+    listed: Reservation,
+    term_until: u64,
+    promised_until: u64,
+    end: End,
+}
+
+/// When a reservation may end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    AfterTerm,
+    AfterPromises,
+    /// The present op must end it.
+    Now,
+}
+
+impl ReservationTruth {
+    pub(crate) fn note_sent(&mut self, op: &AddedOp, now: u64) {
+        self.sent.entry(op.encode()).or_insert(now);
+    }
+
+    /// An operator ends the reservations that `is_meant` selects. Returns their number.
+    fn force(&mut self, now: bool, is_meant: impl Fn(&Reservation) -> bool) -> u64 {
+        let mut count = 0;
+        for live in self.live.values_mut().filter(|live| is_meant(&live.listed)) {
+            live.end = if now { End::Now } else { End::AfterPromises };
+            count += 1;
+        }
+        count
+    }
+
+    fn free(&mut self, id: SessionId, owner: &str) {
+        let Some(live) = self.live.get_mut(&id).filter(|live| live.listed.identity == owner) else { return };
+        let was_forced = std::mem::replace(&mut live.end, End::Now) != End::AfterTerm;
+        let freed = &live.listed;
+        let waiters: Vec<_> = match freed.permit {
+            _ if was_forced => return,
+            Some(_) => self.permits.iter().filter(|it| it.name == freed.name).map(|it| it.session).collect(),
+            None => self.locks.get(&freed.name).iter().flat_map(|lock| &lock.waiters).map(|it| it.session).collect(),
+        };
+        self.obsolete.extend(waiters.into_iter().filter(|waiter| is_of(self.takers.get(waiter), freed)));
+    }
+}
+
+/// Whether the reservation has this identity and holder.
+fn is_of(agent: Option<&(String, String)>, reservation: &Reservation) -> bool {
+    agent.is_some_and(|(owner, holder)| *owner == reservation.identity && *holder == reservation.holder)
+}
+
+impl Invariants {
+    /// An op of a run with reservations was committed.
+    pub(super) fn seen_with_reservations(&mut self, seen: &Seen<'_>) -> Check {
+        let mut rule = TERM;
+        match (Op::decode(seen.command), AddedOp::decode(seen.command)) {
+            (Ok(op), _) if Reply::decode(seen.reply).is_ok() => self.note_ordinary_op(seen, &op)?,
+            (_, Ok(added)) => {
+                self.counters.hit(name_of(&added));
+                if let AddedOp::Reservation { call, owner, .. } = added {
+                    rule = if matches!(call, ReservationCall::Free { .. }) { FREE } else { TERM };
+                    self.reservation_called(seen, call, owner)?;
+                }
+            }
+            _ => return Err(Violation::new("ops and replies decode", format!("op {}", seen.op))),
+        }
+        self.reservations_end_in_time(seen, rule)?;
+        self.holders_change_rightly(seen)?;
+        self.reserved_locks_are_held(seen)?;
+        self.reserved_permits_are_held(seen)?;
+        let is_refunded = seen.machine.has_sessions() || seen.machine.usage(None).all(|it| it.1.lock_entries == 0);
+        ensure(is_refunded, "an owner is charged for exactly what it has", || format!("op {}", seen.op))
+    }
+
+    fn note_ordinary_op(&mut self, seen: &Seen<'_>, op: &Op) -> Check {
+        let truth = &mut self.locks.reservations;
+        let forced = match op {
+            Op::Tick { .. } => return self.ticked(seen),
+            Op::Evict { session, now } => {
+                truth.evicted.insert(*session);
+                truth.force(*now, |it| it.id == *session)
+            }
+            Op::ForceRelease(force) | Op::ForcePermit(force) => {
+                let meant = (&force.name, Some(force.token), matches!(op, Op::ForcePermit(_)));
+                truth.force(force.now, |it| (&it.name, it.token, it.permit.is_some()) == meant)
+            }
+            _ => 0,
+        };
+        self.counters.add("reservations ended by force", forced);
+        Ok(())
+    }
+
+    fn reservation_called(&mut self, seen: &Seen<'_>, call: ReservationCall, owner: String) -> Check {
+        let reply = ReservationReply::decode(seen.reply);
+        let reply = reply.map_err(|_| Violation::new("ops and replies decode", format!("op {}", seen.op)))?;
+        let (truth, answer) = (&mut self.locks.reservations, reply.0.ok());
+        match (call, answer) {
+            (ReservationCall::Take(take), Some(answer)) => return self.taken(seen, &take, owner, &answer),
+            (ReservationCall::Extend { id, term }, answer) => {
+                let own = truth.live.get(&id).filter(|it| it.listed.identity == owner && it.end == End::AfterTerm);
+                let reserved = answer.as_ref().and_then(reserved_of);
+                let detail = || format!("op {}: {own:?} is extended with the answer {answer:?}", seen.op);
+                ensure(reserved.map(|it| it.reservation.id) == own.map(|_| id), TERM, detail)?;
+                self.counters.add("reservations extended", u64::from(reserved.is_some()));
+                reserved.into_iter().for_each(|reserved| self.note_term(seen, reserved, term));
+            }
+            (ReservationCall::Free { id }, _) => {
+                self.counters.add("reservations freed after their end", u64::from(!truth.live.contains_key(&id)));
+                truth.free(id, &owner);
+            }
+            (ReservationCall::Borrow { session, holder }, Some(_)) => {
+                truth.borrowers.insert(session, (owner, holder));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn taken(&mut self, seen: &Seen<'_>, take: &Take, owner: String, answer: &ReservationAnswer) -> Check {
+        let (truth, caller) = (&mut self.locks.reservations, (owner, take.holder.clone()));
+        let detail = || format!("op {}: {take:?} of '{}' is answered {answer:?}", seen.op, caller.0);
+        truth.takers.extend(take.session.map(|session| (session, caller.clone())));
+        truth.rivals.extend(take.session.filter(|_| take.take_over != TakeOver::Never));
+        let is_obsolete = take.session.is_some_and(|session| truth.obsolete.contains(&session));
+        ensure(is_obsolete == (*answer == ReservationAnswer::Gone), REPEAT, detail)?;
+        self.counters.add("reservations freed during a waiting take", u64::from(is_obsolete));
+        let fits = |it: &Reservation| {
+            is_of(Some(&caller), it) && take.names.contains(&it.name) && it.permit.is_some() == take.permit.is_some()
+        };
+        let own = truth.live.values().filter(|it| it.end == End::AfterTerm && fits(&it.listed));
+        let own: Vec<_> = own.map(|it| it.listed.id).collect();
+        let Some(reserved) = reserved_of(answer) else { return ensure(own.is_empty() || is_obsolete, REPEAT, detail) };
+        let (got, is_new) = (&reserved.reservation, reserved.is_new);
+        let has_right_id = if is_new { own.is_empty() && got.id.0 == seen.op } else { own.contains(&got.id) };
+        ensure(has_right_id && fits(got), REPEAT, detail)?;
+        if is_new && take.take_over != TakeOver::Never {
+            let is_replaced = |it: &Reservation| it.name == got.name && it.permit.is_none();
+            self.counters.add("reservations taken over", truth.force(take.take_over == TakeOver::Now, is_replaced));
+        }
+        let holders = truth.locks.values().flat_map(|lock| &lock.holders).map(|it| it.session);
+        let has_waited = holders.chain(truth.permits.iter().map(|it| it.session)).any(|it| Some(it) == take.session);
+        self.counters.hit(match (is_new, got.permit, has_waited) {
+            (false, ..) => "reservations taken again",
+            (true, None, false) => "reservations of locks",
+            (true, None, true) => "reservations of locks after a wait",
+            (true, Some(_), false) => "reservations of permits",
+            (true, Some(_), true) => "reservations of permits after a wait",
+        });
+        self.note_term(seen, reserved, take.term);
+        Ok(())
+    }
+
+    fn note_term(&mut self, seen: &Seen<'_>, reserved: &Reserved, term: Term) {
+        let (truth, rate) = (&mut self.locks.reservations, self.locks.rate_max.max(MILLION));
+        let sent = truth.sent[seen.command];
+        let until = |time: Duration| {
+            let time_us = time.as_micros() * u128::from(MILLION) / u128::from(rate);
+            u64::try_from(time_us).map_or(u64::MAX, |time_us| sent + time_us)
+        };
+        let new = Live { listed: reserved.reservation.clone(), term_until: 0, promised_until: 0, end: End::AfterTerm };
+        let live = truth.live.entry(reserved.reservation.id).or_insert(new);
+        live.term_until = live.term_until.max(until(term.duration()));
+        live.promised_until = live.promised_until.max(reserved.promise_ms.map(Duration::from_millis).map_or(0, until));
+    }
+
+    /// `rule` is violated if the op ends a reservation during its term.
+    fn reservations_end_in_time(&mut self, seen: &Seen<'_>, rule: &'static str) -> Check {
+        let time = self.locks.leases.last_tick.map_or(u64::MAX, |(closed_at, _)| closed_at + SLACK_US);
+        for (id, mut live) in std::mem::take(&mut self.locks.reservations.live) {
+            let detail = || format!("op {}, after a tick at {time} µs: {live:?}", seen.op);
+            if let Some(listed) = seen.machine.reservation(id) {
+                ensure(live.end != End::Now, "a release ends its reservation", detail)?;
+                if let Some(borrower) = live.listed.borrower.filter(|_| listed.token.is_some()) {
+                    self.counters.hit(match seen.machine.lives(borrower) {
+                        true => "reserved locks returned by a release",
+                        false => "reserved locks returned by the end of a session",
+                    });
+                }
+                live.listed = listed;
+                self.locks.reservations.live.insert(id, live);
+                continue;
+            }
+            match live.end {
+                End::AfterTerm => ensure(time >= live.term_until, rule, detail)?,
+                End::AfterPromises => ensure(time >= live.promised_until, PROMISE, detail)?,
+                End::Now => {}
+            }
+            self.counters.add("reservations expired", u64::from(live.end == End::AfterTerm));
+            if let Some(borrower) = live.listed.borrower.filter(|borrower| seen.machine.lives(*borrower)) {
+                let holds = seen.machine.holders_of(&live.listed.name) == [borrower];
+                ensure(holds, "a borrower keeps its grant after the end of the reservation", detail)?;
+                self.counters.hit("reservations ended while borrowed");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the grants of all sessions.
+    fn holders_change_rightly(&mut self, seen: &Seen<'_>) -> Check {
+        let all = Query::Locks { prefix: String::new(), after: None, limit: u32::MAX };
+        let QueryAnswer::Locks { entries, .. } = seen.machine.on_read(&all) else { unreachable!("a page of locks") };
+        let before = std::mem::take(&mut self.locks.reservations.locks);
+        for lock in entries {
+            let old = before.get(&lock.name);
+            let detail = || format!("op {} turns {old:?} into {lock:?}", seen.op);
+            for holder in &lock.holders {
+                ensure(holder.mode == Mode::Shared || lock.holders.len() == 1, "an exclusive holder is alone", detail)?;
+                let mut held = old.iter().flat_map(|old| &old.holders);
+                if held.any(|it| (it.session, it.token) == (holder.session, holder.token)) {
+                    continue;
+                }
+                ensure(holder.token.0 == seen.op, "the fencing tokens of a lock increase strictly", detail)?;
+                ensure(seen.machine.lives(holder.session), "an expired session is not granted a lock", detail)?;
+                let has_waited = old.iter().flat_map(|old| &old.waiters).any(|it| it.session == holder.session);
+                let reports = |it: &Effect| matches!(it, Effect::Granted { session, .. } if *session == holder.session);
+                ensure(!has_waited || seen.effects.iter().any(reports), "a waiter is notified of its grant", detail)?;
+            }
+            self.locks.reservations.locks.insert(lock.name.clone(), lock);
+        }
+        Ok(())
+    }
+
+    fn reserved_locks_are_held(&self, seen: &Seen<'_>) -> Check {
+        let truth = &self.locks.reservations;
+        for Live { listed, end, .. } in truth.live.values().filter(|live| live.listed.permit.is_none()) {
+            let lock = truth.locks.get(&listed.name);
+            let detail = || format!("op {}: {listed:?} has {lock:?}", seen.op);
+            let Some(([holder], waiters)) = lock.map(|lock| (&lock.holders[..], &lock.waiters)) else {
+                return Err(Violation::new(BORROW, detail()));
+            };
+            let borrows = |session| is_of(truth.borrowers.get(&session), listed);
+            let is_at_home = holder.session == listed.id;
+            ensure(holder.mode == Mode::Exclusive && (is_at_home || borrows(holder.session)), BORROW, detail)?;
+            let is_ending = *end != End::AfterTerm || waiters.iter().any(|it| truth.rivals.contains(&it.session));
+            let is_served = |session| seen.machine.lives(session) && !truth.evicted.contains(&session);
+            let waits =
+                waiters.iter().any(|it| it.mode == Mode::Exclusive && borrows(it.session) && is_served(it.session));
+            ensure(!(is_at_home && waits) || is_ending, "a borrower does not wait for its own reservation", detail)?;
+        }
+        Ok(())
+    }
+
+    fn reserved_permits_are_held(&mut self, seen: &Seen<'_>) -> Check {
+        let all = Listing::Permits { prefix: String::new(), after: None, watch: false };
+        let Listed::Permits { permits, .. } = seen.machine.list(&all) else { unreachable!("a page of permits") };
+        let detail = || format!("op {}: {permits:?}", seen.op);
+        let held = || permits.iter().filter(|permit| permit.slot.is_some());
+        for permit in held() {
+            let others = || held().filter(|it| it.name == permit.name && it.token != permit.token);
+            let fits = permit.size.fits(others().map(|it| u64::from(it.size.weight())).sum());
+            ensure(fits && others().all(|it| it.slot != permit.slot), "permits stay within their limit", detail)?;
+        }
+        let mut reserved = self.locks.reservations.live.values().filter(|live| live.listed.permit.is_some());
+        let are_held = reserved.all(|live| held().any(|permit| permit.session == live.listed.id));
+        ensure(are_held, "a reservation holds its permit", detail)?;
+        self.locks.reservations.permits = permits;
+        Ok(())
+    }
+}
+
+fn reserved_of(answer: &ReservationAnswer) -> Option<&Reserved> {
+    if let ReservationAnswer::Reserved(reserved) = answer { Some(reserved) } else { None }
+}

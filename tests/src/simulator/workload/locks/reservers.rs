@@ -1,0 +1,288 @@
+//! Callers that take, extend, borrow and free reservations, with their rivals and operators.
+//!
+//! They replace the library's clients in a run, because a reserved lock does not follow the order of its queue. Their
+//! calls can be lost, repeated and late (`calls.rs`). They renew no session, so a session that is not closed expires.
+
+use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver, Term};
+use lock_protocol::{
+    ClientIdentity, Command, FencingToken, ForceRelease, LockName, Mode, Open, OpenWith, Outcome, PermitSize, Request,
+    RequestNumber, SessionId, SessionOptions, Submission,
+};
+use lock_server::machine::{AddedOp, Limits, Op};
+
+use super::LockEvent;
+use super::calls::{Asking, CallAnswer, Caller};
+use super::feature_plan::draw_set;
+use crate::simulator::dice::Dice;
+use crate::simulator::plan::Plan;
+use crate::simulator::world::{Event, World};
+
+/// Identities and holders are few, so that takes repeat and borrowers find their reservation.
+const OWNERS: [&str; 4] = ["shop", "shop", "shop", ""];
+const HOLDERS: [&str; 3] = ["alice", "alice", "bob"];
+/// Limit of each semaphore.
+const LIMIT: u32 = 3;
+/// Range of the usual terms, ms.
+const TERM_MS: (u64, u64) = (1_000, 2_500);
+/// Most reservations that the callers remember. Many of them have ended.
+const REMEMBERED_MAX: usize = 6;
+/// Number of the first request of each session.
+const ACQUIRE: RequestNumber = RequestNumber(1);
+
+/// Drawn once a run, with its own random numbers. Chances are per million.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReservationPlan {
+    callers: usize,
+    think_us: (u64, u64),
+    /// Chances that an act is of this kind. The other acts belong to sessions.
+    takes: u64,
+    extends: u64,
+    frees: u64,
+    forces: u64,
+    /// Chances that a take has this property.
+    permits: u64,
+    take_overs: u64,
+    long_terms: u64,
+    /// Most lock entries of an identity.
+    quota: Option<u64>,
+}
+
+/// What the callers know.
+#[derive(Debug, Default)]
+pub(super) struct Reservers {
+    agents: Vec<Agent>,
+    known: Vec<Reservation>,
+}
+
+/// A process with a session.
+#[derive(Debug)]
+struct Agent {
+    role: Role,
+    nonce: u64,
+    owner: &'static str,
+    take: Take,
+    acquire: Command,
+    session: Option<SessionId>,
+    /// Whether the service has answered its first take, or its call to borrow.
+    is_announced: bool,
+    token: Option<FencingToken>,
+    acts_left: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Taker,
+    Borrower,
+    Rival,
+}
+
+impl Plan {
+    /// Every seventh seed has reservations. The fixed seeds of other tests are lower, or no such multiples.
+    pub(crate) fn draw_reservations(&mut self, seed: u64) {
+        if seed < 520 || !seed.is_multiple_of(7) {
+            return;
+        }
+        let (dice, locks) = (&mut Dice::new(seed.rotate_left(47)), &mut self.locks);
+        locks.reservations = Some(ReservationPlan {
+            callers: dice.between((4, 8)) as usize,
+            think_us: (5_000, dice.between((30_000, 120_000))),
+            takes: *dice.pick(&[10_000, 50_000, 150_000]),
+            extends: *dice.pick(&[5_000, 50_000]),
+            frees: *dice.pick(&[10_000, 50_000, 150_000]),
+            forces: *dice.pick(&[0, 10_000, 40_000]),
+            permits: *dice.pick(&[0, 200_000, 700_000]),
+            take_overs: *dice.pick(&[0, 100_000, 300_000]),
+            long_terms: *dice.pick(&[0, 0, 100_000]),
+            quota: dice.chance(200_000).then(|| dice.between((16, 48))),
+        });
+        (locks.clients, locks.faults, locks.teams, locks.has_transfers) = (0, Vec::new(), None, false);
+        (locks.others.strangers, locks.others.limits) = (0, Limits::default());
+        (locks.jobs.jobs, locks.jobs.marks, locks.others.force) = (0, 0, locks.others.force / 8);
+        // A term ends only after the cluster has served for that time.
+        (self.bootstraps_in_peace, self.unsafe_us) = (true, self.unsafe_us.max(10_000_000));
+        if dice.chance(700_000) {
+            self.fault_every_us = (300_000, 3_000_000);
+        }
+    }
+}
+
+impl ReservationPlan {
+    fn draw_term(&self, dice: &mut Dice) -> Term {
+        match dice.chance(self.long_terms) {
+            true => *dice.pick(&[Term::Forever, Term::Ms(30_000), Term::Ms(86_400_000)]),
+            false => Term::Ms(dice.between(TERM_MS)),
+        }
+    }
+
+    fn draw_take(&self, dice: &mut Dice, names: &[LockName]) -> Take {
+        let mut take = Take::new(vec![dice.pick(names).clone()], *dice.pick(&HOLDERS), self.draw_term(dice));
+        (take.wants_promise, take.pid) = (dice.chance(600_000), dice.number() as u32);
+        if dice.chance(self.permits) {
+            take.permit = PermitSize::new(LIMIT, *dice.pick(&[1, 2, 2])).ok();
+        } else if dice.chance(self.take_overs) {
+            take.take_over = *dice.pick(&[TakeOver::AfterPromise, TakeOver::AfterPromise, TakeOver::Now]);
+        } else if dice.chance(200_000) {
+            take.names.push(dice.pick(names).clone());
+        }
+        take
+    }
+
+    fn draw_agent(&self, dice: &mut Dice, names: &[LockName], latest: Option<&Reservation>) -> Agent {
+        let role = *dice.pick(&[Role::Taker, Role::Taker, Role::Borrower, Role::Borrower, Role::Rival]);
+        let mut take = self.draw_take(dice, names);
+        // Most agents want the latest reservation's name. Borrowers have its holder, and takers must wait for it.
+        if let Some(latest) = latest.filter(|_| dice.chance(700_000)) {
+            let holder = HOLDERS.into_iter().find(|holder| (*holder == latest.holder) == (role == Role::Borrower));
+            (take.names[0], take.holder) = (latest.name.clone(), holder.expect("two holders").to_owned());
+        }
+        let name = take.names[0].clone();
+        let acquire = match (role, take.permit, dice.below(8)) {
+            (Role::Taker | Role::Rival, Some(size), _) => Command::AcquirePermit { name, size, wait: true },
+            (Role::Rival, _, 0) => Command::AcquireAll { set: draw_set(dice, names) },
+            (Role::Borrower | Role::Rival, _, 1) => Command::Acquire { name, mode: Mode::Shared },
+            _ => Command::Acquire { name, mode: Mode::Exclusive },
+        };
+        let (nonce, owner, acts_left) =
+            (dice.number(), *dice.pick(&OWNERS), dice.between((5, if role == Role::Taker { 40 } else { 12 })));
+        Agent { role, nonce, owner, take, acquire, session: None, is_announced: false, token: None, acts_left }
+    }
+
+    fn asking(&self, owner: &str, call: ReservationCall) -> Asking {
+        Asking::Added(AddedOp::Reservation { call, owner: owner.to_owned(), quota: self.quota })
+    }
+
+    /// A call without a session, or `None` if the act belongs to a session.
+    fn draw_call(&self, dice: &mut Dice, names: &[LockName], known: &[Reservation]) -> Option<Asking> {
+        let anybody = *dice.pick(&OWNERS);
+        if dice.chance(self.takes) {
+            return Some(self.asking(anybody, ReservationCall::Take(Box::new(self.draw_take(dice, names)))));
+        }
+        let known = dice.pick_or_none(known)?;
+        let (id, owner) = (known.id, if dice.chance(100_000) { anybody } else { known.identity.as_str() });
+        if dice.chance(self.extends) {
+            Some(self.asking(owner, ReservationCall::Extend { id, term: self.draw_term(dice) }))
+        } else if dice.chance(self.frees) {
+            Some(self.asking(owner, ReservationCall::Free { id }))
+        } else if dice.chance(self.forces) {
+            let (name, now) = (known.name.clone(), dice.chance(250_000));
+            Some(Asking::Op(match (known.token.filter(|_| dice.chance(700_000)), known.permit) {
+                (Some(token), None) => Op::ForceRelease(ForceRelease { name, token, now }),
+                (Some(token), Some(_)) => Op::ForcePermit(ForceRelease { name, token, now }),
+                (None, _) => Op::Evict { session: known.borrower.filter(|_| dice.chance(500_000)).unwrap_or(id), now },
+            }))
+        } else {
+            None
+        }
+    }
+}
+
+impl Agent {
+    /// Its next call. It learns of a grant by repeating its acquire.
+    fn act(&mut self, plan: &ReservationPlan, dice: &mut Dice) -> Asking {
+        self.acts_left -= 1;
+        let Some(session) = self.session else { return self.open(dice) };
+        let request = |number, command| {
+            Asking::Submission(Submission { session, floor: ACQUIRE, requests: vec![Request { number, command }] })
+        };
+        let name = self.acquire.name().clone();
+        match (self.role, self.token) {
+            _ if self.acts_left == 0 && dice.chance(800_000) => Asking::Op(Op::Close { session }),
+            (Role::Taker, token) if !self.is_announced || token.is_some() || dice.chance(400_000) => {
+                let take = Take { session: Some(session), ..self.take.clone() };
+                plan.asking(self.owner, ReservationCall::Take(Box::new(take)))
+            }
+            (Role::Borrower, _) if !self.is_announced => {
+                plan.asking(self.owner, ReservationCall::Borrow { session, holder: self.take.holder.clone() })
+            }
+            (_, Some(_)) if self.acquire.is_for_permit() => {
+                request(RequestNumber(2), Command::ReleasePermit { name, acquire: ACQUIRE })
+            }
+            (_, Some(token)) => match dice.below(16) {
+                0..3 => request(RequestNumber(2), Command::Release { name, token, requeue: None }),
+                3 => request(RequestNumber(3), Command::Release { name, token, requeue: Some(Mode::Exclusive) }),
+                4 => request(RequestNumber(4), Command::Downgrade { name, token }),
+                5 => request(RequestNumber(5), Command::Cancel { name, acquire: ACQUIRE }),
+                _ => request(ACQUIRE, self.acquire.clone()),
+            },
+            (_, None) => request(ACQUIRE, self.acquire.clone()),
+        }
+    }
+
+    fn open(&self, dice: &mut Dice) -> Asking {
+        let lease_ms = *dice.pick(if self.role == Role::Taker { &[1_000, 3_000] } else { &[500, 1_000] });
+        let open = Open { nonce: self.nonce.into(), lease_ms, identity: ClientIdentity::default() };
+        let options = SessionOptions { lock_delay_ms: *dice.pick(&[0, 0, 0, 300]), recovery: None };
+        Asking::Op(Op::OpenAs { open: OpenWith { open, options }, owner: self.owner.to_owned(), quota: None })
+    }
+
+    fn hear(&mut self, answer: &CallAnswer) {
+        match answer {
+            CallAnswer::Opened(opened) => self.session = self.session.or(Some(opened.session)),
+            CallAnswer::Reservation(ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded) => {
+                self.is_announced = true;
+            }
+            CallAnswer::Reservation(_) => self.acts_left = self.acts_left.min(1),
+            CallAnswer::Outcomes(outcomes) => {
+                if let [Outcome::Granted { token, .. } | Outcome::PermitGranted { token, .. }] = outcomes[..] {
+                    self.token = Some(token);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl World {
+    pub(super) fn begin_reservers(&mut self) {
+        let Some(plan) = self.plan.locks.reservations else { return };
+        let floor = self.feature_dice.chance(500_000).then_some(1 << 50);
+        self.call(Caller::Operator, Asking::Added(AddedOp::EnableLevel10 { floor }));
+        for caller in 0..plan.callers {
+            self.locks.reservers.agents.push(plan.draw_agent(&mut self.feature_dice, &self.locks.names, None));
+            self.on_reserver(caller);
+        }
+    }
+
+    /// A caller acts, and plans its next act.
+    pub(super) fn on_reserver(&mut self, caller: usize) {
+        let Some(plan) = self.plan.locks.reservations else { return };
+        let wait = self.feature_dice.between(plan.think_us);
+        self.schedule(wait, Event::Lock(LockEvent::Reserver(caller)));
+        if self.locks.probing {
+            return self.free_long_reservation(&plan);
+        }
+        let (dice, names) = (&mut self.feature_dice, &self.locks.names);
+        let Reservers { agents, known } = &mut self.locks.reservers;
+        let agent = &mut agents[caller];
+        if agent.acts_left == 0 {
+            *agent = plan.draw_agent(dice, names, known.last());
+        }
+        let (nonce, asking) = match plan.draw_call(dice, names, known) {
+            Some(asking) => (None, asking),
+            None => (Some(agent.nonce), agent.act(&plan, dice)),
+        };
+        if let Asking::Added(op) = &asking {
+            self.invariants.locks.reservations.note_sent(op, self.now);
+        }
+        self.call(Caller::Reserver(nonce), asking);
+    }
+
+    /// At the end of a run, the short terms must end without a call.
+    fn free_long_reservation(&mut self, plan: &ReservationPlan) {
+        let Some(machine) = self.invariants.ledger.reference().locks() else { return };
+        let mut all = machine.reservations("", false, None).entries.into_iter();
+        if let Some(long) = all.find(|it| it.left_ms.is_none_or(|left_ms| left_ms > 2 * TERM_MS.1)) {
+            self.call(Caller::Reserver(None), plan.asking(&long.identity, ReservationCall::Free { id: long.id }));
+        }
+    }
+
+    pub(super) fn reserver_hears(&mut self, nonce: Option<u64>, answer: CallAnswer) {
+        let Reservers { agents, known } = &mut self.locks.reservers;
+        agents.iter_mut().filter(|agent| Some(agent.nonce) == nonce).for_each(|agent| agent.hear(&answer));
+        if let CallAnswer::Reservation(ReservationAnswer::Reserved(reserved)) = answer {
+            known.retain(|other| other.id != reserved.reservation.id);
+            known.push(reserved.reservation);
+            known.drain(..known.len().saturating_sub(REMEMBERED_MAX));
+        }
+    }
+}
