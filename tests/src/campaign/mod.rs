@@ -11,6 +11,7 @@
 //!   So each conflicting grant during its suspension breaks that promise.
 //! - Two commands of `lockctl run` never run under one lock at the same time (`commands.rs`).
 //! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
+//! - A reserved lock is never promised to two holders at once, and its tokens rise (`reservers.rs`).
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
 //! - In rounds with TLS, a crowd of clients never exceeds its quota (`crowd.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
@@ -65,6 +66,7 @@ mod porcupine;
 mod probe;
 mod procedures;
 mod report;
+mod reservers;
 mod restores;
 mod round;
 mod space;

@@ -60,6 +60,10 @@ pub struct Report {
     pub with_threads: u64,
     /// Acquires that a quota refused.
     pub beyond_quota: u64,
+    /// Takes and extensions of reservations that got a promise.
+    pub promises: u64,
+    /// Grants to the borrowers of reservations.
+    pub borrowings: u64,
     /// Uses of a hot lock that Rust clients served from their cache.
     pub hot_uses: u64,
     /// Number of times that each fault was injected.
@@ -136,6 +140,8 @@ impl Report {
         self.with_tls += other.with_tls;
         self.with_threads += other.with_threads;
         self.beyond_quota += other.beyond_quota;
+        self.promises += other.promises;
+        self.borrowings += other.borrowings;
         self.hot_uses += other.hot_uses;
         self.calls += other.calls;
         self.grants += other.grants;
@@ -192,6 +198,7 @@ impl fmt::Display for Report {
         )?;
         write!(f, "; {} rounds with TLS, {} with network threads", self.with_tls, self.with_threads)?;
         write!(f, "; {} refusals by a quota, {} uses of hot locks", self.beyond_quota, self.hot_uses)?;
+        write!(f, "; reservations: {} promises, {} borrowings", self.promises, self.borrowings)?;
         for (verdict, count) in &self.porcupine {
             write!(f, "; Porcupine: {count} {verdict}")?;
         }

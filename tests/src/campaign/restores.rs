@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lock_client::MemberChange;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::fault::{Fault, Nodes};
 use super::fleet::{DEADLINE, all_are_granted};
@@ -37,8 +37,10 @@ impl Scene<'_> {
         *self.faults.entry(fault).or_default() += 1;
         self.note(&format!("{fault}: on member {survivor}"));
         let mut wait = self.cluster.restore(survivor, MAX_LEASE)?;
+        let restored = Instant::now();
         self.launch(survivor)?;
         if fault == Fault::RestoreAlone {
+            self.crew.books.open().restore_waits.push(restored..restored + wait);
             for member in &others {
                 self.make(MemberChange::Remove { member: *member }).await?;
             }

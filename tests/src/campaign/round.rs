@@ -21,6 +21,7 @@ use super::network::Network;
 use super::porcupine;
 use super::probe::{self, Probe};
 use super::report::{Report, Runs};
+use super::reservers::Reservers;
 use super::restores;
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
 use crate::simulator::dice::Dice;
@@ -181,6 +182,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
     among.retain(|fault| !fault.is_restore() || !settings.only.is_empty());
     let has_restores = among.iter().any(|fault| fault.is_restore());
     let probe = Probe::start(scene.cluster.client(), if has_restores { restores::MAX_LEASE } else { probe::LEASE });
+    let reservers = Reservers::start(scene.cluster.client(), books.clone(), settings.seed);
     everybody_is_served(scene, &books).await?;
     let returns = match settings.kill_loops {
         Some(loops) => scene.kill_loops(loops).await?,
@@ -223,6 +225,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         Some(crowd) => crowd.end().await?,
         None => 0,
     };
+    let (promises, borrowings) = reservers.end().await?;
     let probed = probe.count();
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
@@ -243,6 +246,8 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
         grants: book.calls.grants,
         probed,
         beyond_quota,
+        promises,
+        borrowings,
         hot_uses: book.hot_uses,
         endured: scene.endured,
         sessions: book.sessions.len() as u64,

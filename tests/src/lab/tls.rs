@@ -42,7 +42,7 @@ impl Cluster {
         let rules = format!(
             r#"[[rule]]
 client = "{CLIENT}"
-may = ["acquire", "list", "members", "promote"]
+may = ["acquire", "list", "members", "promote", "reserve", "force-release"]
 quota = {{ sessions = 1000, lock-entries = 10000, marks = 10 }}
 [[rule]]
 client = "{CROWD}"

@@ -1,0 +1,265 @@
+//! Callers that take, extend, borrow and free reservations, and rivals in ordinary sessions (L41 to L44).
+//!
+//! Each use of a lock has a new holder. The callers run in the driver, so their times are from one clock.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lock_client::{Builder, LockClient, Mode, Operator};
+use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
+use lock_protocol::{FencingToken, LockName, SessionId};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::fleet::{Books, DEADLINE};
+use crate::lab::{Checked, Failure};
+use crate::simulator::dice::Dice;
+
+const CALLERS: usize = 3;
+const NAMES: [&str; 2] = ["reserved/0", "reserved/1"];
+/// Range of the terms in ms, and the lease of the sessions. The wait after a restore covers both.
+const TERM_MS: (u64, u64) = (1_000, 3_000);
+const LEASE: Duration = Duration::from_secs(2);
+/// Longest wait for a connection or a lock.
+const WAIT: Duration = Duration::from_secs(3);
+/// Time between two calls.
+const PAUSE: Duration = Duration::from_millis(150);
+
+/// A fault or a rival has ended a use.
+type Interrupted = Box<dyn std::error::Error + Send + Sync>;
+
+/// The running callers.
+pub(super) struct Reservers {
+    shared: Arc<Shared>,
+    tasks: JoinSet<()>,
+}
+
+struct Shared {
+    builder: Builder,
+    books: Books,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    promises: Vec<Promise>,
+    is_ending: bool,
+}
+
+/// An answer with a token. Its holder relies on the lock from `answered` to `until`.
+#[derive(Clone, Debug)]
+struct Promise {
+    name: LockName,
+    holder: String,
+    source: Source,
+    token: FencingToken,
+    sent: Instant,
+    answered: Instant,
+    until: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Reservation,
+    Borrower,
+    Rival,
+}
+
+impl Reservers {
+    pub(super) fn start(builder: Builder, books: Books, seed: u64) -> Reservers {
+        let builder = builder.name("reserver").lease(LEASE).no_cache().connect_timeout(WAIT);
+        let shared = Arc::new(Shared { builder, books, state: Mutex::default() });
+        let mut dice = Dice::new(!seed);
+        let tasks = (0..CALLERS).map(|_| Arc::clone(&shared).live(Dice::new(dice.number()))).collect();
+        Reservers { shared, tasks }
+    }
+
+    /// Waits until each lock has been reserved again, ends the callers, and checks all promises. Returns the number of
+    /// the reservations' promises, and that of the borrowers' grants.
+    pub(super) async fn end(self) -> Checked<(u64, u64)> {
+        let healed = Instant::now();
+        let is_served = |name: &&str| {
+            let is_new = |it: &Promise| it.source == Source::Reservation && it.sent > healed;
+            self.shared.state().promises.iter().any(|it| it.name.as_str() == *name && is_new(it))
+        };
+        while !NAMES.iter().all(is_served) {
+            if healed.elapsed() > DEADLINE * 2 {
+                return Err(Failure::Wrong("a lock cannot be reserved after the faults".into()));
+            }
+            sleep(PAUSE).await;
+        }
+        self.shared.state().is_ending = true;
+        let ended = timeout(DEADLINE, self.tasks.join_all()).await;
+        ended.map_err(|_| Failure::Wrong(format!("the callers of reservations do not finish within {DEADLINE:?}")))?;
+        let promises = std::mem::take(&mut self.shared.state().promises);
+        check(&promises, &self.shared.books.open().restore_waits).map_err(Failure::Wrong)?;
+        let count = |source| promises.iter().filter(|it| it.source == source).count() as u64;
+        Ok((count(Source::Reservation), count(Source::Borrower)))
+    }
+}
+
+/// `promises` are in the order of their answers.
+fn check(promises: &[Promise], restore_waits: &[Range<Instant>]) -> Result<(), String> {
+    for (index, later) in promises.iter().enumerate() {
+        if restore_waits.iter().any(|wait| wait.contains(&later.sent) && wait.contains(&later.answered)) {
+            return Err(format!("a lock is promised during the wait after a restore: {later:?}"));
+        }
+        for earlier in promises[..index].iter().filter(|it| it.name == later.name) {
+            let is_ordered = earlier.answered < later.sent;
+            // A late answer can report a grant that had ended before the earlier answer.
+            let is_granted_later = later.token >= earlier.token || later.answered < later.until;
+            if earlier.holder != later.holder && is_granted_later && later.answered < earlier.until {
+                return Err(format!("a lock is promised to two holders at once: {earlier:?} and {later:?}"));
+            }
+            let may_repeat =
+                earlier.holder == later.holder && [earlier.source, later.source] == [Source::Reservation; 2];
+            if (is_ordered && later.token < earlier.token) || (later.token == earlier.token && !may_repeat) {
+                return Err(format!("the tokens of a reserved lock do not rise: {earlier:?} and {later:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Connects again after each error, because a restore replaces the cluster.
+    async fn live(self: Arc<Self>, mut dice: Dice) {
+        while !self.state().is_ending {
+            if let Ok(operator) = self.builder.clone().connect_operator().await {
+                while !self.state().is_ending && Box::pin(self.use_lock(&operator, &mut dice)).await.is_ok() {
+                    sleep(PAUSE).await;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn use_lock(&self, operator: &Operator, dice: &mut Dice) -> Result<(), Interrupted> {
+        let (name, holder) = (LockName::new(*dice.pick(&NAMES))?, format!("{:x}", dice.number()));
+        let mut take = Take::new(vec![name], holder, Term::Ms(dice.between(TERM_MS)));
+        take.wants_promise = true;
+        take.take_over = if dice.chance(250_000) { TakeOver::AfterPromise } else { TakeOver::Never };
+        let taking = ReservationCall::Take(Box::new(take.clone()));
+        let id = match dice.below(10) {
+            0 => return self.hold_in_session(&take, Source::Rival).await,
+            1 | 2 => self.wait_and_take(&take).await?,
+            _ => self.ask(operator, &take, taking.clone()).await?,
+        };
+        let Some(id) = id else { return Ok(()) };
+        for _ in 0..dice.below(5) {
+            sleep(PAUSE).await;
+            match dice.below(3) {
+                0 => self.hold_in_session(&take, Source::Borrower).await?,
+                1 => _ = self.ask(operator, &take, taking.clone()).await?,
+                _ => _ = self.ask(operator, &take, ReservationCall::Extend { id, term: take.term }).await?,
+            }
+        }
+        // The other reservations end with their terms.
+        if dice.chance(800_000) {
+            self.stop_relying(&take, Source::Reservation);
+            operator.reservation_call(ReservationCall::Free { id }).await?;
+            // Another holder can have the lock when this repetition arrives.
+            sleep(PAUSE).await;
+            operator.reservation_call(ReservationCall::Free { id }).await?;
+        }
+        Ok(())
+    }
+
+    async fn ask(
+        &self,
+        operator: &Operator,
+        take: &Take,
+        call: ReservationCall,
+    ) -> Result<Option<SessionId>, Interrupted> {
+        let sent = Instant::now();
+        let answer = operator.reservation_call(call).await?;
+        Ok(self.note_answer(take, sent, answer))
+    }
+
+    async fn wait_and_take(&self, take: &Take) -> Result<Option<SessionId>, Interrupted> {
+        let client = self.builder.clone().connect().await?;
+        let acquire = client.acquire_timeout(take.names[0].as_str(), Mode::Exclusive, WAIT);
+        let answer = client.reserve_after(take, async { acquire.await.map_err(Interrupted::from) }).await;
+        let id = answer.map(|(answer, sent)| self.note_answer(take, sent.into(), answer));
+        // Without a confirmation, the session ends with its lease.
+        drop(client.close().await);
+        id
+    }
+
+    async fn hold_in_session(&self, take: &Take, source: Source) -> Result<(), Interrupted> {
+        let client = self.builder.clone().connect().await?;
+        let held = self.hold(&client, take, source).await;
+        drop(client.close().await);
+        held
+    }
+
+    async fn hold(&self, client: &LockClient, take: &Take, source: Source) -> Result<(), Interrupted> {
+        if source == Source::Borrower {
+            let borrow = ReservationCall::Borrow { session: client.session(), holder: take.holder.clone() };
+            client.operator().reservation_call(borrow).await?;
+        }
+        let sent = Instant::now();
+        let guard = client.acquire_timeout(take.names[0].as_str(), Mode::Exclusive, WAIT).await?;
+        self.note(take, source, guard.token(), sent..Instant::now() + guard.valid_for());
+        sleep(PAUSE).await;
+        self.stop_relying(take, source);
+        Ok(())
+    }
+
+    /// Returns the id if the holder has the reservation.
+    fn note_answer(&self, take: &Take, sent: Instant, answer: ReservationAnswer) -> Option<SessionId> {
+        let ReservationAnswer::Reserved(reserved) = answer else { return None };
+        if let Some((token, promise_ms)) = reserved.reservation.token.zip(reserved.promise_ms) {
+            self.note(take, Source::Reservation, token, sent..sent + Duration::from_millis(promise_ms));
+        }
+        Some(reserved.reservation.id)
+    }
+
+    fn note(
+        &self,
+        take: &Take,
+        source: Source,
+        token: FencingToken,
+        Range { start: sent, end: until }: Range<Instant>,
+    ) {
+        let (name, holder, mut state) = (take.names[0].clone(), take.holder.clone(), self.state());
+        state.promises.push(Promise { name, holder, source, token, sent, answered: Instant::now(), until });
+    }
+
+    fn stop_relying(&self, take: &Take, source: Source) {
+        for promise in self.state().promises.iter_mut().filter(|it| it.holder == take.holder && it.source == source) {
+            promise.until = promise.until.min(Instant::now());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_check_refuses_an_overlap_a_falling_token_and_a_promise_during_the_wait_after_a_restore() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let promise = |holder: &str, token, sent| Promise {
+            name: LockName::new("a").unwrap(),
+            holder: holder.to_owned(),
+            source: Source::Reservation,
+            token: FencingToken(token),
+            sent: at(sent),
+            answered: at(sent + 1),
+            until: at(sent + 5),
+        };
+        let after_alice = |later| check(&[promise("alice", 5, 0), later], &[at(10)..at(15), at(30)..at(35)]);
+        assert_eq!(after_alice(promise("alice", 5, 2)), Ok(()));
+        assert_eq!(after_alice(promise("bob", 6, 4)), Ok(()));
+        assert!(after_alice(promise("bob", 6, 3)).unwrap_err().contains("two holders"));
+        assert!(after_alice(promise("bob", 4, 6)).unwrap_err().contains("do not rise"));
+        assert!(after_alice(promise("bob", 6, 11)).unwrap_err().contains("after a restore"));
+    }
+}
