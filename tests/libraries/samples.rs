@@ -21,6 +21,8 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/tutorial.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
     ("docs/clients/python.md", "python", Some(12), "clients/python/tests/test_guide.py"),
     ("docs/clients/node.md", "js", Some(10), "clients/node/tests/guide.test.mjs"),
+    ("docs/clients/http.md", "php", Some(1), "lockctl/tests/commands/http/samples.rs"),
+    ("docs/clients/http.md", "ruby", Some(1), "lockctl/tests/commands/http/samples.rs"),
     ("docs/clients/go.md", "go", None, "clients/go/plumeriatest/guide_test.go"),
     ("docs/clients/java.md", "java", None, "clients/java/tests/src/test/java/org/example/plumeria/SamplesTest.java"),
     ("docs/clients/java.md", "kotlin", Some(1), "clients/java/kotlintest/src/test/kotlin/CoroutinesTest.kt"),

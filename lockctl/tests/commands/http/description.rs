@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::caller::Service;
+use super::reservations::borrow;
 use crate::program::{NO_SERVER, signal, until};
 use crate::server::Server;
 
@@ -67,6 +68,9 @@ impl Description {
                     let is_tested = !COMMON.contains(&status.as_str())
                         && (method.as_str(), status.as_str()) != ("put", "503")
                         && (path.as_str(), status.as_str()) != ("/v1/transfer", "503");
+                    // This one needs a race between two requests of one holder.
+                    let is_tested = is_tested
+                        && (method.as_str(), path.as_str(), status.as_str()) != ("post", "/v1/reservations", "410");
                     if response["content"].get("text/event-stream").is_none()
                         && is_tested
                         && !self.seen.contains(&answer)
@@ -169,6 +173,7 @@ fn every_answer_is_as_its_description_says() {
         (&false.into(), &"no member of the cluster answers".into())
     );
     check_tickets(&mut api, &service, &alone);
+    check_reservations(&mut api, &server, &service, &alone);
     let without_token = Service::start_without_token(NO_SERVER);
     api.check(&without_token, ("post", "/v1/force-release", 403), &[], &body(1));
     service.acquire(other[0].1, "a");
@@ -219,6 +224,28 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
             api.check(service, (method, &format!("/v1/{path}?x=y"), 400), &headers, "");
         }
     }
+}
+
+fn check_reservations(api: &mut Description, server: &Server, service: &Service, alone: &Service) {
+    const TAKE: &str = "name=staging&holder=alice&for=1h";
+    let mut check = |service, method, query: &str, status| {
+        api.check(service, (method, &format!("/v1/reservations?{query}"), status), &[], "")
+    };
+    let id = format!("id={}", check(service, "post", TAKE, 200)["id"]);
+    let extend = format!("{id}&for=1h");
+    check(service, "post", &format!("{TAKE}&limit=1"), 200);
+    check(service, "post", "name=staging&holder=bob&for=1h", 409);
+    check(service, "post", "name=staging&holder=bob&for=1h&limit=1", 409);
+    check(service, "put", &extend, 200);
+    let _borrowed = borrow(server, "staging", "alice");
+    for (method, query, status) in [("post", TAKE, 423), ("put", &extend, 423), ("get", "", 200), ("delete", &id, 200)]
+    {
+        let answer = check(service, method, query, status);
+        assert_eq!((answer.get("token"), answer.get("valid_ms")), (None, None));
+        check(service, method, "x=y", 400);
+        check(alone, method, query, 503);
+    }
+    check(service, "put", &extend, 410);
 }
 
 /// The service `alone` has no cluster.

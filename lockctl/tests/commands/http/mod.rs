@@ -13,6 +13,8 @@ mod order;
 mod outages;
 mod page;
 mod quotas;
+mod reservations;
+mod samples;
 mod semaphores;
 mod sessions;
 mod sockets;

@@ -1,0 +1,187 @@
+//! Reservations over HTTP, and on the web page.
+
+use std::net::TcpStream;
+use std::thread;
+
+use lock_client::reservation::ReservationCall;
+use lock_client::{LockClient, LockGuard, Mode, blocking};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::browser::Browser;
+use super::caller::Service;
+use crate::program::{NO_SERVER, signal, until};
+use crate::server::Server;
+use crate::tls::{configured, start_with_rules};
+
+pub(super) fn connected(server: &Server) -> Service {
+    let service = Service::start(&server.endpoint);
+    service.get("/v1/reservations");
+    service
+}
+
+#[track_caller]
+pub(super) fn call(service: &Service, method: &str, query: &str, expected: u16) -> Value {
+    let (status, answer) = service.ask(method, &format!("/v1/reservations?{query}"), &[], "");
+    assert_eq!(status, expected, "{method} {query}: {answer}");
+    answer
+}
+
+pub(super) fn borrow(server: &Server, name: &str, holder: &str) -> (LockGuard, blocking::LockClient) {
+    let client = server.connect();
+    let call = ReservationCall::Borrow { session: client.session(), holder: holder.to_owned() };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let operator = runtime.block_on(LockClient::builder([&server.endpoint]).connect_operator()).expect("connected");
+    runtime.block_on(operator.reservation_call(call)).expect("recorded");
+    (client.acquire(name, Mode::Exclusive).expect("borrowed"), client)
+}
+
+fn free(service: &Service, reservation: &Value) {
+    call(service, "DELETE", &format!("id={}", reservation["id"]), 200);
+}
+
+fn wait_as_bob(service: &Service) -> TcpStream {
+    let connection = service.wait_in_background("", "/v1/reservations?name=a&holder=bob&for=1h");
+    until("bob waits", || service.waiters("locks", "a") == ["bob"]);
+    connection
+}
+
+#[test]
+fn another_service_repeats_extends_and_frees_and_an_old_id_leaves_a_later_take_alone() {
+    let server = Server::start();
+    let first = call(&connected(&server), "POST", "name=a&holder=alice&for=100s&note=test", 200);
+    let service = connected(&server);
+    assert_eq!(first["valid_ms"], 90_000);
+    assert_eq!(call(&service, "POST", "name=a&holder=alice&for=1s", 200)["token"], first["token"]);
+    let extend = format!("id={}&for=forever", first["id"]);
+    let extended = call(&service, "PUT", &extend, 200);
+    assert_eq!((&extended["valid_ms"], &extended["left_ms"]), (&json!(810_000), &Value::Null));
+    for wait in ["", "300ms"] {
+        let refused = call(&service, "POST", &format!("name=a&holder=bob&for=1h&wait={wait}"), 409);
+        assert_eq!(refused["error"], "'a' is reserved by alice");
+        assert_eq!(refused["reservations"][0]["note"], "test");
+    }
+    free(&service, &first);
+    let second = call(&service, "POST", "name=a&holder=alice&for=1h&wait=20s", 200);
+    assert!(second["token"].as_u64() > first["token"].as_u64());
+    free(&service, &first);
+    call(&service, "PUT", &extend, 410);
+    assert_eq!(call(&service, "GET", "", 200)["reservations"][0]["id"], second["id"]);
+}
+
+#[test]
+fn a_take_without_a_wait_gets_a_cached_lock_but_none_in_use() {
+    let (server, client) = Server::serving();
+    let (service, guard) = (connected(&server), client.acquire("a", Mode::Exclusive).expect("it is free"));
+    assert_eq!(call(&service, "POST", "name=a&holder=bob&for=1h", 409)["holders"][0]["token"], guard.token().0);
+    drop((guard, client.acquire("b", Mode::Exclusive).expect("it is free")));
+    until("it is revoked", || service.ask("POST", "/v1/reservations?name=b&holder=bob&for=1h", &[], "").0 == 200);
+}
+
+#[test]
+fn a_waiter_gets_the_lock_or_permit_and_keeps_it_after_the_end_of_its_session() {
+    let server = Server::start();
+    let service = connected(&server);
+    for limit in ["", "1"] {
+        call(&service, "POST", &format!("name=a&holder=alice&for=1s&limit={limit}"), 200);
+        let next = call(&service, "POST", &format!("name=a&holder=bob&for=1h&limit={limit}&wait=30s"), 200);
+        until("its session ends", || !server.text(&["sessions"]).contains("bob"));
+        assert_eq!(call(&service, "PUT", &format!("id={}&for=1h", next["id"]), 200)["token"], next["token"]);
+    }
+}
+
+#[test]
+fn a_waiter_that_disconnects_or_whose_service_stops_leaves_nothing() {
+    let server = Server::start();
+    let (service, stopping) = (connected(&server), connected(&server));
+    let first = call(&service, "POST", "name=a&holder=alice&for=1h", 200);
+    drop(wait_as_bob(&service));
+    until("its session ends", || !server.text(&["sessions"]).contains("bob"));
+    thread::scope(|scope| {
+        scope.spawn(|| call(&stopping, "POST", "name=a&holder=bob&for=1h&wait=50s", 503));
+        until("bob waits", || service.waiters("locks", "a") == ["bob"]);
+        signal(&stopping.process.0, Signal::TERM);
+    });
+    free(&service, &first);
+    until("it is free", || service.get("/v1/locks")["locks"] == json!([]));
+}
+
+#[test]
+fn pages_continue_within_the_permits_of_one_semaphore() {
+    let server = Server::start();
+    let service = connected(&server);
+    let takes = ["a&holder=x", "a&holder=y", "ab&holder=z"];
+    let ids = takes.map(|take| call(&service, "POST", &format!("for=1h&limit=2&name={take}"), 200)["id"].take());
+    call(&service, "POST", "for=1h&limit=2&name=a&holder=x&weight=2", 400);
+    let next = format!("after=a&after_id={}", ids[0]);
+    for (query, index, more) in
+        [("", 0, true), (&next, 1, true), (&format!("{next}&name=a"), 1, false), ("after=a", 2, false)]
+    {
+        let page = call(&service, "GET", &format!("limit=1&{query}"), 200);
+        assert_eq!((&page["reservations"][0]["id"], &page["more"]), (&ids[index], &json!(more)), "{query}");
+    }
+}
+
+#[test]
+fn a_wrong_take_is_refused_with_the_reason() {
+    let service = Service::start(NO_SERVER);
+    for (query, reason) in [
+        ("for=1h", "'holder' is missing"),
+        ("for=1h&holder=", "empty"),
+        ("for=1h&holder=x%0A", "control character"),
+        ("holder=x", "'for' is missing"),
+        ("holder=x&for=30", "unit"),
+        ("holder=x&for=999ms", "from 1 s"),
+        ("holder=x&for=367d", "366 days"),
+        ("holder=x&for=1h&weight=2", "'limit' is missing"),
+        ("holder=x&for=1h&name=b", "twice"),
+        ("holder=x&for=1h&take_over", "unknown parameter"),
+    ] {
+        let answer = call(&service, "POST", &format!("name=a&{query}"), 400);
+        assert!(answer.to_string().contains(reason), "{answer}");
+    }
+    assert_eq!(service.ask("DELETE", "/v1/reservations?id=1", &[("Origin", "http://example.org")], "").0, 403);
+}
+
+#[test]
+fn access_rules_and_quotas_apply_and_hide_the_holder() {
+    let rules = "[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['acquire', 'reserve']\nquota = { sessions = 1, lock-entries = 40 }";
+    let cluster = start_with_rules("", Some(rules));
+    let service = Service::spawn(configured(cluster.dir.path(), &["serve", "--listen", "127.0.0.1:0"]));
+    call(&service, "POST", "name=team/a&holder=alice&for=1h&wait=20s", 200);
+    call(&service, "POST", "name=other&holder=alice&for=1h", 403);
+    call(&service, "GET", "prefix=team/", 403);
+    assert!(!call(&service, "POST", "name=team/a&holder=bob&for=1h", 409).to_string().contains("alice"));
+    call(&service, "POST", "name=team/a&holder=bob&for=1h&wait=20s", 429);
+    let take = |number| service.ask("POST", &format!("/v1/reservations?name=team/{number}&holder=x&for=1h"), &[], "").0;
+    assert_eq!((0..40).map(take).find(|status| *status != 200), Some(429));
+}
+
+#[test]
+fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
+    let server = Server::start();
+    let service = connected(&server);
+    let first = call(&service, "POST", "name=a&holder=%3Ci%3Eal&for=60h&note=%3Cb%3Etest", 200);
+    let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
+    let _waits = wait_as_bob(&service);
+    page.click("#rows .name");
+    for part in ["#rows", ".reservation", "#details .chain"] {
+        ["<i>al", "<b>test", "2d 11h left"].iter().for_each(|text| page.shows(part, text));
+    }
+    page.shows("#history", "reserved by <i>al: <b>test");
+    let borrowed = borrow(&server, "a", "<i>al");
+    page.shows(".reservation", "borrowed");
+    page.shows(".holder", &format!("token {}", borrowed.0.token().0));
+    page.click(".take");
+    page.shows("#force-text", "The reservation of <i>al stays");
+    drop(borrowed);
+    page.shows(".holder", "reserved by");
+    page.click(".take");
+    page.shows("#force-text", "Its holder is not notified");
+    page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
+    page.click("#force .danger");
+    page.shows("#force-done", "The reservation ends when its promised time is over");
+    page.shows(".reservation", "taken by force");
+    call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
+    assert_eq!(page.errors(), [""; 0]);
+}
