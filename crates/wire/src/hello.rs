@@ -31,7 +31,7 @@ pub const VERSION: u16 = 1;
 /// - 7: tokens from the time of day, the clocks of members, and added calls
 /// - 8: outages in the history, echoes of the clocks of members, and bootstrap codes
 /// - 9: forwarded connections, identities in the history, preferred primaries, and replays in a yfs store
-/// - 10: the members in a backup, and whether a member forwards
+/// - 10: reservations, the members in a backup, and whether a member forwards
 pub const REVISION: u32 = 10;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a

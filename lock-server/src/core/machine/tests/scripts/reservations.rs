@@ -227,3 +227,16 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
     assert_eq!((first.entries.len(), first.more, rest.entries.len(), rest.more), (4, true, 2, false));
     assert_eq!(script.machine.reservations("n/", true, None).entries, []);
 }
+
+#[test]
+fn the_ops_replies_and_snapshots_of_level_10_keep_their_bytes() {
+    assert_eq!(AddedOp::EnableLevel10 { floor: Some(9) }.encode(), [2, 5, 1, 9]);
+    let mut script = Script::new();
+    let id = script.reserve(&Take { note: "test".into(), ..promised("ann", MINUTE) }).reservation.id;
+    script.reserve(&permit("ann"));
+    script.borrower("shop", "ann");
+    script.call(ReservationCall::Extend { id, term: Term::Forever });
+    script.call(ReservationCall::Find { name: name("a"), holder: "ann".into() });
+    script.call(ReservationCall::Free { id: SessionId(99) });
+    assert_eq!((script.machine.hash(), script.machine.digest()), (0, 0));
+}
