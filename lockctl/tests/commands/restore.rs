@@ -38,6 +38,28 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
 }
 
 #[test]
+fn a_restore_from_a_backup_alone_waits_for_the_members_that_the_configuration_lacks() {
+    let mut server = Server::start_members(5);
+    server.text(&["members", "wait"]);
+    let file = server.cluster.dir.path().join("saved").display().to_string();
+    server.text(&["snapshot", "save", &file]);
+    for id in 1..=5 {
+        server.cluster.kill(id);
+        std::fs::remove_dir_all(server.cluster.data_dir(id)).expect("removed");
+    }
+    server.cluster.endpoints.truncate(3);
+    let flags = ["restore", &file, "--add-members", "--max-lease=0s"].map(str::to_owned);
+    let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
+    let said = String::from_utf8(restore.output().expect("it runs").stderr).expect("text");
+    assert!(said.contains("lacks member 5") && said.contains("at the time of the backup"), "{said}");
+    (1..=2).for_each(|id| server.cluster.spawn(id));
+    until("it waits", || output(&server.endpoint, &["--json", "status"]).1.contains("waiting for members 3, 4, 5"));
+    assert_eq!(output(&server.endpoint, &["run", "--connect-timeout=2s", "a", "--", "true"]).0, 69);
+    server.cluster.spawn(3);
+    server.text(&["run", "--connect-timeout=60s", "a", "--", "true"]);
+}
+
+#[test]
 fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let arguments = [vec!["restore".to_owned()], cluster.arguments(1)].concat();
