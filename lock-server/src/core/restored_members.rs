@@ -18,30 +18,43 @@ use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 ///
 /// If the lists share no address, the stored one does not count. The new cluster is then a move or a test copy. Stored
 /// addresses in its view would lead its members and clients to a cluster that may still be in use.
-pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot]) -> Vec<Slot> {
-    if !shares_address(configured, stored) {
-        return configured.to_vec();
+///
+/// `foreign` has the lists of the sources of other clusters. They count like `stored`, because each restore creates
+/// another cluster, and its members may still serve.
+pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<Slot>]) -> Vec<Slot> {
+    let (mut slots, mut lists) = (configured.to_vec(), vec![(0..configured.len()).collect::<Vec<_>>()]);
+    for list in foreign.iter().map(Vec::as_slice).chain([stored]).filter(|list| shares_address(configured, list)) {
+        lists.push(merge(&mut slots, list));
     }
-    let (mut slots, mut voters) = (configured.to_vec(), Vec::new());
+    lists.sort();
+    lists.dedup();
+    for list in lists {
+        if list.len().div_ceil(2) < slots.len().div_ceil(2) {
+            add_list(&mut slots, &list);
+        }
+    }
+    slots
+}
+
+/// Adds the stored members that `slots` lacks, and returns the indexes of the stored voters.
+fn merge(slots: &mut Vec<Slot>, stored: &[Slot]) -> Vec<usize> {
+    let mut voters = Vec::new();
     for old in stored {
-        let same_host = configured.iter().position(|slot| slot.address == old.address);
+        let same_host = slots.iter().position(|slot| slot.address == old.address);
         let index = same_host.or_else(|| slots.iter().position(|slot| slot.member == old.member));
         let index = index.unwrap_or_else(|| {
             slots.push(Slot::before_restore(old.member, old.address.clone(), old.kind));
             slots.len() - 1
         });
         // A restore of a cluster that still waits keeps that cluster's lists.
-        slots[index].incarnation = Incarnation::before_restore(old.incarnation.restore_lists().unwrap_or_default());
+        if let Some(lists) = old.incarnation.restore_lists() {
+            slots[index].incarnation = Incarnation::before_restore(lists);
+        }
         if old.standing != SlotState::Learner && !voters.contains(&index) {
             voters.push(index);
         }
     }
-    for list in [(0..configured.len()).collect(), voters] {
-        if list.len().div_ceil(2) < slots.len().div_ceil(2) {
-            add_list(&mut slots, &list);
-        }
-    }
-    slots
+    voters
 }
 
 /// Whether any address is in both lists.
@@ -108,7 +121,7 @@ mod tests {
     fn for_all_lists_the_wait_needs_a_majority_of_each_and_of_both_together() {
         let ids = |set: u32| (0..6).filter(|id| (set >> id) & 1 == 1).collect::<Vec<u64>>();
         for (configured, stored) in (1..64).step_by(2).flat_map(|one| (1..64).map(move |other| (one, other))) {
-            let slots = first_slots(&absent(&ids(configured)), &voters(&ids(stored)));
+            let slots = first_slots(&absent(&ids(configured)), &voters(&ids(stored)), &[]);
             let stored = if configured & stored == 0 { configured } else { stored };
             for joined in (1..64).step_by(2) {
                 let has_majority = |list: u32| 2 * (list & joined).count_ones() > list.count_ones();
@@ -126,7 +139,7 @@ mod tests {
         let learning = |ids| with(absent(&[1, 2, 3]), ids, SlotState::Learner);
         assert_eq!(awaited_with(learning(&[2]), &[1]), [3]);
         assert_eq!(awaited_with(learning(&[2, 3]), &[1]), [0; 0]);
-        let shrunk = first_slots(&absent(&[1, 2, 3, 4, 5]), &voters(&[1, 2, 3]));
+        let shrunk = first_slots(&absent(&[1, 2, 3, 4, 5]), &voters(&[1, 2, 3]), &[]);
         assert_eq!(awaited_with(with(shrunk, &[2], SlotState::Learner), &[1, 4, 5]), [3]);
     }
 
@@ -134,7 +147,7 @@ mod tests {
     fn repeated_restores_keep_the_list_of_the_original_cluster() {
         let mut slots = voters(&[1, 2, 3]);
         for _ in 0..20 {
-            slots = with(first_slots(&absent(&[1, 2, 3, 4, 5]), &slots), &[1], SlotState::InSync);
+            slots = with(first_slots(&absent(&[1, 2, 3, 4, 5]), &slots, &[]), &[1], SlotState::InSync);
             assert_eq!(awaited_with(slots.clone(), &[4, 5]), [2, 3]);
         }
     }
@@ -143,6 +156,13 @@ mod tests {
     fn a_member_with_another_address_or_id_gets_no_second_slot() {
         let (configured, mut stored) = (absent(&[1, 2, 3]), voters(&[1, 2, 3]));
         (stored[1].address, stored[2].member) = ("elsewhere:1".into(), MemberId(9));
-        assert_eq!(first_slots(&configured, &stored), configured);
+        assert_eq!(first_slots(&configured, &stored, &[]), configured);
+    }
+
+    #[test]
+    fn the_list_of_a_cluster_that_has_grown_after_an_earlier_restore_counts() {
+        let (configured, grown) = (absent(&[1, 2, 3]), voters(&[1, 2, 3, 4, 5]));
+        let slots = first_slots(&configured, &voters(&[1, 2, 3]), std::slice::from_ref(&grown));
+        assert_eq!((slots.len(), slots), (5, first_slots(&configured, &grown, &[])));
     }
 }

@@ -146,7 +146,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let others: Vec<_> = node.members.iter().filter(|(member, ..)| *member != node.member).collect();
     let configured: Vec<_> =
         node.members.iter().map(|(id, at, kind)| Slot::before_restore(*id, at.to_string(), *kind)).collect();
-    let slots = first_slots(&configured, &old.members);
+    let slots = first_slots(&configured, &old.members, &old.foreign_members);
     let awaits_others = add_members && slots.len() > 1;
     let longest_lease = max_lease.max(old.longest_lease).max(if awaits_others { WAIT_MIN } else { Duration::ZERO });
     old.warnings.extend(parked_warning(&old.machine));
@@ -161,6 +161,10 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     old.warnings.extend(jump.map(|jump| format!("{jump}; {}", steps_to_repeat(&node.data_dir, aside.as_deref()))));
     if add_members && !old.members.is_empty() {
         old.warnings.extend(differences(&old.members, &configured, &slots));
+    }
+    for list in old.foreign_members.iter().filter(|list| add_members && shares_address(&configured, list)) {
+        old.warnings
+            .push(format!("the wait also needs more than half of another source's members: {}", list_text(list)));
     }
     if add_members && !old.knows_members {
         old.warnings.push(

@@ -14,6 +14,7 @@
 //! - *The first source with a state names the cluster.* Viewstamps of two clusters cannot be compared.
 //! - *Each source counts for the tokens and the wait*, because these can only grow.
 
+use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
@@ -64,6 +65,8 @@ pub(super) struct Inheritance {
     pub(super) knows_members: bool,
     /// Whether only a backup shows that view.
     pub(super) has_members_of_backup: bool,
+    /// Members of the latest view of each other cluster among the sources.
+    pub(super) foreign_members: Vec<Vec<Slot>>,
     /// One line for each source that has a state of the cluster.
     pub(super) report: String,
     pub(super) warnings: Vec<String>,
@@ -219,6 +222,10 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let lists = lists.filter_map(|source| Some((source.members.clone()?, source.is_backup)));
     let ((view, members), has_members_of_backup) =
         lists.max_by_key(|((view, _), is_backup)| (*view, !is_backup)).unwrap_or_default();
+    let foreign = sources.iter().filter(|source| !source.fits(sources));
+    let mut foreign: Vec<_> = foreign.filter_map(|source| Some((source.cluster?.0, source.members.clone()?))).collect();
+    foreign.sort_by_key(|(cluster, (view, _))| (*cluster, Reverse(*view)));
+    foreign.dedup_by_key(|(cluster, _)| *cluster);
     let own_logs = sources.iter_mut().filter(|source| is_own(source));
     let mut loose: Vec<Entry> = own_logs.flat_map(|source| std::mem::take(&mut source.loose_entries)).collect();
     loose.sort_by_key(|entry| entry.viewstamp);
@@ -229,7 +236,8 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
         warnings.extend(source.problem.iter().map(|problem| format!("{name} {problem}")));
         if let Some((_, first)) = first.as_ref().filter(|_| !is_own && source.token.token > 0) {
             warnings.push(format!(
-                "{name} is not of the same cluster as {first}, so its marks are left out; only its tokens and leases count"
+                "{name} is not of the same cluster as {first}, so its marks are left out; only its tokens, leases \
+                 and members count"
             ));
         }
         let Some(mut state) = source.state.take() else { continue };
@@ -259,6 +267,7 @@ pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let knows_members = !members.is_empty() && view >= winner.last.view;
     Ok(Inheritance {
         machine: winner.machine,
+        foreign_members: foreign.into_iter().map(|(_, (_, slots))| slots).collect(),
         newest,
         longest_lease,
         members,
