@@ -16,7 +16,7 @@ use crate::core::ring::mirror_wait::MirrorWait;
 use crate::shell::net::link::LinkContext;
 use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher, RETRY};
 use crate::shell::storage::store::RecordStore;
-use crate::{MemberId, MemoryId, Mirror, Status, StoredState, View};
+use crate::{MemberId, MemoryId, Micros, Mirror, Status, StoredState, View};
 
 /// Completes the store after the wait. Also returns its memory and its mirror.
 pub(super) type Finish<S> =
@@ -39,8 +39,10 @@ impl<S> Waiting<S> {
         application: AnyApplication,
     ) -> Self {
         let (control, timing) = (stored.control.clone(), makes.settings.timing);
-        let (wait, search) =
+        let waited = Micros::try_from(fetcher.began.elapsed().as_micros()).unwrap_or(Micros::MAX);
+        let (mut wait, search) =
             MirrorWait::begin(stored.identity, control, &makes.configured(), timing, makes.clock.now());
+        wait.count_earlier(waited);
         Waiting { wait, search, fetcher, finish, application }
     }
 

@@ -18,7 +18,7 @@ pub(crate) const PATIENCE: Micros = 5_000_000;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct MirrorWait {
-    since: Micros,
+    patient_until: Micros,
     is_overdue: bool,
     is_refused: bool,
 }
@@ -34,12 +34,17 @@ impl MirrorWait {
     ) -> (MirrorWait, Repair) {
         let recovered = StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 };
         let search = Repair::new(Damaged { recovered, ops: "all".into(), last_lost: u64::MAX }, configured, timing);
-        (MirrorWait { since: now, is_overdue: false, is_refused: false }, search)
+        (MirrorWait { patient_until: now + PATIENCE, is_overdue: false, is_refused: false }, search)
+    }
+
+    /// Counts the time for which the member has asked its mirror before the wait began.
+    pub(crate) fn count_earlier(&mut self, waited: Micros) {
+        self.patient_until = self.patient_until.saturating_sub(waited);
     }
 
     /// Notes that a request for the copy has ended without an answer.
     pub fn on_silence(&mut self, now: Micros) {
-        self.is_overdue = now >= self.since + PATIENCE;
+        self.is_overdue = now >= self.patient_until;
     }
 
     /// Notes that the mirror has refused the copy.

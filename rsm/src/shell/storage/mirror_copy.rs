@@ -122,7 +122,7 @@ pub(crate) struct Fetcher {
     endpoints: Vec<Endpoint>,
     tls: Option<Tls>,
     timeout: Duration,
-    began: Instant,
+    pub(crate) began: Instant,
     logged_problem: String,
 }
 
