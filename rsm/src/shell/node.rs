@@ -139,8 +139,8 @@ pub enum StartError {
     },
     /// Durable entries are damaged or missing, and there is no other member that may have them.
     #[error(
-        "the store in {} is damaged: ops {ops} were durable and are lost; move the directory away and start with an empty \
-         one, the member then catches up from the others as a new incarnation", dir.display()
+        "the store in {} is damaged: ops {ops} were durable and are lost; if other members serve, move the directory \
+         away and start with an empty one; otherwise keep it, and restore the cluster as the manual describes", dir.display()
     )]
     Damaged {
         /// The store's directory.
