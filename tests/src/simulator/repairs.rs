@@ -73,8 +73,14 @@ impl World {
         let mut out = Output::default();
         repair.on_message(self.now, from, message.clone(), &mut out);
         let could_recover = self.members[index].pair.is_some() && self.has_majority_of_logs(None);
+        let lost_at = |member: &Member| member.pair.as_ref()?.lost_at;
+        let has_later_crash = self.members.iter().any(|other| lost_at(other) > lost_at(&self.members[index]));
         self.carry_out_repair(index, out)?;
-        if could_recover && matches!(message, Message::Kept { serves: true, .. }) && !self.has_majority_of_logs(None) {
+        if could_recover
+            && has_later_crash
+            && matches!(message, Message::Kept { serves: true, .. })
+            && !self.has_majority_of_logs(None)
+        {
             let detail = format!("another host has crashed while member {} gave up its silent mirror", index + 1);
             return Err(Violation::new(Violation::BEYOND_GUARANTEES, detail));
         }

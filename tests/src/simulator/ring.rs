@@ -28,12 +28,14 @@ pub(crate) struct Pair {
     guard: Option<Mirror>,
     /// The member's own memory is lost, and not restored yet.
     is_lost: bool,
+    /// Time of the last loss of that memory.
+    pub(crate) lost_at: Option<Micros>,
 }
 
 impl Pair {
     /// For a newly formatted memory.
     pub(crate) fn new(dice: &mut Dice) -> Self {
-        Pair { memory: MemoryId(dice.number()), guard: None, is_lost: false }
+        Pair { memory: MemoryId(dice.number()), guard: None, is_lost: false, lost_at: None }
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -138,7 +140,7 @@ impl World {
         let control = member.store.control_after(begun);
         let memory = MemoryId(self.media_dice.number());
         if let Some(pair) = &mut member.pair {
-            (pair.memory, pair.is_lost) = (memory, true);
+            (pair.memory, pair.is_lost, pair.lost_at) = (memory, true, Some(self.now));
         }
         self.fill_store(index, control, None, Vec::new())?;
         self.count_and_tell(index);
