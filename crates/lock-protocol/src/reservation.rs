@@ -29,7 +29,7 @@ pub const RESERVED_BY: &str = "reserved by ";
 pub enum ReservationCall {
     /// Makes a reservation, or lengthens the one that the holder has. Answer: any but `Found` and `Recorded`.
     Take(Box<Take>),
-    /// Lengthens a reservation and asks for a promise. Answer: `Reserved` or `Gone`.
+    /// Lengthens a reservation and asks for a promise. Answer: `Reserved`, `Gone` or `LimitReached`.
     Extend {
         /// See [`Reservation::id`].
         id: SessionId,

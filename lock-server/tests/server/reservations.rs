@@ -9,6 +9,7 @@ use crate::teams::start;
 
 const RULES: &str = "rule = [
     { client = 'shop', prefix = 'a/', may = ['acquire', 'reserve'], quota.lock-entries = 12 },
+    { client = 'gone', may = ['acquire', 'reserve'], quota.sessions = 0 },
     { client = 'mail', may = ['acquire'] },
     { client = 'boss', may = ['acquire', 'reserve', 'force-release'] },
 ]";
@@ -35,6 +36,7 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
         let id = first.reservation.id;
         wait_for(port, "plumeria_reservations", |count| count == 1.0).await;
         assert!(matches!(ask("shop", take("a/2", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_))));
+        assert!(matches!(ask("gone", take("b", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_))));
         for (client, call) in [
             ("shop", take("b", TakeOver::Never)),
             ("shop", take("a/1", TakeOver::Now)),

@@ -8,7 +8,7 @@ use lock_protocol::{LockName, Page, Refusal, SessionId, Ticket};
 use super::access::Action;
 use super::limits::shares::Lane;
 use super::service::Service;
-use crate::core::machine::{AddedOp, ReservationReply};
+use crate::core::machine::{AddedOp, ReservationReply, quota_reached};
 
 const NOT_ENABLED: &str =
     "this cluster has no reservations yet: install 0.1.7 on all members, and run `lockctl upgrade`";
@@ -23,6 +23,12 @@ impl Service {
             if !self.edge.uses_revision(RESERVATION_REVISION) {
                 return Err(Refusal::Invalid(NOT_ENABLED.into()));
             }
+        }
+        // Operators lock a client out with this quota, and these calls need no session.
+        if self.caller.quota().sessions == Some(0)
+            && matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. })
+        {
+            return Ok(ReservationAnswer::LimitReached(quota_reached("sessions", 0, &self.caller.identity())));
         }
         // Like a release, the end of a reservation is always allowed.
         let lane = match &call {
