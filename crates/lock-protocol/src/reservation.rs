@@ -23,6 +23,8 @@ pub const HOLDER_MAX_BYTES: usize = 128;
 pub const NOTE_MAX_BYTES: usize = 512;
 /// Begins the client name under which other listings show a reservation, as in "reserved by alice: release test".
 pub const RESERVED_BY: &str = "reserved by ";
+/// Begins the cluster's refusal of a repeated take with another weight.
+pub const OTHER_WEIGHT: &str = "this holder has reserved the weight";
 
 /// A call that enters the log. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use lock_client::cores::phrases;
+use lock_client::reservation::OTHER_WEIGHT;
 use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError, secret};
 
 use crate::output::text::one_line;
@@ -100,6 +101,7 @@ impl From<QueryError> for Failure {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::Name(error) => Failure::usage(error),
+            QueryError::Refused(why) if why.starts_with(OTHER_WEIGHT) => Failure::usage(why),
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
             _ if error.is_unsupported() => Failure::new(exit::UNAVAILABLE, format!("{error}; upgrade the members")),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {

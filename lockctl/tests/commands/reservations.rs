@@ -71,7 +71,7 @@ fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_
     assert_eq!([any("ann"), any("bob")], ["a", "b"]);
     server.text(&["unreserve", "a", "--as=ann"]);
     assert_eq!(any("bob"), "b");
-    for (host, status) in [("h1", 0), ("h1", 0), ("h2", 0), ("h3", 75)] {
+    for (host, status) in [("h1", 0), ("h1", 0), ("h1 --weight 2", 2), ("h2", 0), ("h3", 75)] {
         shell(&server, &format!("lockctl reserve boot --limit 2 --forever --try --as {host}"), status);
     }
     shell(&server, "(sleep 1; lockctl unreserve boot --as h2) & lockctl reserve boot --limit 2 --forever --as h3", 0);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_client::cores::Hold;
-use lock_client::reservation::{ReservationAnswer, ReservationCall, Take};
+use lock_client::reservation::{OTHER_WEIGHT, ReservationAnswer, ReservationCall, Take};
 use lock_client::{LockClient, Mode, QueryError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -15,8 +15,6 @@ use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 
 /// Most takes that wait in a cluster session. Each of them costs the cluster two ops per second.
 pub(super) const TAKERS_MAX: usize = 1000;
-/// Begins the cluster's refusal of a repeated take with another weight.
-const OTHER_WEIGHT: &str = "this holder has reserved the weight";
 
 /// Why one attempt has no answer.
 enum Failed {

@@ -1,7 +1,9 @@
 //! Executes the calls that take, extend and free reservations.
 
 use lock_protocol::phrases::AT_MOST;
-use lock_protocol::reservation::{RESERVED_BY, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
+use lock_protocol::reservation::{
+    OTHER_WEIGHT, RESERVED_BY, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term,
+};
 use lock_protocol::{ClientIdentity, FencingToken, LockName, Mode, Open, PermitSize, Refusal, Resource, SessionId};
 
 use super::{NO_REQUEST, Part, Role, Stored};
@@ -69,7 +71,7 @@ impl Machine {
         let existing = |name| self.reservation(self.reservation_by(&take.resource(name), owner, &take.holder)?);
         if let Some(own) = take.names.iter().filter_map(existing).find(|own| !own.is_forced) {
             if let Some((had, _)) = own.permit.zip(take.permit).filter(|(had, asked)| had.weight() != asked.weight()) {
-                return Err(Refusal::Invalid(format!("this holder has reserved the weight {}", had.weight())));
+                return Err(Refusal::Invalid(format!("{OTHER_WEIGHT} {}", had.weight())));
             }
             return Ok(self.extend(own.id, take.term, take.wants_promise));
         }
