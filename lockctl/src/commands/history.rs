@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use clap::builder::styling::Style;
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use lock_client::history::{self, Ended, History, HistoryError, HistoryQuery, Kind, Order, Outage, Record};
@@ -44,7 +45,7 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
         false => {
             let layout = layout(options.wide);
             print(&Report { history: &history, options, zone }.render(layout))?;
-            let reserved = present_reservations(&history, &options.prefix, common).await;
+            let reserved = present_reservations(&history, common).await;
             print(&reserved.iter().map(|it| layout.wrap(&sentence(it))).collect::<String>())?;
         }
     }
@@ -52,14 +53,16 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
 }
 
 /// The reservations among the records that still exist. The history needs no primary, so a failure is ignored.
-async fn present_reservations(history: &History, prefix: &str, common: &Common) -> Vec<Reservation> {
-    let is_present = |it: &&Record| it.outcome == Ended::Ongoing && it.identity.client.starts_with(RESERVED_BY);
-    let ids: BTreeSet<_> = history.records.iter().filter(is_present).map(|record| record.session).collect();
-    if ids.is_empty() {
+async fn present_reservations(history: &History, common: &Common) -> Vec<Reservation> {
+    let names = |is_wanted: fn(&&Record) -> bool| -> BTreeSet<_> {
+        history.records.iter().filter(is_wanted).map(|record| record.resource.name()).collect()
+    };
+    let names = &names(|it| it.outcome == Ended::Ongoing) & &names(|it| it.identity.client.starts_with(RESERVED_BY));
+    if names.is_empty() {
         return Vec::new();
     }
-    let all = ask(common, async |client| client.reservations(prefix).await).await;
-    all.unwrap_or_default().into_iter().filter(|it| ids.contains(&it.id)).collect()
+    let found = ask(common, async |client| try_join_all(names.iter().map(|name| client.reservations_of(name))).await);
+    found.await.unwrap_or_default().concat()
 }
 
 /// If no member answers at all, the message has the same remedy as that of other commands.
