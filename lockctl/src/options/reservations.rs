@@ -72,10 +72,11 @@ Repeating the command is safe. It then lets the reservation last for at least
 the new term, and keeps the first note. With --any, it prefers the lock that the
 holder already has, and --json shows which lock it has reserved.
 
---take-over goes ahead of all waiters. It waits for a running 'run --as', and
-for up to 15 minutes that the HTTP service has promised to the holder. It does
-not take a lock from a process. Access rules must allow acquire and reserve,
-and for --take-over also force-release.
+--take-over replaces a reservation without letting a waiter in. It first waits
+for a running 'run --as', and for up to 15 minutes that the HTTP service has
+promised to the holder. If the lock has no reservation, or that ends meanwhile,
+it waits behind the earlier waiters. Access rules must allow acquire and
+reserve, and for --take-over also force-release.
 
 Exit status:
   0   the holder has the reservation
