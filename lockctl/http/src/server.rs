@@ -224,7 +224,8 @@ impl Running {
                 .say(&format!("stopping within {limit}; sessions with locks: {busy}; a second signal stops at once"));
         }
         let finished = async {
-            let had_sessions = counts().sessions > 0;
+            // A caller that waits for a reservation has only a cluster session.
+            let had_sessions = counts().sessions > 0 || self.service.cluster.has_callers();
             while counts().busy > 0 {
                 sleep(TICK).await;
             }
