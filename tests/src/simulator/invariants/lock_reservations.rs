@@ -34,7 +34,9 @@ pub(crate) struct ReservationTruth {
     takers: BTreeMap<SessionId, (String, String)>,
     /// Takers that want to replace a reservation.
     rivals: BTreeSet<SessionId>,
-    /// Takers that waited when their holder freed the reservation.
+    /// The reservation that each taker has got last.
+    answered: BTreeMap<SessionId, SessionId>,
+    /// Takers that waited for a reservation, or had got it, when their holder freed it.
     obsolete: BTreeSet<SessionId>,
     evicted: BTreeSet<SessionId>,
     /// Locks and permits after the previous op.
@@ -85,6 +87,7 @@ impl ReservationTruth {
             Some(_) => self.permits.iter().filter(|it| it.name == freed.name).map(|it| it.session).collect(),
             None => self.locks.get(&freed.name).iter().flat_map(|lock| &lock.waiters).map(|it| it.session).collect(),
         };
+        self.obsolete.extend(self.answered.iter().filter(|(_, got)| **got == id).map(|(taker, _)| *taker));
         self.obsolete.extend(waiters.into_iter().filter(|waiter| is_of(self.takers.get(waiter), freed)));
     }
 }
@@ -178,6 +181,7 @@ impl Invariants {
         let (got, is_new) = (&reserved.reservation, reserved.is_new);
         let has_right_id = if is_new { own.is_empty() && got.id.0 == seen.op } else { own.contains(&got.id) };
         ensure(has_right_id && fits(got), REPEAT, detail)?;
+        truth.answered.extend(take.session.map(|session| (session, got.id)));
         if is_new && take.take_over != TakeOver::Never {
             let is_replaced = |it: &Reservation| it.name == got.name && it.permit.is_none();
             self.counters.add("reservations taken over", truth.force(take.take_over == TakeOver::Now, is_replaced));

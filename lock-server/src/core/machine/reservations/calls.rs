@@ -73,7 +73,7 @@ impl Machine {
             if let Some((had, _)) = own.permit.zip(take.permit).filter(|(had, asked)| had.weight() != asked.weight()) {
                 return Err(Refusal::Invalid(format!("{OTHER_WEIGHT} {}", had.weight())));
             }
-            return Ok(self.extend(own.id, take.term, take.wants_promise));
+            return Ok(self.answer_take(take, own.id));
         }
         let Some((name, source)) = take.names.iter().find_map(|name| Some((name, self.source(take, name)?))) else {
             return Ok(self.in_use(take));
@@ -82,7 +82,15 @@ impl Machine {
             return Ok(ReservationAnswer::LimitReached(limit));
         }
         let id = self.reserve(take, name, owner, source);
-        Ok(self.extend(id, take.term, take.wants_promise))
+        Ok(self.answer_take(take, id))
+    }
+
+    fn answer_take(&mut self, take: &Take, id: SessionId) -> ReservationAnswer {
+        let taker = take.session.and_then(|session| self.sessions.get_mut(session)).filter(|it| !it.is_borrower());
+        if let Some(part) = taker.and_then(|taker| taker.part.as_mut()) {
+            part.role = Role::AnsweredTaker(id);
+        }
+        self.extend(id, take.term, take.wants_promise)
     }
 
     fn source(&self, take: &Take, name: &LockName) -> Option<Source> {
@@ -196,7 +204,8 @@ impl Machine {
         };
         // These takes are repetitions that have not noticed the reservation. They must not make it again (L41).
         let waits = |(taker, session): &(SessionId, &Session)| match freed.permit {
-            _ if freed.is_forced || !session.has_role(&Role::Taker) => false,
+            _ if freed.is_forced || session.is_borrower() => false,
+            _ if session.has_role(&Role::AnsweredTaker(id)) => true,
             Some(_) => self.permits_in(*taker, &freed.name).next().is_some(),
             None => session.waiting.contains_key(&freed.name),
         };

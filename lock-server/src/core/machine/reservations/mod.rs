@@ -54,6 +54,8 @@ enum Role {
     Taker,
     /// A taker whose holder has got and freed the reservation through another call.
     ObsoleteTaker,
+    /// A taker that has got this reservation. It repeats its take if the answer is lost.
+    AnsweredTaker(SessionId),
 }
 
 /// The state of a reservation beyond that of its session. Times are service time in µs.

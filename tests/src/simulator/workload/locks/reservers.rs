@@ -221,7 +221,8 @@ impl Agent {
             CallAnswer::Reservation(ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded) => {
                 self.is_announced = true;
             }
-            CallAnswer::Reservation(_) => self.acts_left = self.acts_left.min(1),
+            // Some takers repeat their take, as after a lost answer.
+            CallAnswer::Reservation(_) if !self.nonce.is_multiple_of(4) => self.acts_left = self.acts_left.min(1),
             CallAnswer::Outcomes(outcomes) => {
                 if let [Outcome::Granted { token, .. } | Outcome::PermitGranted { token, .. }] = outcomes[..] {
                     self.token = Some(token);
