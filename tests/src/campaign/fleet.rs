@@ -1,7 +1,6 @@
 //! The client processes from the driver's point of view.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,8 +36,6 @@ pub(crate) struct Book {
     pub(crate) usage: BTreeMap<&'static str, Usage>,
     /// See [`super::Report::hot_uses`].
     pub(crate) hot_uses: u64,
-    /// Times in which only a restored cluster runs, and still waits.
-    pub(crate) restore_waits: Vec<Range<Instant>>,
     /// First violation.
     pub(crate) violation: Option<String>,
 }

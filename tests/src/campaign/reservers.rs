@@ -10,9 +10,9 @@ use lock_client::{Builder, LockClient, Mode, Operator};
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
 use lock_protocol::{FencingToken, LockName, SessionId};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::fleet::{Books, DEADLINE};
+use super::fleet::DEADLINE;
 use crate::lab::{Checked, Failure};
 use crate::simulator::dice::Dice;
 
@@ -37,7 +37,6 @@ pub(super) struct Reservers {
 
 struct Shared {
     builder: Builder,
-    books: Books,
     state: Mutex<State>,
 }
 
@@ -67,9 +66,9 @@ enum Source {
 }
 
 impl Reservers {
-    pub(super) fn start(builder: Builder, books: Books, seed: u64) -> Reservers {
+    pub(super) fn start(builder: Builder, seed: u64) -> Reservers {
         let builder = builder.name("reserver").lease(LEASE).no_cache().connect_timeout(WAIT);
-        let shared = Arc::new(Shared { builder, books, state: Mutex::default() });
+        let shared = Arc::new(Shared { builder, state: Mutex::default() });
         let mut dice = Dice::new(!seed);
         let tasks = (0..CALLERS).map(|_| Arc::clone(&shared).live(Dice::new(dice.number()))).collect();
         Reservers { shared, tasks }
@@ -93,18 +92,28 @@ impl Reservers {
         let ended = timeout(DEADLINE, self.tasks.join_all()).await;
         ended.map_err(|_| Failure::Wrong(format!("the callers of reservations do not finish within {DEADLINE:?}")))?;
         let promises = std::mem::take(&mut self.shared.state().promises);
-        check(&promises, &self.shared.books.open().restore_waits).map_err(Failure::Wrong)?;
+        check(&promises).map_err(Failure::Wrong)?;
         let count = |source| promises.iter().filter(|it| it.source == source).count() as u64;
         Ok((count(Source::Reservation), count(Source::Borrower)))
     }
 }
 
-/// `promises` are in the order of their answers.
-fn check(promises: &[Promise], restore_waits: &[Range<Instant>]) -> Result<(), String> {
-    for (index, later) in promises.iter().enumerate() {
-        if restore_waits.iter().any(|wait| wait.contains(&later.sent) && wait.contains(&later.answered)) {
-            return Err(format!("a lock is promised during the wait after a restore: {later:?}"));
+/// Asks a restored cluster for a free lock during its wait (L44). The callers reach that cluster too late for this.
+pub(super) async fn nothing_is_reserved_until(builder: Builder, end: Instant) -> Checked<()> {
+    let name = LockName::new("reserved/early").expect("a short text");
+    let call = ReservationCall::Take(Box::new(Take::new(vec![name], "early", Term::Ms(TERM_MS.0))));
+    let asked = async { builder.connect_operator().await.ok()?.reservation_call(call).await.ok() };
+    match timeout_at(end, Box::pin(asked)).await {
+        Ok(Some(answer)) if Instant::now() < end => {
+            Err(Failure::Wrong(format!("a take is executed during the wait after a restore: {answer:?}")))
         }
+        _ => Ok(()),
+    }
+}
+
+/// `promises` are in the order of their answers.
+fn check(promises: &[Promise]) -> Result<(), String> {
+    for (index, later) in promises.iter().enumerate() {
         for earlier in promises[..index].iter().filter(|it| it.name == later.name) {
             let is_ordered = earlier.answered < later.sent;
             // A late answer can report a grant that had ended before the earlier answer.
@@ -243,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_refuses_an_overlap_a_falling_token_and_a_promise_during_the_wait_after_a_restore() {
+    fn the_check_refuses_an_overlap_and_a_falling_token() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let promise = |holder: &str, token, sent| Promise {
@@ -255,11 +264,10 @@ mod tests {
             answered: at(sent + 1),
             until: at(sent + 5),
         };
-        let after_alice = |later| check(&[promise("alice", 5, 0), later], &[at(10)..at(15), at(30)..at(35)]);
+        let after_alice = |later| check(&[promise("alice", 5, 0), later]);
         assert_eq!(after_alice(promise("alice", 5, 2)), Ok(()));
         assert_eq!(after_alice(promise("bob", 6, 4)), Ok(()));
         assert!(after_alice(promise("bob", 6, 3)).unwrap_err().contains("two holders"));
         assert!(after_alice(promise("bob", 4, 6)).unwrap_err().contains("do not rise"));
-        assert!(after_alice(promise("bob", 6, 11)).unwrap_err().contains("after a restore"));
     }
 }

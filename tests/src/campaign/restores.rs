@@ -14,6 +14,7 @@ use super::ground::{client_node, member_node};
 use super::nemesis::Scene;
 use super::network::Link;
 use super::operator::ask;
+use super::reservers::nothing_is_reserved_until;
 use crate::lab::{Checked, Failure};
 
 /// Covers the leases of the clients, and the periods of their jobs, whose last marks a restore can lose.
@@ -37,14 +38,13 @@ impl Scene<'_> {
         *self.faults.entry(fault).or_default() += 1;
         self.note(&format!("{fault}: on member {survivor}"));
         let mut wait = self.cluster.restore(survivor, MAX_LEASE)?;
-        let restored = Instant::now();
+        let waits_until = Instant::now() + wait;
         self.launch(survivor)?;
         if fault == Fault::RestoreAlone {
-            self.crew.books.open().restore_waits.push(restored..restored + wait);
             for member in &others {
                 self.make(MemberChange::Remove { member: *member }).await?;
             }
-            sleep(wait).await;
+            tokio::join!(nothing_is_reserved_until(self.cluster.client(), waits_until), sleep(wait)).0?;
         } else {
             self.set_apart(survivor);
             // A running client does not move to a cluster with a minority of its endpoints, so each one gets new clients.

@@ -182,7 +182,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
     among.retain(|fault| !fault.is_restore() || !settings.only.is_empty());
     let has_restores = among.iter().any(|fault| fault.is_restore());
     let probe = Probe::start(scene.cluster.client(), if has_restores { restores::MAX_LEASE } else { probe::LEASE });
-    let reservers = Reservers::start(scene.cluster.client(), books.clone(), settings.seed);
+    let reservers = Reservers::start(scene.cluster.client(), settings.seed);
     everybody_is_served(scene, &books).await?;
     let returns = match settings.kill_loops {
         Some(loops) => scene.kill_loops(loops).await?,
