@@ -42,7 +42,8 @@ impl fmt::Display for OldMembers {
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
         write!(
             f,
-            "restored from a backup, and waiting for {members} {}: start {them} without the old data, or run \
+            "restored from a backup, and waiting for {members} {}: start {them} without the old data and \
+             with a setting cluster that lists the running members, or run \
              'lockctl members remove {}' if that data can never start again",
             ids.join(", "),
             ids.join(" "),

@@ -167,11 +167,11 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
             .push(format!("the wait also needs more than half of another source's members: {}", list_text(list)));
     }
     if add_members && !old.knows_members {
-        old.warnings.push(
+        old.warnings.push(format!(
             "no source shows the last members of the old cluster: if they differ from the configured members, the wait \
-             can end while the old cluster serves; in that case, correct --cluster and restore again"
-                .into(),
-        );
+             can end while the old cluster serves; in that case, correct --cluster and restore again; {}",
+            steps_to_repeat(&node.data_dir, aside.as_deref())
+        ));
     }
     if old.knows_members && old.has_members_of_backup {
         old.warnings
@@ -224,7 +224,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
          {}\
          fencing tokens begin above {op}; clients can connect after the member has served for {wait}\n\
          do not restore on other hosts: each restore creates a cluster of its own\n\
-         next: start member {} with the same --cluster and --name, and the others with empty data directories\n{last_steps}",
+         next: start member {} with the same --cluster and --name, and the others with empty data directories; \
+         their --cluster must list this member\n{last_steps}",
         node.data_dir.display(),
         node.member,
         node.cluster,
