@@ -12,7 +12,7 @@ use crate::output::text::one_line;
 /// What `status` and `upgrade` print about the level. The keys are promised to programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Level {
-    oldest_version: String,
+    pub(crate) oldest_version: String,
     tokens: &'static str,
     can_upgrade: bool,
     #[serde(skip)]

@@ -8,7 +8,10 @@ use crate::cluster::session::operator;
 use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
-use crate::output::{layout, print, print_json};
+use crate::output::{layout, print, print_json, say};
+
+/// The oldest version after an upgrade by a primary of 0.1.4 to 0.1.6.
+const LEVEL_7_VERSION: &str = "0.1.4";
 
 /// Asks the primary to enable the features of its version, and prints the new level.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
@@ -30,6 +33,11 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
         _ => Failure::new(exit::UNAVAILABLE, "the primary has not confirmed the upgrade: repeat the command"),
     })?);
     if common.json { print_json(&level) } else { print(&layout(false).wrap(&level.to_string())) }?;
+    if level.oldest_version == LEVEL_7_VERSION {
+        say(
+            "the primary has an earlier version, which lacks reservations: install 0.1.7 on all members, and repeat this",
+        );
+    }
     Ok(exit::OK)
 }
 
