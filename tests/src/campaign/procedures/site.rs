@@ -117,6 +117,7 @@ pub(super) async fn run(script: &str) -> Checked<String> {
 }
 
 /// Prints a line of the transcript, with the time as the members' logs have it.
+#[expect(clippy::disallowed_methods, reason = "the members are real processes")]
 pub(super) fn note(line: &str) {
     println!("{} {line}", humantime::format_rfc3339_millis(SystemTime::now()));
 }
