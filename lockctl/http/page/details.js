@@ -1,7 +1,7 @@
 // One lock or semaphore: its holders, waiters and recent changes, and its forced release.
 
 import { showChain } from './blockers.js';
-import { $, age, ask, element, link, number, patch, place, problemOf, quiet, report, term, who, write } from './common.js';
+import { $, age, ask, element, link, number, patch, pill, place, problemOf, quiet, report, term, who, write } from './common.js';
 import { updateHistory } from './history.js';
 import { updateJob } from './jobs.js';
 
