@@ -15,6 +15,11 @@ use crate::shell::connection::line::Service;
 
 /// Time after which a waiting take checks whether its repetition has succeeded, or its take-over can proceed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Each check is an op. A slow check lengthens the next interval to this multiple of its duration, so that the checks
+/// of many waiters cannot saturate the cluster.
+const CHECK_BACKOFF: u32 = 20;
+/// Longest interval after a slow check.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 #[doc(hidden)]
 impl Operator {
@@ -89,7 +94,8 @@ impl LockClient {
                 Err(QueryError::NoPrimary { .. } | QueryError::Closed) if is_waiting && grant.is_none() => {}
                 answer => return Ok((answer?, sent)),
             }
-            grant = tokio::time::timeout(CHECK_INTERVAL, &mut acquire).await.ok().transpose()?;
+            let interval = (sent.elapsed() * CHECK_BACKOFF).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX);
+            grant = tokio::time::timeout(interval, &mut acquire).await.ok().transpose()?;
         }
     }
 }
