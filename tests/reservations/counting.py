@@ -74,7 +74,7 @@ class Setting:
 
     def serve(self, number: int) -> subprocess.Popen[bytes]:
         listen = f"--listen={self.members.host}:{self.ports[number]}"
-        return self.start([*self.lockctl, "serve", listen, "--lease=3s", "--require-token", "--token-file=token"])
+        return self.start([*self.lockctl, "serve", listen, "--require-token", "--token-file=token"])
 
     def primary(self) -> int:
         """The primary's id if all members are in sync, and otherwise 0."""
@@ -95,7 +95,7 @@ class Setting:
 
     def ask(self, method: str, path: str) -> tuple[int, dict[str, Any]]:
         """Repeats the request until a service answers it."""
-        deadline = time.monotonic() + 60
+        deadline, last = time.monotonic() + 60, b""
         while not self.is_over and time.monotonic() < deadline:
             connection = http.client.HTTPConnection(self.members.host, self.ports[0], timeout=30)
             with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
@@ -104,9 +104,10 @@ class Setting:
                 self.statuses.append(answer.status)
                 if answer.status < 500:
                     return answer.status, json.load(answer)
+                last = answer.read()
             time.sleep(0.2)
         logs = "".join((self.folder / f"{program}.log").read_text()[-1000:] for program in ("haproxy", "lockctl"))
-        raise AssertionError(f"no answer to {method} {path}; statuses: {Counter(self.statuses)}\n{logs}")
+        raise AssertionError(f"no answer to {method} {path}: {last!r}; statuses: {Counter(self.statuses)}\n{logs}")
 
 
 class Counters:
@@ -145,6 +146,7 @@ class Counters:
 
     def advance(self) -> None:
         goal = len(self.updates) + UPDATES_BETWEEN_FAULTS
+        print(f"{time.strftime('%T')} {len(self.updates)} updates", flush=True)
         until(lambda: len(self.updates) >= goal, "the callers count")
 
 
