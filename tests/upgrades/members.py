@@ -30,7 +30,7 @@ class Version:
 
     def knows_all_ops(self) -> bool:
         """The latest ops came together with this flag."""
-        return self.has("--transfer")
+        return self.has("--as ")
 
 
 class Cluster(Members):

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import re
 import shutil
 import signal
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 from launcher import until
 
-from clients import Holdings, Load
+from clients import UNAVAILABLE, Holdings, Load
 from members import ALL, Cluster, Version
 
 # The members that are rolled back together. All three come first, so that no restart of the new version has touched
@@ -28,6 +30,8 @@ ROLLBACKS = [(1, 2, 3), (1, 2), (1,)]
 ROLLBACKS_WITH_WITNESS = [*ROLLBACKS, (2, 3), (3,)]
 # This many sets of 64 long names fill a log of 4 MiB, whose first ops then remain only in a snapshot.
 SETS_TO_FILL_LOG = 140
+# Earlier clients see a note as part of the holder's name, which has a lower limit.
+LONGEST_NOTE = "n" * 512
 
 
 def say(text: str) -> None:
@@ -69,7 +73,35 @@ class Upgrade:
         for member in ALL:
             for flag in ("--value=v", "--limit=1", "--once-per=1h"):
                 self.cluster.lockctl("run", flag, f"mixed/{member}", "--", "true")
+            self.check_reservations_are_refused()
             self.restart(member, self.new)
+
+    def check_reservations_are_refused(self) -> None:
+        def is_refused(*words: str) -> bool:
+            result = self.cluster.lockctl(*words)
+            # A failover can cause the same status.
+            assert result.returncode == UNAVAILABLE, result
+            return "upgrade" in result.stderr
+
+        if not self.old.has("--as "):
+            until(lambda: is_refused("reserve", "early", "--as=ann", "--forever"), "the refusal of a reservation")
+            until(lambda: is_refused("run", "--as=ann", "early", "--", "true"), "the refusal of a borrower")
+
+    def wait_behind_reservation(self, name: str, token: int, *flags: str) -> None:
+        """A client of the earlier version gets the lock or permit only after the reservation."""
+        cluster = self.cluster
+
+        def row() -> dict[str, list[dict[str, int]]]:
+            rows = json.loads(cluster.ask("semaphores" if flags else "locks", name, "--json", version=self.old))
+            return dict(rows[0])
+
+        with ThreadPoolExecutor() as threads:
+            waiter = threads.submit(cluster.ask, "run", *flags, name, "--", "printenv", "LOCK_TOKEN", version=self.old)
+            until(lambda: row()["waiters"], f"a waiter for {name}")
+            assert [it["token"] for it in row()["holders"]] == [token], row()
+            assert not waiter.done(), waiter.result()
+            cluster.ask("unreserve", name, "--as=ann")
+            assert int(waiter.result()) > token
 
     def roll_back(self, stage: str, is_possible: bool, witness_refuses: bool = True) -> None:
         self.check()
@@ -124,6 +156,7 @@ def rollbacks(old: Version, new: Version, witness: int | None = None) -> None:
     with under_load(old, new, old, witness) as upgrade:
         upgrade.upgrade_members()
         upgrade.holdings.hold(new, "upgraded")
+        upgrade.check_reservations_are_refused()
         upgrade.roll_back("all members are upgraded", is_possible=True)
 
         before = {member: upgrade.cluster.snapshots(member) for member in ALL if member != witness}
@@ -137,7 +170,13 @@ def rollbacks(old: Version, new: Version, witness: int | None = None) -> None:
         upgrade.cluster.ask("upgrade", "--yes")
         upgrade.holdings.use_features(new, "enabled/new")
         upgrade.holdings.use_features(old, "enabled/old")
+        kinds = {"reserved/lock": [], **({"reserved/permit": ["--limit=1"]} if old.has("--limit") else {})}
+        reserve = ("reserve", "--as=ann", "--forever", "--json", f"--note={LONGEST_NOTE}")
+        tokens = {name: json.loads(upgrade.cluster.ask(*reserve, *kinds[name], name))["token"] for name in kinds}
         upgrade.roll_back("the operator has enabled all features", is_possible=old.knows_all_ops())
+        for name, flags in kinds.items():
+            say(f"  a client of the earlier version waits for {name}")
+            upgrade.wait_behind_reservation(name, tokens[name], *flags)
 
 
 def rollbacks_with_witness(old: Version, new: Version) -> None:
@@ -163,7 +202,7 @@ def snapshots(old: Version, new: Version) -> None:
 
 def counter_tokens(old: Version, new: Version) -> None:
     """A changed schedule fails until the operator upgrades the cluster, which keeps its small tokens."""
-    if old.knows_all_ops():
+    if old.has("--transfer"):
         return say("  the clusters of this version need no such upgrade")
     with under_load(old, new, old, witness=None) as upgrade:
         cluster = upgrade.cluster
