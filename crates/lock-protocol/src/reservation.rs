@@ -134,6 +134,8 @@ pub struct Reserved {
     /// Time from the sending of the call during which no other holder gets the lock, ms (L42). `None` if the caller
     /// has not asked for it, if the lock is borrowed, or if a take-over waits.
     pub promise_ms: Option<u64>,
+    /// The reservation that this call has taken over.
+    pub replaced: Option<Reservation>,
 }
 
 /// A reservation. Its times are service time.

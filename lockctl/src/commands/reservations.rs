@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_client::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver, Term};
+use lock_client::reservation::{Reservation, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
 use lock_client::{LOCK_SET_MAX, LockSetError};
 
 use crate::cluster::lock_request::LockRequest;
@@ -47,7 +47,10 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
     signals::block()?;
     with_signals(async |signals: &mut Signals| {
         let reserved = reservation_request::reserve(&take, &request, common, async || signals.interruption().await);
-        let reservation = reserved.await?.reservation;
+        let Reserved { reservation, replaced, .. } = *reserved.await?;
+        replaced
+            .iter()
+            .for_each(|old| say(&format!("this reservation has ended, and does not return: {}", sentence(old))));
         if options.note.as_ref().is_some_and(|note| *note != reservation.note) {
             say("the holder already had this reservation, so it keeps its first note");
         }

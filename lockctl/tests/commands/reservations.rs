@@ -57,6 +57,7 @@ fn two_waiting_calls_of_a_holder_get_one_reservation_and_a_take_over_goes_ahead_
     until("both have it", || ["done1", "done2"].iter().all(|file| server.cluster.dir.path().join(file).exists()));
     let waiter = Job::spawn(&server, "a");
     until_waiting(&server, 1);
+    assert!(shell(&server, "lockctl reserve a --as bob --forever --take-over", 0).contains("reserved by ann"));
     let taken = server.json(&["reserve", "a", "--as=freeze", "--for=1s", "--take-over"]);
     assert!(Some(waiter.started().token) > taken["token"].as_u64());
     waiter.end(0);

@@ -37,15 +37,14 @@ impl Service {
             ReservationCall::Borrow { session, .. } => self.check_owner(*session).await.map(|()| Lane::Acquire)?,
             ReservationCall::Free { .. } | ReservationCall::Find { .. } => Lane::Release,
         };
-        let takes_over = matches!(&call, ReservationCall::Take(take) if take.take_over != TakeOver::Never);
         let op = AddedOp::Reservation { call, owner: self.caller.identity(), quota: self.caller.quota().lock_entries };
         let reply = self.submit_encoded(lane, op.encode()).await?;
         let answer = ReservationReply::decode(&reply).map_err(|_| Refusal::Unknown)?.0?;
         match &answer {
             ReservationAnswer::LimitReached(limit) => self.edge.counters.limit(limit),
-            ReservationAnswer::Reserved(reserved) if takes_over && reserved.is_new => {
+            ReservationAnswer::Reserved(reserved) if reserved.replaced.is_some() => {
                 let Reservation { name, holder, .. } = &reserved.reservation;
-                tracing::warn!(%name, holder, client = %self.caller, "an operator reserved this lock with a take-over");
+                tracing::warn!(%name, holder, client = %self.caller, "an operator took over the reservation of this lock");
             }
             _ => {}
         }

@@ -81,8 +81,13 @@ impl Machine {
         if let Some(limit) = self.limit_for(source, owner, quota) {
             return Ok(ReservationAnswer::LimitReached(limit));
         }
+        let replaced = if let Source::Reservation(old) = source { self.reservation(old) } else { None };
         let id = self.reserve(take, name, owner, source);
-        Ok(self.answer_take(take, id))
+        let mut answer = self.answer_take(take, id);
+        if let ReservationAnswer::Reserved(reserved) = &mut answer {
+            reserved.replaced = replaced;
+        }
+        Ok(answer)
     }
 
     fn answer_take(&mut self, take: &Take, id: SessionId) -> ReservationAnswer {
@@ -191,7 +196,8 @@ impl Machine {
         self.sessions.lengthen(self.applied, id, term, self.time);
         let promises = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
         let promise_ms = promises.then(|| self.sessions.promise(self.applied, id, term, self.time)).flatten();
-        let reserved = |reservation| Box::new(Reserved { reservation, is_new: id.0 == self.applied, promise_ms });
+        let reserved =
+            |reservation| Box::new(Reserved { reservation, is_new: id.0 == self.applied, promise_ms, replaced: None });
         self.reservation(id).map(reserved).map_or(ReservationAnswer::Gone, ReservationAnswer::Reserved)
     }
 
