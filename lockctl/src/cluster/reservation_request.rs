@@ -8,6 +8,8 @@ use crate::cluster::session::close;
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
+use crate::output::reservation::sentence;
+use crate::output::say;
 
 /// `request` must ask for the locks or the permit of `take`.
 pub(crate) async fn reserve(
@@ -33,6 +35,10 @@ pub(crate) async fn reserve(
         Err(NotAcquired::Failed(failure))
     };
     let (client, reserved, _) = in_session(request, common, interrupted, attempt).await?;
+    let others = client.operator().reservations_of(&reserved.reservation.name).await.unwrap_or_default();
+    if let Some(other) = others.iter().find(|other| other.permit.is_some() != take.permit.is_some()) {
+        say(&format!("reservations with and without --limit do not exclude each other; {}", sentence(other)));
+    }
     close(&client).await;
     Ok(reserved)
 }

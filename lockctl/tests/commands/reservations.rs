@@ -77,6 +77,7 @@ fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_
     }
     shell(&server, "(sleep 1; lockctl unreserve boot --as h2) & lockctl reserve boot --limit 2 --forever --as h3", 0);
     assert_eq!(server.json(&["reservations", "boot"])[1]["slot"], 1);
+    assert!(shell(&server, "lockctl reserve boot --forever --as h4", 0).contains("do not exclude each other"));
 }
 
 #[test]
