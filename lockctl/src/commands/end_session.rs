@@ -10,6 +10,7 @@ use crate::cluster::session::operator;
 use crate::options::arguments::Common;
 use crate::options::operating::EndSession;
 use crate::output::failure::{Failure, exit};
+use crate::output::reservation::sentence;
 use crate::output::table::Layout;
 use crate::output::text::{age, count, quoted};
 use crate::output::{layout, print, print_json, say};
@@ -50,6 +51,8 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     if !options.parked {
         report.parked = parking_sessions(&client).await?.into_iter().filter(|it| sessions.remove(it)).collect();
     }
+    let mut reserved =
+        if options.identity.is_none() { client.reservations("").await.unwrap_or_default() } else { vec![] };
     let done = report.end_all(&client, sessions, options.now).await;
     let printed = match common.json {
         _ if done.is_err() && report.ended.is_empty() => Ok(()),
@@ -59,7 +62,9 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     if options.now && !report.ended.is_empty() {
         say("an old holder may still use its locks until its lease ends: only fencing tokens protect the data");
     }
-    if !report.ended.is_empty() {
+    reserved.retain(|it| report.ended.iter().any(|ended| ended.session == it.id));
+    reserved.iter().for_each(|it| say(&format!("that was the reservation of {}", sentence(it))));
+    if report.ended.len() > reserved.len() {
         let identity = options.identity.as_deref().map_or_else(|| "their identity".to_owned(), quoted);
         say(&format!(
             "clients that still run open new sessions, and wait again: stop their processes, or set \

@@ -45,7 +45,8 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         say(&format!("the lock returns to its reservation; 'lockctl end-session {}' ends that", lender.id));
     }
     if reserved.iter().any(|it| it.id == ended[0].session) {
-        say("the holder of the reservation learns of this only at its next call");
+        let wait = ended[0].withheld_ms.map_or("", |_| "; --now skips the wait for its valid_ms");
+        say(&format!("the holder of the reservation learns of this only at its next call{wait}"));
     } else if *without_recovery {
         say("work that the dead session had not finished under this lock may be lost");
     } else if ended.iter().any(|ended| ended.withheld_ms.is_none() && ended.session.0 != token.0) {

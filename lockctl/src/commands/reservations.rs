@@ -79,7 +79,8 @@ pub(crate) async fn unreserve(Unreserve { name, holder }: &Unreserve, common: &C
             return Err(Failure::new(exit::DENIED, format!("another identity has {}; {remedy}", sentence(other))));
         }
         let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
-        say(&format!("{} has no reservation of {}{other}", lock_name(holder), lock_name(name.as_str())));
+        let identity = if common.tls.is_some() { " with the identity of this certificate" } else { "" };
+        say(&format!("{} has no reservation of {}{identity}{other}", lock_name(holder), lock_name(name.as_str())));
     }
     let line = |freed: &Reservation| {
         let borrower = freed.borrower.map(|session| format!("; session {session} keeps the lock until its run ends"));

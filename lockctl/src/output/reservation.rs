@@ -53,13 +53,14 @@ fn remaining(reservation: &Reservation) -> String {
 
 /// "reserved by alice 5m 3s ago, 2d 23h left, note 'release test'".
 pub(crate) fn describe(reservation: &Reservation) -> String {
-    let Reservation { holder, identity, note, borrower, since_ms, is_forced, .. } = reservation;
+    let Reservation { holder, identity, note, borrower, since_ms, promised_ms, is_forced, .. } = reservation;
     let parts = [
         Some(format!("reserved by {} {} ago", lock_name(holder), age(*since_ms))),
         Some(remaining(reservation)),
         (!note.is_empty()).then(|| format!("note {}", quoted(note))),
         (!identity.is_empty()).then(|| format!("identity {}", lock_name(identity))),
         borrower.map(|session| format!("borrowed by session {session}")),
+        (*promised_ms > 0).then(|| format!("an operator without --now waits {} for its valid_ms", age(*promised_ms))),
         is_forced.then(|| "ended by an operator".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
