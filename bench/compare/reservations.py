@@ -69,7 +69,7 @@ def latency(caller: Caller, rounds: int) -> None:
     caller.ask("DELETE", "session", session)
     new, old = map(statistics.median, times)
     print(f"take and free: median {new:.3f} ms, with a session {old:.3f} ms")
-    print(f"  ratio {new / old:.2f} (goal: at most 1.5)")
+    print(f"  ratio {new / old:.2f}")
 
 
 def lateness(address: str, number: int) -> tuple[float, float]:
@@ -101,7 +101,7 @@ def idle(cluster: Scraped, count: int, scrapes: int) -> None:
         time.sleep(SCRAPE_INTERVAL_S)
     used_s = (cluster.cpu_us()[cluster.primary] - before_us) / 1e6
     share = used_s / (time.monotonic() - start)
-    print(f"{count} reservations: the primary uses {share:.2%} of a core (goal: 5%)")
+    print(f"{count} reservations: the primary uses {share:.2%} of a core")
     cluster.lockctl("run", "new", "--", "true").check_returncode()
     print("  a new session opens and gets a lock")
 
