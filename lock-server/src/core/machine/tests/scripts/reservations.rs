@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_protocol::reservation::ReservationAnswer::{Found, Gone, InUse, LimitReached};
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
-use lock_protocol::{ForceRelease, PermitSize, Refusal};
+use lock_protocol::{ForceRelease, OpenWith, PermitSize, Refusal, SessionOptions};
 
 use super::*;
 use crate::core::machine::{AddedOp, ReservationReply};
@@ -56,8 +56,15 @@ impl Script {
         }
     }
 
+    fn session_of(&mut self, owner: &str, lease_ms: u64) -> SessionId {
+        let open = Open { nonce: self.op.into(), lease_ms, identity: ClientIdentity::default() };
+        let open = OpenWith { open, options: SessionOptions::default() };
+        self.apply(&Op::OpenAs { open, owner: owner.into(), quota: None });
+        SessionId(self.op)
+    }
+
     fn borrower(&mut self, owner: &str, holder: &str) -> SessionId {
-        let session = self.open_as(owner, 3_600_000);
+        let session = self.session_of(owner, 3_600_000);
         self.call(ReservationCall::Borrow { session, holder: holder.into() });
         session
     }
@@ -97,7 +104,7 @@ fn l41_a_grant_becomes_a_reservation_and_a_repetition_that_still_waits_does_not_
         let mut script = Script::new();
         let id = script.reserve(&Take { holder: "bob".into(), ..wanted.clone() }).reservation.id;
         let [first, second] = [(); 2].map(|()| {
-            let session = script.open_as("shop", 60_000);
+            let session = script.session_of("shop", 60_000);
             let waiting = Take { session: Some(session), ..wanted.clone() };
             assert!(matches!(script.try_take(&waiting), InUse { .. }));
             match wanted.permit {
@@ -142,7 +149,7 @@ fn l42_a_take_over_overtakes_the_queue_after_the_promise_and_a_cancelled_one_cha
     let id = script.reserve(&take("ann", Term::Forever)).reservation.id;
     let extension = promised("ann", Term::Ms(5000));
     script.reserve(&extension);
-    let [waiter, cancelled, rival] = [(); 3].map(|()| script.open_as("shop", 3_600_000));
+    let [waiter, cancelled, rival] = [(); 3].map(|()| script.session_of("shop", 3_600_000));
     script.acquire(waiter, "a", X);
     let take_over = |session| Take { take_over: TakeOver::AfterPromise, session: Some(session), ..take("bob", MINUTE) };
     assert_eq!(script.try_take(&take_over(cancelled)), RESERVED);
@@ -190,7 +197,7 @@ fn l43_only_the_holder_borrows_and_the_lock_returns_with_a_new_token() {
 fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_promises() {
     let mut script = Script::new();
     let old = [promised("ann", MINUTE), permit("ann"), permit("bob")].map(|take| script.reserve(&take).reservation);
-    let session = script.open_as("shop", 1000);
+    let session = script.session_of("shop", 1000);
     script.call(ReservationCall::Borrow { session, holder: "ann".into() });
     script.acquire(session, "a", X);
     script.machine = Machine::restored(&script.machine.snapshot(), 1000, Duration::ZERO).expect("its own state");
@@ -218,7 +225,7 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
     }
     (1..6).for_each(|number| drop(script.reserve(&numbered(number))));
     assert_eq!(script.try_take(&numbered(6)), LimitReached("the cluster stores at most 6 reservations".into()));
-    let session = script.open_as("shop", 1000);
+    let session = script.session_of("shop", 1000);
     token(&script.acquire(session, "a", X));
     assert_eq!(script.machine.owned_sessions(None).entries.len(), 1);
 
@@ -238,5 +245,8 @@ fn the_ops_replies_and_snapshots_of_level_10_keep_their_bytes() {
     script.call(ReservationCall::Extend { id, term: Term::Forever });
     script.call(ReservationCall::Find { name: name("a"), holder: "ann".into() });
     script.call(ReservationCall::Free { id: SessionId(99) });
-    assert_eq!((script.machine.hash(), script.machine.digest()), (0, 0));
+    assert_eq!(
+        (script.machine.hash(), script.machine.digest()),
+        (6_538_386_103_403_117_836, 4_439_275_366_136_814_587)
+    );
 }
