@@ -248,6 +248,10 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
             let answer = tarpc::server::serve(move |context, request| async move {
                 let request = match request {
                     Extended::Base(request) => request,
+                    Extended::Added(AddedCall::Reservations { .. }) => {
+                        let page = lock_protocol::Page { entries: Vec::new(), more: false };
+                        return Ok(Extended::Added(Ok(AddedAnswer::Reservations(page))));
+                    }
                     Extended::Added(AddedCall::BackupView) => {
                         return Ok(Extended::Added(Ok::<_, Refusal>(AddedAnswer::BackupView(Vec::new()))));
                     }
