@@ -76,3 +76,22 @@ fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
     assert!(server.text(&["members", "wait"]).starts_with("not serving"));
     server.text(&["snapshot", "save", &server.cluster.dir.path().join("saved").display().to_string()]);
 }
+
+#[test]
+fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
+    let [mut grown, earlier] = [3, 1].map(Server::start_members);
+    let [timer_file, named] = [&grown, &earlier].map(|server| {
+        let file = server.cluster.dir.path().join("saved").display().to_string();
+        server.text(&["members", "wait"]);
+        server.text(&["snapshot", "save", &file]);
+        file
+    });
+    grown.kill(0);
+    std::fs::remove_dir_all(grown.cluster.data_dir(1)).expect("removed");
+    grown.cluster.endpoints.truncate(1);
+    let flags = ["restore", &named, "--backup-file", &timer_file, "--add-members"].map(str::to_owned);
+    let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());
+    let output = restore.output().expect("it runs");
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert!(said.contains("lacks member 3") && said.contains("2 of the 3 members"), "{said}");
+}

@@ -69,7 +69,7 @@ pub(crate) struct RestoreFlags {
     /// own data directory, its files move into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
-    /// Add the other members of --cluster and of the newest list in the sources. They join when they start with
+    /// Add the other members of --cluster and of the newest list of each source cluster. They join with
     /// empty data directories. The wait for --max-lease begins when more than half of each list have joined, or
     /// the others are removed. A list that shares no address with --cluster is ignored.
     #[arg(long)]
@@ -162,9 +162,9 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     if add_members && !old.members.is_empty() {
         old.warnings.extend(differences(&old.members, &configured, &slots));
     }
-    for list in old.foreign_members.iter().filter(|list| add_members && shares_address(&configured, list)) {
-        old.warnings
-            .push(format!("the wait also needs more than half of another source's members: {}", list_text(list)));
+    for list in old.foreign_members.iter().filter(|_| add_members) {
+        old.warnings.push(format!("a source of another cluster has the members {}", list_text(list)));
+        old.warnings.extend(lacking(list, &configured, &slots));
     }
     if add_members && !old.knows_members {
         old.warnings.push(format!(
@@ -274,6 +274,14 @@ fn list_text(slots: &[Slot]) -> String {
 
 /// Warns of each difference between the lists. `all` has the members of the new cluster.
 fn differences(stored: &[Slot], configured: &[Slot], all: &[Slot]) -> Vec<String> {
+    let added = configured.iter().filter(|new| stored.iter().all(|old| old.member != new.member)).map(|new| {
+        format!("the old cluster has no member {}, but the new one has: start that member, or remove it", new.member)
+    });
+    lacking(stored, configured, all).into_iter().chain(added).collect()
+}
+
+/// Warns of each stored member that is not configured.
+fn lacking(stored: &[Slot], configured: &[Slot], all: &[Slot]) -> Vec<String> {
     let has_host = |list: &[Slot], slot: &Slot| list.iter().any(|it| it.address == slot.address);
     let lacking = stored.iter().filter(|old| !has_host(configured, old)).map(|old| {
         let result = match has_host(all, old) {
@@ -282,10 +290,7 @@ fn differences(stored: &[Slot], configured: &[Slot], all: &[Slot]) -> Vec<String
         };
         format!("the member list lacks member {} at {}, {result}", old.member, old.address)
     });
-    let added = configured.iter().filter(|new| stored.iter().all(|old| old.member != new.member)).map(|new| {
-        format!("the old cluster has no member {}, but the new one has: start that member, or remove it", new.member)
-    });
-    lacking.chain(added).collect()
+    lacking.collect()
 }
 
 /// The new store must not be a source of the next attempt, because it has the new tokens.
@@ -364,8 +369,12 @@ fn read_sources(
         let name = format!("the backup-file {}", path.display());
         match read(path).and_then(|bytes| Source::backup(name.clone(), &bytes)) {
             Ok(backup) if backup.fits(&sources) => sources.push(backup),
-            Ok(_) => {
-                warn(&format!("{name} is left out, because the sources are not of its cluster; to use it, name it"))
+            Ok(backup) => {
+                // Its members may still serve.
+                sources.push(backup.only_members());
+                warn(&format!(
+                    "the state in {name} is left out, because the sources are not of its cluster; to use it, name it"
+                ))
             }
             Err(problem) => warn(&format!("the backup-file is left out: {problem}")),
         }

@@ -143,6 +143,11 @@ impl Source {
         }))
     }
 
+    /// Drops all but the list of members.
+    pub(super) fn only_members(self) -> Source {
+        Source { state: None, token: KnownToken { token: 0, at_us: None }, ..self }
+    }
+
     pub(super) fn has_state(&self) -> bool {
         self.state.is_some()
     }
