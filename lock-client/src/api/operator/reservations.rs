@@ -3,7 +3,9 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use lock_protocol::reservation::{RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take};
+use lock_protocol::reservation::{
+    RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take, TakeOver,
+};
 use lock_protocol::{AddedAnswer, AddedCall, LockName, Page, SessionId};
 
 use super::listings::collect;
@@ -86,16 +88,32 @@ impl LockClient {
     ) -> Result<(ReservationAnswer, Instant), E> {
         let call = ReservationCall::Take(Box::new(Take { session: Some(self.session()), ..take.clone() }));
         let (mut acquire, mut grant, mut is_waiting) = (pin!(acquire), None, false);
+        // A check must fall into the term of a repetition, and a take-over must not miss its turn.
+        let interval_max = match take.take_over {
+            TakeOver::Never => (take.term.duration() / 2).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX),
+            TakeOver::AfterPromise | TakeOver::Now => CHECK_INTERVAL,
+        };
+        let mut failure = None;
         loop {
             let sent = Instant::now();
-            match self.operator().reservation_call(call.clone()).await {
+            let answer = self.operator().reservation_call(call.clone()).await;
+            if let Some(failure) = failure {
+                let reserved = answer.ok().filter(|answer| matches!(answer, ReservationAnswer::Reserved(_)));
+                return reserved.map(|answer| (answer, sent)).ok_or(failure);
+            }
+            let is_answered = answer.is_ok();
+            match answer {
                 Ok(ReservationAnswer::InUse { .. }) if grant.is_none() => is_waiting = true,
                 // The acquire keeps its place during an outage, and reports the loss of the session.
                 Err(QueryError::NoPrimary { .. } | QueryError::Closed) if is_waiting && grant.is_none() => {}
                 answer => return Ok((answer?, sent)),
             }
-            let interval = (sent.elapsed() * CHECK_BACKOFF).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX);
-            grant = tokio::time::timeout(interval, &mut acquire).await.ok().transpose()?;
+            let interval = (sent.elapsed() * CHECK_BACKOFF).clamp(CHECK_INTERVAL, interval_max);
+            match tokio::time::timeout(interval, &mut acquire).await.ok().transpose() {
+                // One last check keeps the caller from reporting its own reservation as the obstacle.
+                Err(error) if is_answered => failure = Some(error),
+                acquired => grant = acquired?,
+            }
         }
     }
 }
