@@ -164,7 +164,8 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     }
     for list in old.foreign_members.iter().filter(|_| add_members) {
         old.warnings.push(format!("a source of another cluster has the members {}", list_text(list)));
-        old.warnings.extend(lacking(list, &configured, &slots));
+        let condition = if shares_address(&configured, list) { "" } else { "if the new cluster replaces that one: " };
+        old.warnings.extend(lacking(list, &configured, &slots).iter().map(|line| format!("{condition}{line}")));
     }
     if add_members && !old.knows_members {
         old.warnings.push(format!(
@@ -198,8 +199,11 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         let witness = if *kind == Kind::Witness { " --witness" } else { "" };
         format!("then: lockctl members add {member} {at}{witness}\n")
     };
-    let lists_differ =
-        shares_address(&configured, &old.members) && slots.len() > configured.len().min(old.members.len());
+    let lists_differ = old
+        .foreign_members
+        .iter()
+        .chain([&old.members])
+        .any(|list| shares_address(&configured, list) && slots.len() > configured.len().min(list.len()));
     let last_steps: String = match awaits_others {
         true => format!(
             "the wait begins when {} of the {} members run in the new cluster{}{}; if that is impossible, \

@@ -155,7 +155,7 @@ impl Source {
     /// Whether this is of the cluster that the other sources name.
     pub(super) fn fits(&self, others: &[Source]) -> bool {
         let first = others.iter().find(|source| source.has_state());
-        let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some()));
+        let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some() && !source.is_backup));
         first.is_some_and(|first| first.cluster == self.cluster)
     }
 
