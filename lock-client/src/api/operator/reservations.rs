@@ -98,8 +98,10 @@ impl LockClient {
             let sent = Instant::now();
             let answer = self.operator().reservation_call(call.clone()).await;
             if let Some(failure) = failure {
-                let reserved = answer.ok().filter(|answer| matches!(answer, ReservationAnswer::Reserved(_)));
-                return reserved.map(|answer| (answer, sent)).ok_or(failure);
+                return match answer {
+                    Ok(ReservationAnswer::InUse { .. }) | Err(QueryError::Closed) => Err(failure),
+                    answer => Ok((answer?, sent)),
+                };
             }
             let is_answered = answer.is_ok();
             match answer {
