@@ -9,7 +9,7 @@ use std::process::Child;
 use std::time::Instant;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getppid, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getppid, kill_process, test_kill_process, waitid};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
@@ -51,7 +51,10 @@ impl KeyListener {
     pub(super) async fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
         while until.is_none_or(|until| self.complete_until < until) {
             if until.is_some() {
-                self.resume();
+                // SIGCONT discards a Ctrl-Z that the listener has not read yet.
+                if self.is_stopped() {
+                    self.resume();
+                }
                 self.flush();
             }
             match Signal::from_named_raw(self.reports.read_u8().await.ok()?.into())? {
@@ -60,6 +63,11 @@ impl KeyListener {
             }
         }
         None
+    }
+
+    fn is_stopped(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        !matches!(waitid(WaitId::Pid(self.id()), options), Ok(None))
     }
 
     /// Continues the listener, which SIGSTOP to the command's group stops, too.
