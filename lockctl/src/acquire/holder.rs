@@ -21,8 +21,8 @@ use std::os::fd::AsFd;
 use std::pin::pin;
 use std::time::Duration;
 
-use lock_client::Endpoint;
-use rustix::process::setsid;
+use lock_client::{Endpoint, LockName};
+use rustix::process::{Pid, setsid};
 use rustix::stdio::dup2_stderr;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
@@ -30,6 +30,7 @@ use tokio::net::unix::pipe;
 
 use crate::acquire::owner::Owner;
 use crate::acquire::release_socket::{ReleaseSocket, Released};
+use crate::acquire::subshells::other_request_of;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, acquire};
 use crate::cluster::session::CLOSE_TIMEOUT;
@@ -47,6 +48,8 @@ use crate::process::signals::{self, Signals};
 /// Longest wait of a release for a suspended lock. A paused owner can continue one search for the primary before this
 /// process has its renewal. Together with the close, it is shorter than the caller's wait for the answer.
 const RENEWAL_WAIT: Duration = Duration::from_secs(7);
+/// Time between two checks of a waiting subshell for a sibling that has ended without a release.
+const SIBLING_POLL: Duration = Duration::from_millis(500);
 
 /// What the background process reports to `acquire`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,18 +93,19 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let mut front = Front::connect().map_err(cannot)?;
     let watched = owner.watch()?;
     let name = &options.name;
-    let Some(socket) = ReleaseSocket::open(owner.pid(), name).map_err(cannot)? else {
-        let (owner, argument) = (owner.pid(), shell_argument(name.as_str()));
-        return Err(Failure::usage(format!(
-            "process {owner} has acquired '{name}' already: 'lockctl release {argument}' first"
-        )));
+    let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
+        return Err(acquired_already(owner.innermost(), name));
     };
+    if let Some(other) = other_request_of(owner, name) {
+        return Err(acquired_already(other.user, name));
+    }
     let names = [name.clone()];
     let interrupted = async || {
         tokio::select! {
             _ = front.confirmed() => {}
             () = watched.ended() => {}
             failure = signals.interruption() => return failure,
+            user = inherited_request(owner, name) => return acquired_already(user, name),
             call = socket.next() => {
                 call.answer(Released::Confirmed).await;
                 return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
@@ -148,6 +152,22 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
         }
     }
     Ok(exit::OK)
+}
+
+/// Resolves when a subshell has ended without a release, and has left its lock to a shell of `owner`. Returns that
+/// shell. It would keep the lock while it waits for this call.
+async fn inherited_request(owner: &Owner, name: &LockName) -> Pid {
+    loop {
+        tokio::time::sleep(SIBLING_POLL).await;
+        if let Some(other) = other_request_of(owner, name) {
+            return other.user;
+        }
+    }
+}
+
+fn acquired_already(process: Pid, name: &LockName) -> Failure {
+    let argument = shell_argument(name.as_str());
+    Failure::usage(format!("process {process} has acquired '{name}' already: 'lockctl release {argument}' first"))
 }
 
 /// Reports the lock to `acquire`. Returns false if `acquire` has ended.

@@ -8,6 +8,7 @@ mod caller;
 pub(crate) mod holder;
 mod owner;
 mod release_socket;
+mod subshells;
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -20,6 +21,7 @@ use serde_json::json;
 use crate::acquire::holder::Acquired;
 use crate::acquire::owner::{Owner, owners};
 use crate::acquire::release_socket::Released;
+use crate::acquire::subshells::Request;
 use crate::options::arguments::Common;
 use crate::options::locking::Acquire;
 use crate::output::failure::{Failure, exit};
@@ -76,10 +78,15 @@ fn again(variable: &str, value: &str) -> Command {
 
 /// Releases a lock that the same caller has acquired.
 pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) -> Result<u8, Failure> {
-    let owners = owners(pid);
+    let requests = subshells::requests(name);
     let mut released = None;
-    for owner in &owners {
-        released = release_socket::release(*owner, name)
+    for caller in owners(pid) {
+        let owner = match subshells::released_by(&caller, &requests) {
+            Some(request) => request.owner.clone(),
+            // A sandbox can hide the list of sockets. The address of a lock without a subshell needs no list.
+            None => Owner::new(vec![caller.pid()]),
+        };
+        released = release_socket::release(&owner, name)
             .await
             .map_err(|error| Failure::system(format!("the process that holds '{name}' does not answer: {error}")))?;
         if released.is_some() {
@@ -87,8 +94,7 @@ pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) 
         }
     }
     let Some(released) = released else {
-        let others = release_socket::owners(name);
-        return Err(Failure::new(exit::NOT_HELD, not_acquired(name, pid, &others)));
+        return Err(Failure::new(exit::NOT_HELD, not_acquired(name, pid, &requests)));
     };
     let printed = match common.json {
         true => print_json(&json!({ "name": name, "lost": released == Released::Lost })),
@@ -109,12 +115,12 @@ pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) 
     }
 }
 
-fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Pid]) -> String {
+fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Request]) -> String {
     let owner = named.map_or_else(|| "the calling program".to_owned(), |pid| format!("process {pid}"));
     let argument = shell_argument(name.as_str());
     match others {
         [] => format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder"),
-        [other, ..] => format!(
+        [Request { user: other, .. }, ..] => format!(
             "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
         ),
     }

@@ -10,16 +10,26 @@ use crate::acquire::caller::{self, Doubt};
 use crate::output::failure::Failure;
 use crate::platform::{self, RunningProcesses, WatchedProcess, processes};
 
-/// The owner of a lock: a process, and those of its forks that call `lockctl`.
+/// Most processes of an owner. They must fit into the address of a socket, which has 107 bytes. A subshell that is
+/// nested more deeply counts as the one around it.
+const PROCESSES_MAX: usize = 8;
+
+/// The owner of a lock: a process, and those of its forks that lead to the call of `lockctl`, the outermost first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owner(Vec<Pid>);
 
 impl Owner {
+    /// `processes` must not be empty.
+    pub(crate) fn new(mut processes: Vec<Pid>) -> Self {
+        processes.truncate(PROCESSES_MAX);
+        Owner(processes)
+    }
+
     /// The process that was named, or else the one that `lockctl` was called for.
     pub(crate) fn find(named: Option<Pid>) -> Result<(Self, Option<Doubt>), Failure> {
         let Some(pid) = named else {
             let owning = caller::owner(platform::caller(), &RunningProcesses).map_err(Failure::usage)?;
-            return Ok((Owner(owning.processes), owning.doubt));
+            return Ok((Owner::new(owning.processes), owning.doubt));
         };
         match WatchedProcess::open(pid) {
             Ok(Some(_)) => Ok((Owner(vec![pid]), None)),
@@ -36,6 +46,19 @@ impl Owner {
     /// The number by which the owner is named: `$$` in a shell.
     pub(crate) fn pid(&self) -> Pid {
         self.0[0]
+    }
+
+    pub(crate) fn processes(&self) -> &[Pid] {
+        &self.0
+    }
+
+    /// The process that has made the call.
+    pub(crate) fn innermost(&self) -> Pid {
+        self.0[self.0.len() - 1]
+    }
+
+    pub(crate) fn contains(&self, process: Pid) -> bool {
+        self.0.contains(&process)
     }
 
     /// Watches the owner from now on.
@@ -63,11 +86,13 @@ impl fmt::Display for Owner {
 /// The processes whose locks `lockctl release` may release: the one that was named, or else this
 /// process and those that called it. This process is included because `bash -c` executes its last
 /// command in its own process. So a shell that acquired a lock can have become this process.
-pub(crate) fn owners(named: Option<Pid>) -> Vec<Pid> {
-    named.map_or_else(
-        || [vec![getpid()], caller::owners(platform::caller(), &RunningProcesses)].concat(),
-        |pid| vec![pid],
-    )
+pub(crate) fn owners(named: Option<Pid>) -> Vec<Owner> {
+    if let Some(pid) = named {
+        return vec![Owner::new(vec![pid])];
+    }
+    let mut owners = vec![Owner::new(vec![getpid()])];
+    owners.extend(caller::owners(getpid(), &RunningProcesses).into_iter().map(Owner::new));
+    owners
 }
 
 /// An owner that is watched.

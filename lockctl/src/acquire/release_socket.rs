@@ -2,9 +2,8 @@
 //!
 //! The background process listens on a local socket without a file. The socket's address,
 //! `@lockctl/USER/OWNER/LOCK`, disappears with the process, however it ends. The address contains
-//! the lock's owner. So `lockctl release` finds what the same shell has acquired, and nothing else.
-//! A shell that acquires a lock twice gets an error instead of waiting for itself. Both sides
-//! accept only processes of the same user, as reported by the kernel.
+//! the processes of the lock's owner, so the list of sockets shows which shell has acquired a lock.
+//! Both sides accept only processes of the same user, as reported by the kernel.
 //!
 //! Only Linux has sockets without files. On other systems, `platform` uses files in `/tmp`.
 
@@ -13,13 +12,13 @@ use std::time::Duration;
 use std::{fs, io};
 
 use lock_client::LockName;
-use rustix::process::{Pid, geteuid};
+use rustix::process::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
+use crate::acquire::owner::Owner;
 use crate::platform;
-use crate::platform::processes;
 
 /// Time for the background process to answer. It answers when the cluster has confirmed the
 /// release, or when it gives up waiting for that.
@@ -62,7 +61,7 @@ fn suffix(name: &LockName) -> String {
     format!("/{:016x}", hasher.finish())
 }
 
-fn address(owner: Pid, name: &LockName) -> String {
+fn address(owner: &Owner, name: &LockName) -> String {
     format!("{}{owner}{}", prefix(), suffix(name))
 }
 
@@ -72,7 +71,7 @@ fn is_of_this_user(stream: &UnixStream) -> bool {
 
 impl ReleaseSocket {
     /// Returns `None` if another process holds this lock for the same owner, or waits for it.
-    pub(crate) fn open(owner: Pid, name: &LockName) -> io::Result<Option<Self>> {
+    pub(crate) fn open(owner: &Owner, name: &LockName) -> io::Result<Option<Self>> {
         let listener = match platform::bind(&address(owner, name)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(None),
             listener => listener?,
@@ -113,7 +112,7 @@ impl ReleaseCall {
 
 /// Asks the background process to release a lock. Returns `None` if no process holds it for this
 /// owner.
-pub(crate) async fn release(owner: Pid, name: &LockName) -> io::Result<Option<Released>> {
+pub(crate) async fn release(owner: &Owner, name: &LockName) -> io::Result<Option<Released>> {
     let stream = match platform::connect(&address(owner, name)) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
         stream => stream?,
@@ -130,15 +129,16 @@ pub(crate) async fn release(owner: Pid, name: &LockName) -> io::Result<Option<Re
 }
 
 /// The owners for which processes of this user hold the lock, or wait for it.
-pub(crate) fn owners(name: &LockName) -> Vec<Pid> {
+pub(crate) fn owners(name: &LockName) -> Vec<Owner> {
     let prefix = prefix();
     owners_in(&platform::socket_names(&prefix), &prefix, &suffix(name))
 }
 
-fn owners_in(addresses: &[String], prefix: &str, suffix: &str) -> Vec<Pid> {
-    let owner = |address: &String| processes::pid(address.strip_prefix(prefix)?.strip_suffix(suffix)?);
-    let mut owners: Vec<Pid> = addresses.iter().filter_map(owner).collect();
-    owners.sort_by_key(|owner| owner.as_raw_pid());
+fn owners_in(addresses: &[String], prefix: &str, suffix: &str) -> Vec<Owner> {
+    let owner = |address: &String| Owner::parse(address.strip_prefix(prefix)?.strip_suffix(suffix)?);
+    let mut owners: Vec<Owner> = addresses.iter().filter_map(owner).collect();
+    // The list repeats an address for each connection to it.
+    owners.sort_by_key(|owner| owner.innermost().as_raw_pid());
     owners.dedup();
     owners
 }
@@ -152,7 +152,7 @@ mod tests {
         let address = |owner: &str| format!("lockctl/1000/{owner}");
         let addresses = ["42/00ff", "42/00ff", "7/00ff", "8/00fe", "x/00ff"].map(address);
         let owners = owners_in(&addresses, "lockctl/1000/", "/00ff");
-        let owners: Vec<i32> = owners.iter().map(|pid| pid.as_raw_pid()).collect();
+        let owners: Vec<i32> = owners.iter().map(|owner| owner.pid().as_raw_pid()).collect();
         assert_eq!(owners, [7, 42]);
     }
 }

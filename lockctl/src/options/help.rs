@@ -40,6 +40,10 @@ script, such as make. If only commands such as echo or set follow, lockctl
 guesses and prints a warning. Then pass --pid $$ for the script, or --pid $PPID
 for its caller.
 
+While the subshell that has acquired a lock runs, other subshells are other
+clients: they wait, and cannot release it. If it ends without a release, the
+lock belongs to the shell around it.
+
 Use --pid if the lock must belong to another process, for example in the steps
 of a CI job. 'release' then needs the same --pid. SIGTERM to the background
 process also releases the lock. It ignores all other signals.

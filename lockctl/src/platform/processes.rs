@@ -29,9 +29,13 @@ pub(crate) enum Sender {
 /// What is known of a running process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Process {
+    /// It exists, and has not ended.
+    pub(crate) is_running: bool,
     pub(crate) parent: Option<Pid>,
     /// It has executed no program since it was forked.
     pub(crate) is_fork: bool,
+    /// It has waited for the end of a child, possibly before it executed its current program.
+    pub(crate) has_had_children: bool,
     pub(crate) arguments: Vec<String>,
     /// Environment with which it has started.
     pub(crate) variables: Variables,

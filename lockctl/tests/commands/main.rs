@@ -26,6 +26,7 @@ mod server;
 mod service;
 mod shell;
 mod snapshot;
+mod subshells;
 mod terminal;
 mod tls;
 mod transfer;

@@ -174,14 +174,22 @@ pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning,
     Err(NoCaller::Invisible)
 }
 
-/// The processes whose locks `caller` may release, nearest first. A script that itself acquires a
-/// lock for its work cannot release the locks of its caller.
-pub(crate) fn owners(caller: Option<Pid>, all: &impl Processes) -> Vec<Pid> {
+/// The programs whose locks the process `lockctl` may release, nearest first. Each is a process with the forks that
+/// lead to the call. A script that itself acquires a lock for its work cannot release the locks of its caller.
+pub(crate) fn owners(lockctl: Pid, all: &impl Processes) -> Vec<Vec<Pid>> {
     let mut owners = Vec::new();
-    let mut next = caller;
+    let mut child = lockctl;
+    let mut next = all.process(lockctl).parent;
     while let Some(caller) = next {
         let program = Program::of(caller, all);
-        owners.push(program.processes[0]);
+        let mut processes = program.processes.clone();
+        // A subshell executes its last command in its own process, which then looks like a command of the shell around
+        // it. But only the subshell has run other commands before.
+        if all.process(child).has_had_children {
+            processes.push(child);
+        }
+        owners.push(processes);
+        child = program.processes[0];
         let acquires = |script: &Script| {
             let after = after_call(&script.text, &script.variables, &Calls::default());
             matches!(after, AfterCall::Works | AfterCall::MayWork)
@@ -333,8 +341,8 @@ mod tests {
     #[test]
     fn a_release_finds_the_lock_of_the_caller_unless_the_script_acquires_one_itself() {
         let owners_of = |processes: &[&[&str]]| {
-            let (caller, all) = chain(processes);
-            owners(caller, &all).iter().map(|pid| pid.as_raw_pid()).collect::<Vec<_>>()
+            let (lockctl, all) = chain(&[processes, &[&["lockctl"]]].concat());
+            owners(lockctl.expect("a process"), &all).iter().map(|owner| owner[0].as_raw_pid()).collect::<Vec<_>>()
         };
         assert_eq!(owners_of(&[&["bash"], &["make"], &["sh", "-c", "lockctl release a"]]), [3, 2]);
         assert_eq!(owners_of(&[&["bash"], &["sh", "./work.sh"]]), [2]);

@@ -33,10 +33,9 @@ impl Processes for RunningProcesses {
     /// A process that is gone or invisible has no parent.
     fn process(&self, pid: Pid) -> Process {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let (parent, is_fork) = parent(&stat).unwrap_or_default();
         let variable = |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let variables = strings(pid, "environ").iter().filter_map(variable).collect();
-        Process { parent, is_fork, arguments: strings(pid, "cmdline"), variables }
+        Process { arguments: strings(pid, "cmdline"), variables, ..parse_stat(&stat).unwrap_or_default() }
     }
 
     fn file(&self, pid: Pid, path: &str) -> Result<String, Unread> {
@@ -69,13 +68,20 @@ fn open_file(pid: Pid, path: &str) -> Option<PathBuf> {
     open.find(|link| fs::read_link(link).is_ok_and(|file| file.file_name() == Some(name)))
 }
 
-/// Reads `PID (NAME) STATE PARENT GROUP SESSION TERMINAL FOREGROUND FLAGS ...`. The name can
+/// Reads `PID (NAME) STATE PARENT GROUP SESSION TERMINAL FOREGROUND FLAGS FAULTS FAULTS_OF_CHILDREN ...`. The name can
 /// contain any character, so the last parenthesis ends it.
-fn parent(stat: &str) -> Option<(Option<Pid>, bool)> {
+fn parse_stat(stat: &str) -> Option<Process> {
     let (_, rest) = stat.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().take(7).collect();
+    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let flags: u64 = fields.get(6)?.parse().ok()?;
-    Some((processes::pid(fields.get(1)?), flags & FORKED != 0))
+    Some(Process {
+        is_running: !matches!(fields[0], "Z" | "X"),
+        parent: processes::pid(fields[1]),
+        is_fork: flags & FORKED != 0,
+        // Each child has page faults. The kernel adds them to this field when the process waits for the child.
+        has_had_children: fields.get(8).is_some_and(|faults| *faults != "0"),
+        ..Process::default()
+    })
 }
 
 /// A process whose end can be waited for.
@@ -104,6 +110,7 @@ mod tests {
 
     #[test]
     fn the_parent_and_the_fork_flag_are_read_whatever_the_name_is() {
+        let parent = |stat| parse_stat(stat).map(|process| (process.parent, process.is_fork));
         assert_eq!(parent("42 (a) (b) S 40 7 7 0 -1 4194368 5"), Some((Pid::from_raw(40), true)));
         assert_eq!(parent("42 (a) S 40 7 7 0 -1 4194304 5"), Some((Pid::from_raw(40), false)));
         assert_eq!(parent("42 (a) S 0 7 7 0 -1 4194368 5"), Some((None, true)), "in another container");
