@@ -171,6 +171,10 @@ pub(crate) struct Run {
     /// get SIGTERM
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) linger: Duration,
+    /// Forward signals only to the command's first process, and not to its process group. Use it for a server that
+    /// stops or reloads its own workers
+    #[arg(long)]
+    pub(crate) single_child: bool,
     /// Survive an outage of the cluster that outlasts the lease by up to this time: pause the command instead
     /// of ending it. It is 0, or from 1s to 24h [default: from the configuration file, or 0]
     #[arg(long, value_name = "TIME", value_parser = outage_grace)]

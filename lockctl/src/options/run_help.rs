@@ -18,7 +18,8 @@ It inherits all other variables, also LOCK_CREDENTIALS with its private key.
 If the lease cannot be renewed, lockctl ends the command before another client
 can get the lock: first with SIGTERM, and after --grace with SIGKILL. --max-hold
 ends the command in the same way. Signals to lockctl are forwarded to the
-command. Ctrl-Z does not suspend it, because it would lose the lock.
+command's process group, or with --single-child only to its first process.
+Ctrl-Z does not suspend the command, because it would lose the lock.
 
 After the command's first process has ended, its other processes get the time of
 --linger under the lock. lockctl then ends and names them, but sends no process
@@ -115,7 +116,7 @@ Examples:
   lockctl run backup -- ./backup.sh
   lockctl run --try nightly -- make report || [ $? -eq 75 ]
   lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
-  lockctl run --value \"$(hostname):8080\" leader -- ./serve
+  lockctl run --single-child --value \"$(hostname):8080\" leader -- ./serve
   lockctl run --shared data -- ./read.sh
   lockctl run --any gpu/0 --any gpu/1 -- sh -c './train --gpu ${LOCK_NAME#*/}'
   lockctl run --limit 3 --weight 2 encode -- ./encode.sh

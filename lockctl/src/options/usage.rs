@@ -22,11 +22,12 @@ const OTHER_NAMES: [(&str, &str); 8] = [
     ("exec", "'lockctl run NAME -- COMMAND'"),
 ];
 /// Options of `flock`, with what to write instead.
-const FLOCK_OPTIONS: [(&[&str], &str); 6] = [
+const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
     (&["-n", "--nb", "--nonblock"], "write --try"),
     (&["-w"], "write --wait with a unit, such as --wait 30s"),
     (&["-c", "--command"], "write: -- sh -c 'LINE'"),
     (&["-s"], "write --shared"),
+    (&["-F", "--no-fork"], "write --single-child"),
     (&["-x", "-e", "--exclusive"], "write nothing, because a lock is exclusive by default"),
     (&["-E", "--conflict-exit-code"], "test for the status 75"),
 ];

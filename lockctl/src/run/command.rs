@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{
@@ -18,6 +18,7 @@ use crate::platform::command_processes::{
 };
 use crate::platform::{self, Signalled};
 use crate::run::core::interruptions::Exit;
+use crate::run::core::sigterms::Recipients;
 use crate::run::keys::KeyListener;
 use crate::run::launch;
 use crate::run::watchdog::Watchdog;
@@ -74,6 +75,14 @@ impl RunningCommand {
 
     pub(super) fn signal_group(&self, signal: Signal) {
         self.processes.signal_group(signal);
+    }
+
+    pub(super) fn forward(&self, signal: Signal, recipients: Recipients) {
+        match recipients {
+            Recipients::Group(_) => self.signal_group(signal),
+            // As for the group, this fails if the process belongs to another user.
+            Recipients::Process(first) => kill_process(first, signal).unwrap_or_default(),
+        }
     }
 
     /// Finds its running processes, without the helpers of this run and of nested ones.

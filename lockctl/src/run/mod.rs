@@ -117,7 +117,7 @@ async fn run_locked(
     environment.push(nesting::variable(&held.client, request, common));
     let (mut ending, mut reports) = (Ending::default(), Reports::new(common));
     let mut ended = match schedule(options, request, &held) {
-        Ok(it) => supervise(&options.command, environment, it, &held, signals, &mut ending, &mut reports).await,
+        Ok(it) => supervise(options, environment, it, &held, signals, &mut ending, &mut reports).await,
         Err(failure) => Err(failure),
     };
     let left_running = ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty();

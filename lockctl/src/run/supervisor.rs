@@ -2,12 +2,12 @@
 //!
 //! It returns only when all processes but the daemons have ended. The caller releases the locks after that.
 
-use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use crate::cluster::held_locks::HeldLocks;
+use crate::options::locking::Run;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::say;
 use crate::platform::command_processes::Descendant;
@@ -18,7 +18,7 @@ use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
 use crate::run::core::interruptions::{Interruptions, Origin, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
-use crate::run::core::sigterms::Sigterms;
+use crate::run::core::sigterms::{Recipients, Sigterms};
 use crate::run::ending::Ending;
 use crate::run::keys::KeyListener;
 use crate::run::reports::{self, Reports};
@@ -51,7 +51,7 @@ pub(super) enum Outcome {
 
 /// Runs the command until all of its processes have ended.
 pub(super) async fn supervise(
-    command: &[OsString],
+    options: &Run,
     environment: Vec<(&'static str, String)>,
     schedule: Schedule,
     held: &HeldLocks,
@@ -64,7 +64,7 @@ pub(super) async fn supervise(
     if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
         stop_without_terminal().map_err(|error| Failure::system(format!("no signals from the terminal: {error}")))?;
     }
-    let command = RunningCommand::start(command, environment, terminal.is_some())?;
+    let command = RunningCommand::start(&options.command, environment, terminal.is_some())?;
     // A script starts its background jobs with both ignored. With the terminal, such a job would swallow Ctrl-C.
     let is_background_job = || is_ignored(Signal::INT) && is_ignored(Signal::QUIT);
     if let Some(terminal) = terminal.as_mut().filter(|terminal| terminal.is_unshared() && !is_background_job()) {
@@ -76,6 +76,7 @@ pub(super) async fn supervise(
         command,
         terminal,
         schedule,
+        is_single_child: options.single_child,
         countdown: Countdown::new(schedule),
         daemons: Daemons::default(),
         interruptions: Interruptions::default(),
@@ -116,6 +117,8 @@ struct Supervisor<'a> {
     command: RunningCommand,
     terminal: Option<Terminal>,
     schedule: Schedule,
+    /// Only the first process gets forwarded signals (P5).
+    is_single_child: bool,
     countdown: Countdown,
     daemons: Daemons,
     interruptions: Interruptions,
@@ -357,13 +360,22 @@ impl Supervisor<'_> {
         if origin == Origin::LentTerminal {
             return;
         }
-        self.command.signal_group(signal);
+        let recipients = self.recipients();
+        self.command.forward(signal, recipients);
         if signal == Signal::TERM {
             self.countdown.on_sigterm(now);
-            self.sigterms.on_forwarded(&all, self.command.group());
+            self.sigterms.on_forwarded(&all, recipients);
         }
         // A stopped process sees the signal only when it continues.
         self.resume_soon(Resume::Group);
+    }
+
+    /// The processes that get a forwarded signal (P5).
+    fn recipients(&self) -> Recipients {
+        let first = self.command.group();
+        // After the end of the first process, no process could pass the signal on to those that linger.
+        let first_runs = self.interruptions.status().is_none();
+        if self.is_single_child && first_runs { Recipients::Process(first) } else { Recipients::Group(first) }
     }
 
     fn on_request(&mut self, request: Request) {
@@ -371,7 +383,7 @@ impl Supervisor<'_> {
             Request::End(signal) => self.on_signal(signal, Origin::Process),
             Request::Key(signal) => self.on_signal(signal, Origin::Terminal),
             Request::Continue => self.resume_soon(Resume::All),
-            Request::Resize => self.command.signal_group(Signal::WINCH),
+            Request::Resize => self.command.forward(Signal::WINCH, self.recipients()),
             Request::Suspend => {
                 // Waits, because the same signal may still be on its way to the other programs of
                 // the pipeline.

@@ -25,6 +25,7 @@ mod semaphores;
 mod server;
 mod service;
 mod shell;
+mod single_child;
 mod snapshot;
 mod subshells;
 mod terminal;

@@ -15,9 +15,9 @@
 //!   parent at the time of a signal never counts as a daemon. ([`daemons`])
 //! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such
 //!   an *abort*, no process counts as a daemon. ([`interruptions`])
-//! - **P5.** `lockctl` forwards signals to the group of the first process. After the end of that process, it also
-//!   passes SIGTERM on to the other groups. It adds no second SIGTERM, not even for P1 or P2, because many programs
-//!   then skip their cleanup. ([`sigterms`])
+//! - **P5.** `lockctl` forwards signals to the group of the first process, or with `--single-child` only to that
+//!   process. After the end of that process, it passes SIGTERM on to those that it has missed. It adds no second
+//!   SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
 //! - **P6.** A key that makes the command fail also reaches the caller of `lockctl`. If the command dies by Ctrl-C, so
 //!   does `lockctl`, because bash stops a script only then. ([`interruptions`])
 

@@ -6,19 +6,35 @@ use rustix::process::{Pid, RawPid};
 
 use crate::platform::command_processes::{Descendant, Kind};
 
+/// The processes to which `lockctl` forwards a signal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Recipients {
+    Group(Pid),
+    Process(Pid),
+}
+
+impl Recipients {
+    fn include(self, it: &Descendant) -> bool {
+        match self {
+            Recipients::Group(group) => it.process.group == Some(group),
+            Recipients::Process(id) => it.process.id == id,
+        }
+    }
+}
+
 /// Processes by number and start time.
 #[derive(Debug, Default)]
 pub(crate) struct Sigterms {
     /// Processes that have got SIGTERM.
     reached: BTreeSet<(RawPid, u64)>,
-    /// Processes that were outside the group when `lockctl` forwarded SIGTERM.
+    /// Processes that were no recipients when `lockctl` forwarded SIGTERM.
     missed: BTreeSet<(RawPid, u64)>,
 }
 
 impl Sigterms {
-    pub(crate) fn on_forwarded(&mut self, all: &[Descendant], group: Pid) {
+    pub(crate) fn on_forwarded(&mut self, all: &[Descendant], recipients: Recipients) {
         for it in all {
-            let set = if it.process.group == Some(group) { &mut self.reached } else { &mut self.missed };
+            let set = if recipients.include(it) { &mut self.reached } else { &mut self.missed };
             set.insert(identity(it));
         }
     }
@@ -72,7 +88,7 @@ mod tests {
     fn p5_a_worker_in_another_group_gets_sigterm_once_when_its_wrapper_has_ended() {
         let all = [Descendant::example(2, 1, 2), Descendant::example(3, 2, 3), Descendant::example(4, 3, 3)];
         let mut sigterms = Sigterms::default();
-        sigterms.on_forwarded(&all[..2], all[0].process.id);
+        sigterms.on_forwarded(&all[..2], Recipients::Group(all[0].process.id));
         let selected = sigterms.select_missed(&all[1..]);
         assert_eq!((sigterms.select_missed(&all).len(), selected.len()), (0, 2));
         sigterms.on_sent(&selected);
