@@ -182,8 +182,8 @@ pub(crate) struct Run {
     /// End the command after this time, as if the lock were lost [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// Do not report that the lock is in use. For a scheduled job: do not report a skip if this period
-    /// has its run
+    /// Do not report that the lock is in use, or that a lock has the name of a program. For a scheduled job: do not
+    /// report a skip if this period has its run
     #[arg(long)]
     pub(crate) quiet: bool,
     /// Names of the locks, or one name with --limit, --schedule or --once-per

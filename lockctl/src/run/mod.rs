@@ -57,6 +57,12 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     if let Some(warning) = options.warning() {
         say(&warning);
     }
+    if let Some(name) = program_among_names(options) {
+        say(&format!(
+            "'{name}' is a program, but is taken as a lock because it stands before '--': to run it, write '--' before \
+             it; to confirm the lock, pass --quiet"
+        ));
+    }
     Schedule::new(options.how.lease, options.grace).map_err(Failure::usage)?;
     let mut request = LockRequest::new(&options.names, &options.how)?;
     if once.is_some() && request.limit == WaitLimit::None {
@@ -222,6 +228,15 @@ fn schedule(options: &Run, request: &LockRequest<'_>, held: &HeldLocks) -> Resul
         say(&warning);
     }
     Ok(schedule)
+}
+
+/// Finds a name that may be meant as the command. `flock` needs no `--`, so in a line such as
+/// `lockctl run a kubectl exec db -- rm -r cache`, the dashes can belong to the command.
+fn program_among_names(options: &Run) -> Option<&LockName> {
+    if options.quiet || !options.any.is_empty() {
+        return None;
+    }
+    options.names.iter().skip(1).find(|name| program::exists(name.as_str()))
 }
 
 fn duplicate(names: &[LockName]) -> Option<&LockName> {

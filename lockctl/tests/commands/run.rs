@@ -648,3 +648,21 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     assert_eq!(exit_of(&mut child), Some(3));
     assert_eq!(cluster.control.holders("l"), 0);
 }
+
+#[test]
+fn a_program_among_the_further_names_causes_a_warning() {
+    let cluster = Cluster::start(1);
+    for (names, warning) in [
+        ("a env db", Some("'env' is a program, but is taken as a lock")),
+        ("a /bin/sh", Some("'/bin/sh' is a program")),
+        ("--quiet a env", None),
+        ("env a", None),
+        ("a /bin", None),
+        ("--any a --any env", None),
+    ] {
+        let line = format!("run {names} -- echo ran");
+        let (exit, stdout, stderr) = output(&endpoints(&cluster), &line.split(' ').collect::<Vec<_>>());
+        assert_eq!((exit, stdout.as_str()), (0, "ran\n"), "{names}: {stderr}");
+        assert!(warning.map_or(stderr.is_empty(), |warning| stderr.contains(warning)), "{names}: {stderr}");
+    }
+}
