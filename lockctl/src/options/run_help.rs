@@ -8,7 +8,7 @@ cannot block each other.
 The command gets these variables:
   LOCK_NAME, LOCK_TOKEN    name and fencing token of the first lock
   LOCK_NAMES, LOCK_TOKENS  the same of all locks, one per line, if there are
-                           several
+                           several; otherwise they are not set
   LOCK_SLOT                with --limit: the lowest number from 0 that no other
                            holder has, for example to choose a port
   LOCK_CLAIMED             with a ticket: 1 if it has obtained the lock, else 0

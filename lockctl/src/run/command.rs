@@ -47,6 +47,8 @@ impl RunningCommand {
         let failed = |error| Failure::system(format!("the command could not be started: {error}"));
         let (run_id, inherited) = (new_run_id(), platform::adopt_orphans().map_err(failed)?);
         let mut first = launch::command(command);
+        // A run around this one can have set these lists. They would contradict the name and token of a single lock.
+        first.env_remove("LOCK_NAMES").env_remove("LOCK_TOKENS");
         let mut first = first.envs(environment).env(RUN_ID, &run_id).process_group(0).spawn().map_err(failed)?;
         let group = Pid::from_child(&first);
         let mut processes = CommandProcesses { group, run_id, known_groups: Vec::new(), adoption: None };

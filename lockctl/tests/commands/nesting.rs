@@ -72,3 +72,11 @@ fn two_jobs_that_nest_locks_in_opposite_order_are_listed_as_a_deadlock() {
     jobs.iter_mut().for_each(|(job, _)| drop(job.0.stdin.take()));
     until("the cycle is listed", || server.json(&["deadlocks"])[0].is_object());
 }
+
+#[test]
+fn an_inner_run_hides_the_lists_of_the_outer_run_but_not_its_slot() {
+    let (server, _client) = Server::serving();
+    let mut line = words("run --limit 1 pool -- lockctl run a b -- lockctl run c -- sh -c");
+    line.push("echo $LOCK_NAME ${LOCK_NAMES-unset} ${LOCK_TOKENS-unset} $LOCK_SLOT");
+    assert_eq!(server.text(&line), "c unset unset 0\n");
+}
