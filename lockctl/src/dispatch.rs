@@ -85,7 +85,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     match arguments.action {
         Action::Run(mut options) => {
             options.complete().map_err(Failure::usage)?;
-            run::run(&options, &common)
+            Ok(run::run(&options, &common))
         }
         Action::Acquire(options) => match holder::holds_for() {
             None => on_main_thread(acquire::acquire(&options, &common)),

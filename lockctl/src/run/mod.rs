@@ -31,7 +31,7 @@ use crate::options::arguments::Common;
 use crate::options::locking::Run;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::say;
+use crate::output::{say, say_failure};
 use crate::output::text::utc;
 use crate::platform;
 use crate::process::descriptors;
@@ -42,7 +42,12 @@ use crate::run::reports::{Reports, SentSignal};
 use crate::run::supervisor::{Outcome, supervise};
 
 /// Runs the command. Returns the exit status.
-pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
+pub(crate) fn run(options: &Run, common: &Common) -> u8 {
+    let called = Instant::now();
+    check_and_run(options, common).unwrap_or_else(|failure| report_failure(options, failure, called.elapsed(), common))
+}
+
+fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
     // Before signals are blocked, because reading a pipe or terminal can wait.
     let ticket = tickets::prepare(&options.tickets, &options.names)?;
     signals::block()?;
@@ -84,7 +89,7 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
         if let Err(unrecorded) = descriptors::check().and_then(|()| with_signals(record)) {
             say(&format!("the cluster may have no record of this failure: {}", unrecorded.line));
         }
-        return Ok(failure.exit);
+        return Err(Failure::quiet(failure.exit));
     }
     descriptors::check()?;
     platform::check_visible()?;
@@ -149,9 +154,10 @@ async fn run_locked(
     if ending.wait(held.release(), signals).await.is_err() {
         client.abandon();
     }
-    let (exit, lost) = match ended? {
-        Outcome::Exited(status) => (status, false),
-        Outcome::Lost => (exit::LOST, true),
+    let (exit, lost) = match ended {
+        Ok(Outcome::Exited(status)) => (status, false),
+        Ok(Outcome::Lost) => (exit::LOST, true),
+        Err(failure) => (say_failure(failure), false),
     };
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
@@ -196,23 +202,21 @@ fn outcome(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -> Option<R
     }
 }
 
-/// Reports that the command is not started. Returns the exit status.
+/// Reports a failure that came before the run had its locks. Returns the exit status.
+fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Common) -> u8 {
+    let exit = say_failure(failure);
+    if common.json {
+        report(&Report::without_locks(&options.names, exit, waited));
+    }
+    exit
+}
+
+/// Reports that a scheduled job is skipped. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
     let (names, exit) = (&options.names, skip.exit(period));
     if common.json {
-        let (waited_ms, once) = (ms(waited), Some(OnceReport::new(period, Some(skip))));
-        report(&Report {
-            names,
-            tokens: Vec::new(),
-            exit,
-            lost: false,
-            left_running: false,
-            signalled: Vec::new(),
-            waited_ms,
-            held_ms: 0,
-            slot: None,
-            once,
-        });
+        let once = Some(OnceReport::new(period, Some(skip)));
+        report(&Report { once, ..Report::without_locks(names, exit, waited) });
     } else if !(options.quiet && skip.has_run_of(period)) {
         names.iter().for_each(|name| say(&once::skipped(name, period, skip)));
     }
@@ -262,6 +266,23 @@ struct Report<'a> {
     slot: Option<u32>,
     #[serde(flatten)]
     once: Option<OnceReport<'a>>,
+}
+
+impl<'a> Report<'a> {
+    fn without_locks(names: &'a [LockName], exit: u8, waited: Duration) -> Self {
+        Report {
+            names,
+            tokens: Vec::new(),
+            exit,
+            lost: false,
+            left_running: false,
+            signalled: Vec::new(),
+            waited_ms: ms(waited),
+            held_ms: 0,
+            slot: None,
+            once: None,
+        }
+    }
 }
 
 /// The further keys of a report about a scheduled job.

@@ -666,3 +666,23 @@ fn a_program_among_the_further_names_causes_a_warning() {
         assert!(warning.map_or(stderr.is_empty(), |warning| stderr.contains(warning)), "{names}: {stderr}");
     }
 }
+
+#[test]
+fn a_run_that_does_not_start_its_command_ends_with_a_json_report() {
+    let cluster = Cluster::start(1);
+    let (serving, _held) = (endpoints(&cluster), held_elsewhere(&cluster, "l"));
+    for (endpoints, rest, status) in [
+        (serving.as_str(), "--try l -- true", 75),
+        (&serving, "--try --quiet l -- true", 75),
+        (&serving, "l -- /no/command", 127),
+        (NO_SERVER, "--connect-timeout 100ms l -- true", 69),
+        (NO_SERVER, "--connect-timeout 100ms --once-per 1d l -- /no/command", 127),
+    ] {
+        let line = format!("run --json {rest}");
+        let (exit, _, stderr) = output(endpoints, &line.split(' ').collect::<Vec<_>>());
+        let report: serde_json::Value = serde_json::from_str(stderr.lines().last().unwrap_or_default()).expect(rest);
+        assert!(exit == status && report["exit"] == status && report["names"][0] == "l", "{rest}: {stderr}");
+        assert_eq!(report["tokens"], serde_json::json!([]));
+        assert_eq!(stderr.starts_with("lockctl: "), !rest.contains("--quiet"), "{rest}: {stderr}");
+    }
+}
