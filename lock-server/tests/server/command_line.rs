@@ -460,3 +460,12 @@ fn a_bootstrap_code_without_quotes_is_refused_with_the_remedy_and_not_repeated()
         assert!(line.contains("toml:4: write the bootstrap code in quotes") && !line.contains("2345678"), "{line}");
     }
 }
+
+#[test]
+fn a_file_from_a_template_is_accepted_with_quotes_and_capitals() {
+    let settings = "data-dir = '/var/lib/plumeria'\ndurability = 'NVM'\ntokens = 'Counter'\nlog-mib = '8'\n\
+                    metrics-names = '5'\nno-bootstrap = 'false'";
+    let checked = check_settings(settings);
+    let said = String::from_utf8_lossy(&checked.stdout);
+    assert!(said.contains("nvm, with a log of 8 MiB") && said.contains("allowed, with counter tokens"), "{checked:?}");
+}

@@ -28,6 +28,7 @@ pub(crate) struct AddedFlags {
     /// digits and keep rising after a loss of data. With counter, they begin at 1 unless the cluster is
     /// restored [default: clock] [env: LOCK_SERVER_TOKENS].
     #[arg(long, value_name = "clock|counter")]
+    #[serde(deserialize_with = "parsed")]
     tokens: Option<Tokens>,
     /// Maximum number of jobs or identities that the metrics name for each kind of problem. With 0, the
     /// metrics reveal no names [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
@@ -63,8 +64,7 @@ pub(crate) struct AddedFlags {
 pub(crate) struct BootstrapCode(u64);
 
 /// The source of a cluster's fencing tokens.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tokens {
     #[default]
     Clock,
@@ -214,6 +214,10 @@ impl FromStr for Tokens {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Tokens::Clock, Tokens::Counter].into_iter().find(|it| it.to_string() == text).ok_or("write clock or counter")
+        match text.to_ascii_lowercase().as_str() {
+            "clock" => Ok(Tokens::Clock),
+            "counter" => Ok(Tokens::Counter),
+            _ => Err("write clock or counter"),
+        }
     }
 }

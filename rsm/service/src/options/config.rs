@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::de::{DeserializeOwned, IgnoredAny};
+use toml::de::DeValue;
 use wire::input::{self, find_character, line_of, or_variable};
 use wire::secret::{hide_in, shown};
 
@@ -126,7 +127,27 @@ fn part_of<T: DeserializeOwned>(text: &str, is_wanted: impl Fn(&str) -> bool) ->
     let mut table = toml::de::DeTable::parse(text)?;
     let entries = std::mem::take(table.get_mut()).into_iter();
     table.get_mut().extend(entries.filter(|(key, _)| is_wanted(key.get_ref())));
-    T::deserialize(toml::de::Deserializer::from(table))
+    loop {
+        let error = match T::deserialize(toml::de::Deserializer::from(table.clone())) {
+            Ok(settings) => return Ok(settings),
+            Err(error) => error,
+        };
+        // Templates write each value in quotes. Only the type of a setting shows whether "1" is a number or a name, so
+        // a value loses its quotes only after it was refused for them. Each round changes another value.
+        if !error.message().starts_with("invalid type: string") {
+            return Err(error);
+        }
+        let refused = table.get_mut().iter_mut().find(|(_, value)| Some(value.span()) == error.span());
+        let Some((_, value)) = refused else { return Err(error) };
+        let Some(unquoted) = number_or_boolean_in(&text[value.span()]) else { return Err(error) };
+        *value.get_mut() = unquoted;
+    }
+}
+
+/// Reads a string of TOML, such as `"1"` or `'true'`, as if it had no quotes.
+fn number_or_boolean_in(string: &str) -> Option<DeValue<'_>> {
+    let value = DeValue::parse(string.trim_matches(['"', '\''])).ok()?.into_inner();
+    matches!(value, DeValue::Integer(_) | DeValue::Boolean(_)).then_some(value)
 }
 
 /// Returns a line of TOML without its comment. The characters of its strings are replaced by
@@ -177,7 +198,8 @@ mod tests {
         let plain = |rest: &str| format!("{PLAIN}{rest}").into_bytes();
         for (text, expected) in [
             (plain("lunch = 1"), "counter.toml:4: unknown field `lunch`, expected one of `id`, `cluster`"),
-            (plain("log-mib = \"8\""), "counter.toml:4: invalid type: string \"8\", expected a whole number"),
+            (plain("log-mib = \"8M\""), "counter.toml:4: invalid type: string \"8M\", expected a whole number"),
+            (plain("log-mib = \"3\""), "counter.toml:4: 3 MiB is not possible"),
             (plain("log-mib = 3"), "counter.toml:4: 3 MiB is not possible; write a number from 4 to 65536"),
             (plain("log-mib ="), "counter.toml:4: "),
             (plain("id = 3"), "counter.toml:4: duplicate key"),
@@ -228,6 +250,15 @@ mod tests {
             text.contains("warning     other hosts cannot connect to 0.0.0.0:2; write the address of member 2"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_value_with_only_one_meaning_is_accepted_in_quotes_and_in_capitals() {
+        let text = PLAIN.replace("id = 2", "id = \"2\"")
+            + "log-mib = '8'\nallow-volatile = \"true\"\nname = \"7\"\ndurability = \"Full-SS\"\nlog-format = \"JSON\"";
+        let node = with_file(&[], text.as_bytes()).expect("right").node;
+        assert_eq!((node.member, node.ring_bytes, node.allow_volatile), (rsm::MemberId(2), 8 << 20, true));
+        assert_eq!((node.cluster.as_str(), node.durability.to_string().as_str()), ("7", "full-ss"));
     }
 
     #[test]

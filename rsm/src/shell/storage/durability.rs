@@ -54,7 +54,7 @@ impl FromStr for Durability {
         let names = Durability::ALL.map(|mode| mode.to_string()).join(", ");
         Durability::ALL
             .into_iter()
-            .find(|mode| mode.to_string() == name)
+            .find(|mode| mode.to_string().eq_ignore_ascii_case(name))
             .ok_or_else(|| format!("'{name}' is not a durability mode: choose one of {names}"))
     }
 }
