@@ -329,6 +329,20 @@ fn dev_ends_with_the_status_of_its_command() {
 }
 
 #[test]
+fn sigterm_to_dev_ends_the_programs_of_its_command_and_waits_for_their_cleanup() {
+    let dir = directory();
+    let program = "trap 'sleep 0.5; echo cleaned; exit' TERM; echo $$; for n in $(seq 100); do sleep 0.1; done";
+    let mut dev = lock_server();
+    dev.args(["dev", "--base-port=0", "--replicas=1", "--exec", "sh -c \"$PROGRAM\"; echo next"]);
+    let mut dev = dev.env("PROGRAM", program).env("TMPDIR", dir.path()).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(dev.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
+    let pid = lines.next().expect("the program starts").parse().expect("a process id");
+    signal(dev.id(), Signal::TERM);
+    assert_eq!((dev.wait().expect("ended").code(), is_gone(pid)), (Some(143), true));
+    assert_eq!(lines.collect::<Vec<_>>(), ["cleaned"]);
+}
+
+#[test]
 fn dev_prints_instructions_reports_a_death_and_stops_on_a_signal() {
     let dir = directory();
     let mut dev = lock_server();

@@ -38,6 +38,7 @@ mod connections;
 mod control;
 mod credentials;
 mod data_dir;
+mod descendants;
 mod expiry;
 mod forwarding;
 mod member;

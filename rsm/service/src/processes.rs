@@ -17,6 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
+use crate::descendants::Descendants;
 use crate::service_manager::SOCKET_VARIABLE;
 use crate::{DataDir, Program, StopSignals, say};
 
@@ -180,7 +181,7 @@ impl Processes {
                 // Without a command, a signal is the normal end.
                 Event::Signal(status) => {
                     let Some(mut exec) = exec else { return Ok(ExitCode::SUCCESS) };
-                    stop_child(&mut exec).await;
+                    stop_shell(&mut exec).await;
                     return Ok(status);
                 }
                 Event::Exec(ended) => return ended.map(exit_of).map_err(|error| format!("--exec: {error}")),
@@ -292,11 +293,23 @@ fn path_with_own_folder() -> Option<OsString> {
     std::env::join_paths(own_folder().into_iter().chain(std::env::split_paths(&path))).ok()
 }
 
+/// Stops the shell of `--exec` and its commands, while the cluster still serves and so accepts their releases.
+async fn stop_shell(shell: &mut Child) {
+    let Some(pid) = pid_of(shell) else { return };
+    let commands = Descendants::of(pid);
+    // The shell gets its signal first, so that it starts no further command.
+    futures::future::join(stop_child(shell), commands.stop(STOP_TIMEOUT)).await;
+}
+
+/// `None` if the child has ended and was reaped.
+fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.try_into().ok()?)
+}
+
 /// Asks the process to end, and kills it after [`STOP_TIMEOUT`].
 async fn stop_child(child: &mut Child) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     // The process may already be gone.
-    if let Some(pid) = pid {
+    if let Some(pid) = pid_of(child) {
         kill_process(pid, Signal::TERM).unwrap_or_default();
     }
     if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {

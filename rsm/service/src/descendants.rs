@@ -1,0 +1,78 @@
+//! Stops the processes that the shell of `--exec` has started.
+//!
+//! A shell passes no signal on. It cannot have a process group of its own either, because its commands could then not
+//! read from the terminal. So this module finds them in `/proc`. Other systems than Linux lack that, and only the shell
+//! is stopped there.
+
+use std::fs;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{Instant, sleep};
+
+/// Time between two checks whether the processes have ended.
+const POLL: Duration = Duration::from_millis(20);
+
+/// The descendants of a shell in its process group. A process with a group of its own, such as the command of
+/// `lockctl run`, is left to its parent, which would otherwise signal it a second time.
+#[derive(Debug)]
+pub(crate) struct Descendants(Vec<Pid>);
+
+impl Descendants {
+    /// Call this while the shell runs, because its children get another parent when it ends.
+    pub(crate) fn of(shell: Pid) -> Self {
+        let Some(group) = group_of_running(shell) else { return Descendants(Vec::new()) };
+        let mut found = Vec::new();
+        let mut parents = vec![shell];
+        while let Some(parent) = parents.pop() {
+            for child in children(parent) {
+                if group_of_running(child) == Some(group) {
+                    found.push(child);
+                    parents.push(child);
+                }
+            }
+        }
+        Descendants(found)
+    }
+
+    /// Sends SIGTERM, and SIGKILL to the processes that still run after `timeout`.
+    pub(crate) async fn stop(mut self, timeout: Duration) {
+        self.signal(Signal::TERM);
+        let deadline = Instant::now() + timeout;
+        while !self.0.is_empty() && Instant::now() < deadline {
+            sleep(POLL).await;
+            self.0.retain(|process| group_of_running(*process).is_some());
+        }
+        self.signal(Signal::KILL);
+    }
+
+    fn signal(&self, signal: Signal) {
+        for process in &self.0 {
+            // The process may already be gone.
+            kill_process(*process, signal).unwrap_or_default();
+        }
+    }
+}
+
+/// Linux lists the children of each thread separately.
+fn children(parent: Pid) -> Vec<Pid> {
+    let mut children = Vec::new();
+    let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else { return children };
+    for thread in threads.flatten() {
+        let list = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.extend(list.split_whitespace().filter_map(|number| Pid::from_raw(number.parse().ok()?)));
+    }
+    children
+}
+
+/// The number of a process's group. `None` if the process has ended.
+fn group_of_running(process: Pid) -> Option<i32> {
+    // The file has the form `PID (NAME) STATE PARENT GROUP ...`, and the name can contain any character.
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    match fields[..] {
+        ["Z" | "X", ..] => None,
+        [_state, _parent, group, ..] => group.parse().ok(),
+        _ => None,
+    }
+}
