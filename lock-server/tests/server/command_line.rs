@@ -334,7 +334,8 @@ fn sigterm_to_dev_ends_the_programs_of_its_command_and_waits_for_their_cleanup()
     let program = "trap 'sleep 0.5; echo cleaned; exit' TERM; echo $$; for n in $(seq 100); do sleep 0.1; done";
     let mut dev = lock_server();
     dev.args(["dev", "--base-port=0", "--replicas=1", "--exec", "sh -c \"$PROGRAM\"; echo next"]);
-    let mut dev = dev.env("PROGRAM", program).env("TMPDIR", dir.path()).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut dev =
+        dev.env("PROGRAM", program).env("TMPDIR", dir.path()).stdout(Stdio::piped()).spawn().expect("it starts");
     let mut lines = BufReader::new(dev.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
     let pid = lines.next().expect("the program starts").parse().expect("a process id");
     signal(dev.id(), Signal::TERM);

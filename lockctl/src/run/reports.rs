@@ -24,6 +24,9 @@ pub(super) const NO_PAUSE: &str =
     "a process of the command cannot be paused, for example because it runs as another user or /proc hides it";
 pub(super) const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
                            command's input and output";
+pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it wants the terminal, which sudo keeps if it \
+    starts in a pipeline or in the background: end this job with Ctrl-C, and start sudo in the foreground, with any \
+    pipe inside it: sudo sh -c 'lockctl run ... | tee log'";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
 pub(super) const WITHOUT_TERMINAL: &str =
     "the command is stopped because it wants the terminal: redirect its input and output";

@@ -409,11 +409,14 @@ impl Supervisor<'_> {
     }
 
     fn offer_terminal(&mut self) {
-        if self.terminal.as_mut().is_some_and(|terminal| terminal.lend(self.command.group())) {
+        let Some(terminal) = &mut self.terminal else { return self.reports.once(reports::WITHOUT_TERMINAL) };
+        if terminal.lend(self.command.group()) {
             self.wants_terminal = false;
             self.resume_soon(Resume::Group);
+        } else if terminal.is_kept_by_sudo() {
+            self.reports.once(reports::TERMINAL_OF_SUDO);
         } else {
-            self.reports.once(if self.terminal.is_some() { reports::NO_TERMINAL } else { reports::WITHOUT_TERMINAL });
+            self.reports.once(reports::NO_TERMINAL);
         }
     }
 }

@@ -12,9 +12,10 @@ use std::fs::File;
 use std::io::{stdin, stdout};
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process_group};
-use rustix::termios::{isatty, tcgetpgrp, tcsetpgrp};
+use rustix::termios::{isatty, tcgetpgrp, tcgetsid, tcsetpgrp};
 
 use crate::platform::command_processes::group_of;
+use crate::platform::program_name;
 
 /// Continues the other programs of this process's pipeline. If the calling shell is in the same
 /// group, as for a script, it was stopped together with them, and its user decides when they
@@ -55,6 +56,14 @@ impl Terminal {
     /// Whether `group` is the terminal's foreground group.
     pub(crate) fn has(&self, group: Pid) -> bool {
         tcgetpgrp(&self.device) == Ok(group)
+    }
+
+    /// Whether this is a terminal of `sudo` that `sudo` has kept for itself, as in a pipeline or a background job. It
+    /// gives that up only when its child stops, which `lockctl` must not do while it holds a lock.
+    pub(crate) fn is_kept_by_sudo(&self) -> bool {
+        let Ok(foreground) = tcgetpgrp(&self.device) else { return false };
+        // A `sudo` that a user has started in the foreground of a shell does not lead the session.
+        tcgetsid(&self.device) == Ok(foreground) && program_name(foreground).as_deref() == Some("sudo")
     }
 
     /// Gives the terminal to `group`. Returns false if this process's job does not have it.

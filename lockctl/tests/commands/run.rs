@@ -503,6 +503,33 @@ fn a_command_in_a_pipeline_can_read_from_the_terminal() {
 }
 
 #[test]
+#[cfg(not(plumeria_portable))]
+fn a_command_whose_terminal_sudo_keeps_gets_a_remedy_that_works() {
+    // Without `use_pty`, sudo has no terminal of its own.
+    let settings = Command::new("sudo").args(["--non-interactive", "--list"]).output();
+    if !geteuid().is_root() || !settings.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(" use_pty")) {
+        return test_size::skip("this test needs root, and sudo with use_pty");
+    }
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let read = |name| fs::read_to_string(directory.path().join(name)).unwrap_or_default();
+    fs::write(directory.path().join("job"), "read answer; echo got $answer").expect("written");
+    let run = format!("{} --endpoints {} run l -- sh job", env!("CARGO_BIN_EXE_lockctl"), endpoints(&cluster));
+
+    let (mut terminal, mut keyboard) =
+        in_terminal(&cluster, directory.path(), &format!("sudo {run} 2>&1 | cat > said"));
+    until("it names the remedy", || read("said").contains("sudo sh -c 'lockctl run ... | tee log'"));
+    keyboard.write_all(b"\x03").expect("it listens");
+    exit_of(&mut terminal);
+    until("the lock is free", || cluster.control.holders("l") == 0);
+
+    let (mut terminal, mut keyboard) =
+        in_terminal(&cluster, directory.path(), &format!("sudo sh -c '{run} | tee log'"));
+    until("the command runs", || cluster.control.holders("l") == 1);
+    keyboard.write_all(b"hello\n").expect("it listens");
+    assert_eq!((exit_of(&mut terminal), read("log").as_str()), (Some(0), "got hello\n"));
+}
+
+#[test]
 fn a_command_in_a_command_substitution_can_read_from_the_terminal() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
