@@ -32,6 +32,7 @@ impl Owner {
             return Ok((Owner::new(owning.processes), owning.doubt));
         };
         match WatchedProcess::open(pid) {
+            Ok(Some(_)) if pid == getpid() => Ok((Owner(vec![pid]), Some(Doubt::OwnProcess))),
             Ok(Some(_)) => Ok((Owner(vec![pid]), None)),
             _ => Err(Failure::usage(format!("there is no process {pid}"))),
         }

@@ -93,3 +93,9 @@ nest() {
 nest 7; nest 20; is_free; echo free $?";
     check(script, "0\n0\nfree 0");
 }
+
+#[test]
+fn a_lock_for_the_process_of_lockctl_itself_causes_a_warning() {
+    let script = r#"bash -c 't=$(lockctl acquire --pid $BASHPID $L); true' 2>&1 | grep -c 'free again at once'"#;
+    check(script, "1");
+}

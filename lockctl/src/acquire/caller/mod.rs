@@ -72,6 +72,11 @@ pub(crate) enum Doubt {
          pass --pid $$ to confirm this, or name another process"
     )]
     Piped,
+    #[error(
+        "the lock is free again at once, because --pid names this call's own process: \
+         name a process that stays, and copy $BASHPID into a variable before you use it in $(...)"
+    )]
+    OwnProcess,
 }
 
 /// Why `lockctl acquire` has no process to hold the lock for.
