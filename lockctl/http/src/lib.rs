@@ -7,6 +7,7 @@
 //! | `server`, `secrets`, `https` | the start and the stop, the limits of connections, the token and the certificate |
 //! | `handlers` | from a request to its response |
 //! | `routes`, `protection`, `requests` | which path it has, whether it is allowed, and what it asks for |
+//! | `numbers` | the forms of a number, and the refusal of an id or token that may have been rounded |
 //! | `sessions` | the sessions of callers with their locks and promises, without I/O |
 //! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
 //! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |
@@ -35,6 +36,7 @@ mod history;
 mod https;
 mod jobs;
 mod listed;
+mod numbers;
 mod overview;
 mod probes;
 mod protection;
@@ -53,6 +55,8 @@ use std::time::Duration;
 use lock_client::history::{History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::{About, LockClient, Operator};
 
+#[doc(hidden)]
+pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Options, Server, Settings, StartError};
 pub use crate::time_span::time_span;

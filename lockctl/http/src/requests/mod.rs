@@ -253,7 +253,7 @@ impl Input<'_> {
 
     pub(crate) fn force(self) -> Result<(Resource, FencingToken), String> {
         let given = self.with(&["name", "token", "kind"])?;
-        Ok((resource(&given)?, FencingToken(required("token", given.number("token", 0..=u64::MAX)?)?)))
+        Ok((resource(&given)?, FencingToken(required("token", given.id_or_token("token")?)?)))
     }
 
     pub(crate) fn page(self) -> Result<Page, String> {

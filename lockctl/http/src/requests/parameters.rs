@@ -1,20 +1,27 @@
 //! The parameters of a request. Callers write them into the query, into a JSON body, or into both.
 //! No parameter is ignored.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::Value;
+use serde_json::value::RawValue;
 
-/// Largest whole number that a JSON number with a fraction represents exactly.
-const EXACT_MAX: f64 = (1u64 << 53) as f64;
+use crate::numbers::{id_or_token, whole_number};
 
 /// The parameters of one request. Each appears at most once, except for `name`.
-pub(crate) struct Parameters(Vec<(String, Value)>);
+pub(crate) struct Parameters {
+    values: Vec<(String, Value)>,
+    /// Fields of the body as the caller has written them. A [`Value`] does not show how many digits a number had.
+    written: BTreeMap<String, Box<RawValue>>,
+}
 
 impl Parameters {
     /// Fails for a parameter that is not among the `known` ones. All errors are for the caller.
     pub(crate) fn new(query: &str, body: &[u8], known: &[&str]) -> Result<Self, String> {
+        // Some tools of Windows begin UTF-8 with a byte order mark.
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
         let mut all = Vec::new();
         for (key, value) in of_query(query)?.into_iter().chain(of_body(body)?) {
             if !known.contains(&key.as_str()) {
@@ -28,16 +35,27 @@ impl Parameters {
                 value => all.push((key, value)),
             }
         }
-        Ok(Parameters(all))
+        // The body is valid, so this fails only if it is empty or null.
+        let written = serde_json::from_slice(body).unwrap_or_default();
+        Ok(Parameters { values: all, written })
     }
 
     fn get(&self, key: &str) -> Option<&Value> {
-        self.0.iter().find(|(known, _)| known == key).map(|(_, value)| value)
+        self.values.iter().find(|(known, _)| known == key).map(|(_, value)| value)
+    }
+
+    /// A value of any type in the caller's spelling, without quotes. An empty text counts as absent.
+    fn as_written(&self, key: &str) -> Option<&str> {
+        match self.get(key)? {
+            Value::String(text) if text.is_empty() => None,
+            Value::String(text) => Some(text.trim()),
+            _ => self.written.get(key).map(|json| json.get()),
+        }
     }
 
     /// All values of a parameter.
     pub(crate) fn texts(&self, key: &str) -> Result<Vec<&str>, String> {
-        let values = self.0.iter().filter(|(known, _)| known == key);
+        let values = self.values.iter().filter(|(known, _)| known == key);
         values.map(|(_, value)| value.as_str().ok_or_else(|| format!("{key} must be a text, not {value}"))).collect()
     }
 
@@ -57,22 +75,24 @@ impl Parameters {
 
     /// A whole number, also if it is written as `2500.0` or `"2500"`.
     pub(crate) fn number(&self, key: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, String> {
-        let Some(value) = self.get(key).filter(|value| *value != "") else { return Ok(None) };
-        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
-        let is_whole = |number: &f64| number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(number);
-        let number = text.parse().ok().or_else(|| text.parse().ok().filter(is_whole).map(|number| number as u64));
-        match number.filter(|number| range.contains(number)) {
+        let Some(text) = self.as_written(key) else { return Ok(None) };
+        match whole_number(text).filter(|number| range.contains(number)) {
             Some(number) => Ok(Some(number)),
             None => Err(format!("{key} must be a whole number from {} to {}", range.start(), range.end())),
         }
     }
 
+    /// An id or a fencing token, with all its digits.
+    pub(crate) fn id_or_token(&self, key: &str) -> Result<Option<u64>, String> {
+        let Some(text) = self.as_written(key) else { return Ok(None) };
+        id_or_token(text).map(Some).map_err(|error| format!("{key} is '{text}': {error}"))
+    }
+
     /// A time with its unit.
     pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
-        let Some(value) = self.get(key).filter(|value| *value != "") else { return Ok(None) };
-        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+        let Some(text) = self.as_written(key) else { return Ok(None) };
         let wrong = |_| format!("{key} is not a time with a unit: '{text}'; write 500ms, 30s or 1h");
-        humantime::parse_duration(&text).map(Some).map_err(wrong)
+        humantime::parse_duration(text).map(Some).map_err(wrong)
     }
 
     /// A truth value. In a query, the name alone means true.
@@ -97,8 +117,6 @@ fn twice(key: &str) -> String {
 }
 
 fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
-    // Some tools of Windows begin UTF-8 with a byte order mark.
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
     match serde_json::from_slice(body) {
         Ok(Value::Object(fields)) => Ok(fields.into_iter().collect()),
         Ok(Value::Null) => Ok(Vec::new()),

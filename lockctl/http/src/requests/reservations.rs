@@ -44,7 +44,7 @@ impl Input<'_> {
 }
 
 fn id(given: &Parameters, key: &str) -> Result<Option<SessionId>, String> {
-    Ok(given.number(key, 0..=u64::MAX)?.map(SessionId))
+    Ok(given.id_or_token(key)?.map(SessionId))
 }
 
 fn term(given: &Parameters) -> Result<Term, String> {

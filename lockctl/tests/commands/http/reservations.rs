@@ -144,6 +144,47 @@ fn a_wrong_take_is_refused_with_the_reason() {
 }
 
 #[test]
+fn an_id_or_token_that_may_have_been_rounded_is_refused_on_each_route() {
+    let service = Service::start(NO_SERVER);
+    let operator = format!("Bearer {}", service.token);
+    // The forms of Lua, GitHub Actions and awk.
+    for number in ["1.7988597662402e+15", "1.79885976624016E+15", "1.79886e+15"] {
+        for (method, path, key) in [
+            ("DELETE", "/v1/reservations?", "id"),
+            ("PUT", "/v1/reservations?for=1h", "id"),
+            ("GET", "/v1/reservations?after=a", "after_id"),
+            ("POST", "/v1/force-release?name=a", "token"),
+        ] {
+            for (query, body) in [
+                (format!("&{key}={}", number.replace('+', "%2B")), String::new()),
+                (format!("&{key}={number}"), String::new()),
+                (String::new(), format!(r#"{{"{key}": {number}}}"#)),
+                (String::new(), format!(r#"{{"{key}": "{number}"}}"#)),
+            ] {
+                let (status, answer) =
+                    service.ask(method, &format!("{path}{query}"), &[("Authorization", &operator)], &body);
+                let has_remedy = answer.to_string().contains("write all its digits");
+                assert!(status == 400 && has_remedy, "{method} {path}{query} {body}: {status} {answer}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_id_with_all_its_digits_frees_its_reservation_in_each_form() {
+    let server = Server::start();
+    let service = connected(&server);
+    let forms: [fn(u64) -> String; 4] =
+        [|id| format!("{id}"), |id| format!(r#""{id}""#), |id| format!("{id}.0"), |id| format!("{:.15e}", id as f64)];
+    for form in forms {
+        let id = call(&service, "POST", "name=a&holder=alice&for=1h", 200)["id"].as_u64().expect("an id");
+        let body = format!(r#"{{ "id" : {} }}"#, form(id));
+        assert_eq!(service.ask("DELETE", "/v1/reservations", &[], &body), (200, json!({})), "{body}");
+        assert_eq!(call(&service, "GET", "", 200)["reservations"], json!([]), "{body}");
+    }
+}
+
+#[test]
 fn access_rules_and_quotas_apply_and_hide_the_holder() {
     let rules = "[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['acquire', 'reserve']\nquota = { sessions = 1, lock-entries = 40 }";
     let cluster = start_with_rules("", Some(rules));

@@ -1,0 +1,70 @@
+//! Whole numbers in the forms in which programs write them.
+
+/// Largest whole number that a floating-point number represents exactly.
+const EXACT_MAX: f64 = (1u64 << 53) as f64;
+
+/// Parses the id of a reservation or session, or a fencing token.
+///
+/// These numbers have 16 digits, and some languages print only 14 or 15. A rounded id names another reservation or
+/// none, so the text must have every digit: `1.25e2` is 125, but `1.2e2` may stand for any number near 120.
+///
+/// # Errors
+/// The cause and the remedy, in one line.
+#[doc(hidden)]
+pub fn id_or_token(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let remedy = "write all its digits without an exponent: keep it as a text, or print it with the format %.0f";
+    match whole_number(text) {
+        Some(number) if has_all_digits(text) => Ok(number),
+        Some(_) => Err(format!("this number may have been rounded; {remedy}")),
+        None => Err(format!("this is not a whole number from 0 to {}; {remedy}", u64::MAX)),
+    }
+}
+
+/// Parses `2500`, `2500.0` or `2.5e3`.
+pub(crate) fn whole_number(text: &str) -> Option<u64> {
+    if let Ok(number) = text.parse() {
+        return Some(number);
+    }
+    let number: f64 = text.parse().ok()?;
+    let is_whole = number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number);
+    is_whole.then_some(number as u64)
+}
+
+/// An exponent that exceeds the digits after the point appends zeros, which can stand for any digits.
+fn has_all_digits(number: &str) -> bool {
+    let Some((digits, exponent)) = number.split_once(['e', 'E']) else { return true };
+    let (_, fraction) = digits.split_once('.').unwrap_or_default();
+    exponent.parse::<isize>().is_ok_and(|exponent| exponent <= fraction.len().cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_accepted_in_each_form_that_has_all_its_digits() {
+        for text in [
+            "1798859766240150",
+            " 1798859766240150\n",
+            "1798859766240150.0",
+            "1798859766240150.000000",
+            "1.798859766240150e+15",
+            "1.7988597662401500E15",
+            "17988597662401500e-1",
+        ] {
+            assert_eq!(id_or_token(text), Ok(1_798_859_766_240_150), "{text}");
+        }
+        assert_eq!(id_or_token("18446744073709551615"), Ok(u64::MAX));
+    }
+
+    #[test]
+    fn an_id_that_lacks_digits_or_is_no_whole_number_is_refused() {
+        for text in ["1.7988597662402e+15", "1.79885976624015E+15", "1.79886e15", "179885976624015e1", "1e+06"] {
+            assert!(id_or_token(text).expect_err(text).contains("may have been rounded"), "{text}");
+        }
+        for text in ["", "e", "7.5", "-1", "inf", "NaN", "1e999", "9007199254740995.0", "1.7988597662402e 15"] {
+            assert!(id_or_token(text).expect_err(text).contains("not a whole number"), "{text}");
+        }
+    }
+}
