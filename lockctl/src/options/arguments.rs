@@ -342,7 +342,7 @@ pub(crate) struct ForceRelease {
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,
     /// Fencing token of the holder, as 'inspect' shows it
-    #[arg(long, value_name = "TOKEN")]
+    #[arg(long, value_name = "TOKEN", value_parser = lock_http::id_or_token)]
     pub(crate) token: u64,
     /// Free the lock before the holder has confirmed that it lost it
     #[arg(long)]

@@ -70,6 +70,7 @@ Examples:
 pub(crate) struct EndSession {
     /// Numbers of the sessions, as 'sessions' shows them
     #[arg(value_name = "SESSION", required_unless_present = "identity", conflicts_with = "identity")]
+    #[arg(value_parser = lock_http::id_or_token)]
     pub(crate) sessions: Vec<u64>,
     /// End all sessions of this client identity, as 'usage' shows it
     #[arg(long, value_name = "NAME", value_parser = selector("all sessions without an identity"))]
