@@ -122,7 +122,11 @@ fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
         Ok(Value::Null) => Ok(Vec::new()),
         Ok(_) => Err(r#"the body must be a JSON object, such as {"name": "a"}"#.to_owned()),
         Err(_) if body.is_empty() => Ok(Vec::new()),
-        Err(error) => Err(format!("the body is not JSON: {error}")),
+        Err(error) if body.starts_with(b"{") => Err(format!("the body is not JSON: {error}")),
+        Err(_) => Err(
+            r#"the body is not JSON; send an object such as {"name": "a"}, or move the fields of a form into the query"#
+                .to_owned(),
+        ),
     }
 }
 

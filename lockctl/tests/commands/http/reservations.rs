@@ -144,6 +144,16 @@ fn a_wrong_take_is_refused_with_the_reason() {
 }
 
 #[test]
+fn the_body_of_a_form_is_refused_with_the_remedy() {
+    let service = Service::start(NO_SERVER);
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    for body in ["name=a&holder=x&for=1h", "for=1h&name=a&holder=x", "holder=x"] {
+        let (status, answer) = service.ask("POST", "/v1/reservations", &form, body);
+        assert!(status == 400 && answer.to_string().contains("into the query"), "{body}: {answer}");
+    }
+}
+
+#[test]
 fn an_id_or_token_that_may_have_been_rounded_is_refused_on_each_route() {
     let service = Service::start(NO_SERVER);
     let operator = format!("Bearer {}", service.token);
