@@ -19,7 +19,7 @@ pub(crate) struct Reserve {
     /// The holder, such as a person or a host. It is only a label, and is not authenticated
     #[arg(long = "as", value_name = "HOLDER", value_parser = holder)]
     pub(crate) holder: String,
-    /// End the reservation after this time, from 1s to 366d
+    /// End the reservation after this time, from 1s to 366d, or 'forever'
     #[arg(long = "for", value_name = "TIME", value_parser = term)]
     pub(crate) term: Option<Term>,
     /// Keep the reservation until it is freed

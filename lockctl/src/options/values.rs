@@ -79,6 +79,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn term(text: &str) -> Result<Term, String> {
+    if text.trim().eq_ignore_ascii_case("forever") {
+        return Ok(Term::Forever);
+    }
     exact_duration(text).and_then(Term::new).map_err(|error| format!("{error}; for no end, write --forever"))
 }
 

@@ -1,5 +1,6 @@
 //! `reserve`, `unreserve`, `reservations` and `run --as`.
 
+use serde_json::Value;
 use test_cluster::Program;
 
 use crate::job::Job;
@@ -94,6 +95,12 @@ fn a_restore_keeps_and_lists_the_reservations() {
     server.restart(0);
     let new = server.json(&["reserve", "a", "--as=ann", "--forever", "--wait=1m"]);
     assert!(new["id"] == old["id"] && new["token"].as_u64() > old["token"].as_u64(), "{old} {new}");
+}
+
+#[test]
+fn the_term_forever_has_no_end_as_over_http() {
+    let (server, _client) = Server::serving();
+    assert_eq!(server.json(&["reserve", "a", "--as=ann", "--for=forever"]).get("left_ms"), Some(&Value::Null));
 }
 
 #[test]
