@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
     session: watch::Sender<Result<LockClient, String>>,
     /// Whether the lease of that session is in force.
     answers: AtomicBool,
-    /// Shortest lease of a cluster session.
+    /// Lease of the service's own session, and shortest lease of the cluster session behind an HTTP session.
     pub(crate) lease: Duration,
     opens: Semaphore,
     /// Cluster sessions of callers.

@@ -105,7 +105,7 @@ impl Open {
     async fn connect(cluster: &Arc<Cluster>, reader: &LockClient, new: &NewSession) -> Result<Self, ConnectError> {
         // Without a cache, each holder gets a greater token, and a held lock is in use.
         let builder = LockClient::builder([""; 0]).share_connection(reader).no_cache();
-        let client = builder.name(&new.name).lease(new.lease.max(cluster.lease)).connect().await?;
+        let client = builder.name(&new.name).lease(new.lease).connect().await?;
         cluster.callers.lock().insert(client.session());
         Ok(Open { cluster: Arc::clone(cluster), client })
     }

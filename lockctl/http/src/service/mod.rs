@@ -84,7 +84,9 @@ impl Service {
         };
         for effect in effects {
             match effect {
-                Effect::Open(key, new) => {
+                Effect::Open(key, mut new) => {
+                    // The longer lease lets the caller's locks outlast an outage.
+                    new.lease = new.lease.max(self.cluster.lease);
                     self.cluster_sessions.lock().insert(key, ClusterSession::open(Arc::clone(&self.cluster), new));
                 }
                 Effect::Acquire(id, wanted) => self.acquire_for(id, wanted),

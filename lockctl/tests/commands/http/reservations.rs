@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::browser::Browser;
-use super::caller::Service;
+use super::caller::{Service, agent};
 use crate::program::{NO_SERVER, signal, until};
 use crate::server::Server;
 use crate::tls::{configured, start_with_rules};
@@ -104,6 +104,50 @@ fn a_waiter_that_disconnects_or_whose_service_stops_leaves_nothing() {
     });
     free(&service, &first);
     until("it is free", || service.get("/v1/locks")["locks"] == json!([]));
+}
+
+#[test]
+fn the_take_of_a_dead_service_does_not_keep_the_lock_for_the_lease_of_that_service() {
+    let server = Server::start();
+    let service = connected(&server);
+    let dying = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "5m"]);
+    let first = call(&service, "POST", "name=a&holder=alice&for=1h", 200);
+    let _waits = wait_as_bob(&dying);
+    drop(dying);
+    free(&service, &first);
+    call(&service, "POST", "name=a&holder=bob&for=1h&wait=30s", 200);
+}
+
+#[test]
+fn a_waiting_take_keeps_its_place_in_a_failover_and_in_an_outage_that_outlasts_its_lease() {
+    let mut server = Server::start_members(3);
+    server.text(&["members", "wait"]);
+    let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "5m"]);
+    let first = call(&service, "POST", "name=a&holder=alice&for=1h&wait=20s", 200);
+    let waiter = || service.get("/v1/locks?name=a")["locks"][0]["waiters"][0]["session"].clone();
+    thread::scope(|scope| {
+        scope.spawn(|| call(&service, "POST", "name=a&holder=bob&for=1h&wait=55s", 200));
+        until("bob waits", || !waiter().is_null());
+        let session = waiter();
+
+        let primary = server.json(&["status"])["view"]["primary"].as_u64().expect("a primary");
+        let primary = usize::try_from(primary - 1).expect("a member");
+        server.kill(primary);
+        assert_eq!(waiter(), session);
+        server.restart(primary);
+
+        // This service reports when the outage has lasted longer than the lease of a take.
+        let clock = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "9s"]);
+        let is_ready = || clock.ask("GET", "/v1/locks", &[], "").0 == 200;
+        until("the second service is connected", is_ready);
+        (0..3).for_each(|member| server.kill(member));
+        until("its lease is over", || {
+            agent().get(format!("{}/readyz", clock.url)).call().expect("it runs").status() == 503
+        });
+        (0..3).for_each(|member| server.restart(member));
+        assert_eq!(waiter(), session);
+        free(&service, &first);
+    });
 }
 
 #[test]
