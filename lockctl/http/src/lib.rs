@@ -59,6 +59,8 @@ use lock_client::{About, LockClient, Operator};
 pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Options, Server, Settings, StartError};
+#[doc(hidden)]
+pub use crate::service::TAKE_LEASE_MAX;
 pub use crate::time_span::time_span;
 
 /// How the service reaches the cluster and the operator. The program that starts it provides this.

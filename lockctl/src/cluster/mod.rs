@@ -16,4 +16,6 @@ pub(crate) mod reservation_request;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod unreachable;
+pub(crate) mod users;
 mod waiting;
+pub(crate) mod waiting_takes;

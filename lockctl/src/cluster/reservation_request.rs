@@ -4,8 +4,9 @@ use lock_client::LockClient;
 use lock_client::reservation::{ReservationAnswer, Reserved, Take};
 
 use crate::cluster::lock_request::{LockRequest, NotAcquired, acquire_holds, in_session};
-use crate::cluster::session::close;
+use crate::cluster::session::{client_name, close};
 use crate::cluster::waiting::Waiting;
+use crate::cluster::waiting_takes;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::sentence;
@@ -18,6 +19,9 @@ pub(crate) async fn reserve(
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<Box<Reserved>, Failure> {
+    // `unreserve` finds the take by this name.
+    let session_name = waiting_takes::name_prefix(&take.holder) + &client_name(common);
+    let common = &Common { client_name: Some(session_name), ..common.clone() };
     let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
         let failure = match client.reserve_after(take, acquire_holds(client, request, common, waiting)).await?.0 {
             ReservationAnswer::Reserved(reserved) => return Ok(reserved),

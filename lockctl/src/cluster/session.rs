@@ -108,7 +108,7 @@ pub(crate) async fn close_within(client: &LockClient, limit: Duration) -> bool {
 }
 
 /// The name from the command line, or "USER@HOST/lockctl".
-fn client_name(common: &Common) -> String {
+pub(crate) fn client_name(common: &Common) -> String {
     common.client_name.clone().unwrap_or_else(|| {
         let user = user(|name| std::env::var(name).ok());
         let user = user.or_else(|| Some(User::from_uid(getuid()).ok()??.name));

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use lock_client::reservation::{Reservation, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
-use lock_client::{LOCK_SET_MAX, LockSetError};
+use lock_client::{LOCK_SET_MAX, LockSetError, Operator, QueryError};
 
 use crate::cluster::lock_request::LockRequest;
-use crate::cluster::reservation_request;
 use crate::cluster::session::{ask, operator};
+use crate::cluster::users::User;
+use crate::cluster::{reservation_request, waiting_takes};
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
 use crate::options::reservations::{Reserve, Unreserve};
@@ -15,7 +16,7 @@ use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::{ReservationJson, sentence, subject};
 use crate::output::table::{Align, Table};
-use crate::output::text::{age, lock_name, one_line};
+use crate::output::text::{age, count, lock_name, one_line, process};
 use crate::output::{layout, print, print_json, say};
 use crate::process::signals::{self, Signals, with_signals};
 
@@ -63,24 +64,19 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
 }
 
 /// `lockctl unreserve`. It frees by id, so that a delayed call cannot end a later reservation (L41).
-pub(crate) async fn unreserve(Unreserve { name, holder }: &Unreserve, common: &Common) -> Result<u8, Failure> {
+pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8, Failure> {
+    let Unreserve { name, holder } = options;
     let client = operator(common).await?;
-    let find = ReservationCall::Find { name: name.clone(), holder: holder.clone() };
-    let ReservationAnswer::Found(own) = client.reservation_call(find).await? else {
-        return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
-    };
+    // The takes are read first, so that one that becomes a reservation meanwhile is in at least one answer.
+    // An error must not prevent the freeing, which needs no right.
+    let takes = waiting_takes::find(&client, name, holder).await;
+    let own = found(&client, ReservationCall::Find { name: name.clone(), holder: holder.clone() }).await?;
+    let mut freed = Vec::new();
     for reservation in &own {
-        client.reservation_call(ReservationCall::Free { id: reservation.id }).await?;
+        freed.extend(found(&client, ReservationCall::Free { id: reservation.id }).await?);
     }
     if own.is_empty() {
-        let others = client.reservations_of(name).await.unwrap_or_default();
-        if let Some(other) = others.iter().find(|other| other.holder == *holder) {
-            let remedy = format!("use that certificate, or run 'lockctl end-session {}'", other.id);
-            return Err(Failure::new(exit::DENIED, format!("another identity has {}; {remedy}", sentence(other))));
-        }
-        let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
-        let identity = if common.tls.is_some() { " with the identity of this certificate" } else { "" };
-        say(&format!("{} has no reservation of {}{identity}{other}", lock_name(holder), lock_name(name.as_str())));
+        report_no_reservation(&client, options, common).await?;
     }
     let line = |freed: &Reservation| {
         let borrower = freed.borrower.map(|session| format!("; session {session} keeps the lock until its run ends"));
@@ -90,7 +86,61 @@ pub(crate) async fn unreserve(Unreserve { name, holder }: &Unreserve, common: &C
         true => print_json(&own.iter().map(ReservationJson::from).collect::<Vec<_>>())?,
         false => print(&own.iter().map(line).collect::<String>())?,
     }
-    Ok(exit::OK)
+
+    let mut takes = match takes {
+        Ok(takes) => takes,
+        Err(QueryError::Denied(_)) => {
+            if own.is_empty() {
+                say("the access rules do not let this client see whether a take of this holder still waits");
+            }
+            Vec::new()
+        }
+        Err(error) => return Err(error.into()),
+    };
+    takes.retain(|take| !freed.iter().any(|reservation| ends_with(take, reservation)));
+    if takes.is_empty() { Ok(exit::OK) } else { Err(still_waiting(options, &takes)) }
+}
+
+/// Makes a call whose answer is a list of reservations.
+async fn found(client: &Operator, call: ReservationCall) -> Result<Vec<Reservation>, Failure> {
+    match client.reservation_call(call).await? {
+        ReservationAnswer::Found(reservations) => Ok(reservations),
+        _ => Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind")),
+    }
+}
+
+/// Says that the holder has no reservation. Fails if another identity has one with this holder.
+async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &Common) -> Result<(), Failure> {
+    let Unreserve { name, holder } = options;
+    let others = client.reservations_of(name).await.unwrap_or_default();
+    if let Some(other) = others.iter().find(|other| other.holder == *holder) {
+        let remedy = format!("use that certificate, or run 'lockctl end-session {}'", other.id);
+        return Err(Failure::new(exit::DENIED, format!("another identity has {}; {remedy}", sentence(other))));
+    }
+    let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
+    let identity = if common.tls.is_some() { " with the identity of this certificate" } else { "" };
+    say(&format!("{} has no reservation of {}{identity}{other}", lock_name(holder), lock_name(name.as_str())));
+    Ok(())
+}
+
+/// Whether the cluster has ended the take together with the freed reservation. It treats the holder's takes of the
+/// same lock or semaphore as repetitions, unless an operator had ended that reservation (L41).
+fn ends_with(take: &User, freed: &Reservation) -> bool {
+    !freed.is_forced && take.permit.is_some() == freed.permit.is_some()
+}
+
+/// No call ends such a take. Even after `end-session`, its caller would open a new session and wait again.
+fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Failure {
+    let callers: Vec<_> = takes.iter().map(|take| process(&take.client, &take.host, take.pid)).collect();
+    let line = format!(
+        "{} can still get {}, because it has {}: {}; stop each such 'lockctl reserve' or HTTP request, and repeat \
+         this command",
+        lock_name(holder),
+        lock_name(name.as_str()),
+        count(takes.len() as u64, "waiting take"),
+        callers.join(", ")
+    );
+    Failure::new(exit::NOT_HAD, line)
 }
 
 /// `lockctl reservations`.

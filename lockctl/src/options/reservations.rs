@@ -103,6 +103,10 @@ reservation, and a message then names the present holder. The status is 77 if
 the reservation has this HOLDER but the identity of another certificate. An
 operator ends any reservation with 'lockctl end-session ID'.
 
+The status is 75 if a 'lockctl reserve' or an HTTP request of this HOLDER still
+waits for NAME, and would reserve it later. Stop that caller, which the message
+names, and repeat the command.
+
 Example:
   lockctl unreserve staging --as alice";
 

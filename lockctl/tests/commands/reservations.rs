@@ -1,10 +1,12 @@
 //! `reserve`, `unreserve`, `reservations` and `run --as`.
 
+use rustix::process::Signal;
 use serde_json::Value;
 use test_cluster::Program;
 
+use crate::http::caller::{Process, Service};
 use crate::job::Job;
-use crate::program::until;
+use crate::program::{exit_of, lockctl, signal, until};
 use crate::server::Server;
 use crate::transfer::shell;
 
@@ -12,6 +14,17 @@ const RESERVE: &str = "lockctl reserve a --as ann --for 3d --note \"$(printf 'bi
 
 fn until_waiting(server: &Server, count: usize) {
     until("they wait", || server.json(&["inspect", "a"])["waiters"].as_array().map(Vec::len) == Some(count));
+}
+
+/// Starts `lockctl reserve`, and waits until it is in the queue of a lock or semaphore.
+fn waiting_take(server: &Server, arguments: &str) -> Process {
+    let mut command = lockctl(&server.endpoint, &["reserve", "--forever"]);
+    let take = Process(command.args(arguments.split(' ')).spawn().expect("it starts"));
+    until("the take waits", || {
+        let sessions = server.connect().sessions().expect("a list");
+        sessions.iter().any(|session| session.pid == take.0.id() && session.waits > 0)
+    });
+    take
 }
 
 #[test]
@@ -79,6 +92,75 @@ fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_
     shell(&server, "(sleep 1; lockctl unreserve boot --as h2) & lockctl reserve boot --limit 2 --forever --as h3", 0);
     assert_eq!(server.json(&["reservations", "boot"])[1]["slot"], 1);
     assert!(shell(&server, "lockctl reserve boot --forever --as h4", 0).contains("do not exclude each other"));
+}
+
+#[test]
+fn unreserve_fails_and_names_the_take_while_one_of_its_holder_waits() {
+    let (server, _client) = Server::serving();
+    for name in ["a", "b", "a --limit 1"] {
+        shell(&server, &format!("lockctl reserve {name} --as ann --forever"), 0);
+    }
+    for arguments in ["a", "a --name job-1", "a --limit 1", "--any b --any a"] {
+        let mut take = waiting_take(&server, &format!("{arguments} --as pr-7"));
+        until("it waits for a", || server.text(&["inspect", "a"]).contains(&take.0.id().to_string()));
+        let text = shell(&server, "lockctl unreserve a --as pr-7", 75);
+        assert!(text.contains(&format!("pid {})", take.0.id())) && text.contains("stop each"), "{text}");
+        shell(&server, "lockctl unreserve a --as pr; lockctl unreserve a --as pr-70; lockctl unreserve c --as pr-7", 0);
+        signal(&take.0, Signal::TERM);
+        assert_eq!(exit_of(&mut take.0), Some(143));
+        shell(&server, "lockctl unreserve a --as pr-7", 0);
+    }
+}
+
+#[test]
+fn unreserve_fails_while_a_take_of_its_holder_waits_in_the_http_service() {
+    let (server, _client) = Server::serving();
+    let service = Service::start(&server.endpoint);
+    shell(&server, RESERVE, 0);
+    let request = service.wait_in_background("", "/v1/reservations?name=a&holder=pr-7&for=forever");
+    until_waiting(&server, 1);
+    assert!(shell(&server, "lockctl unreserve a --as pr-7", 75).contains("1 waiting take: pr-7"));
+    drop(request);
+    until_waiting(&server, 0);
+    shell(&server, "lockctl unreserve a --as pr-7", 0);
+}
+
+#[test]
+fn unreserve_fails_for_a_take_that_has_the_lock_but_not_yet_its_reservation() {
+    let (server, _client) = Server::serving();
+    shell(&server, RESERVE, 0);
+    let mut take = waiting_take(&server, "a --as pr-7");
+    signal(&take.0, Signal::STOP);
+    shell(&server, "lockctl unreserve a --as ann", 0);
+    shell(&server, "lockctl unreserve a --as pr-7", 75);
+    signal(&take.0, Signal::CONT);
+    assert_eq!(exit_of(&mut take.0), Some(0));
+    assert!(shell(&server, "lockctl unreserve a --as pr-7", 0).contains("has ended"));
+}
+
+#[test]
+fn unreserve_succeeds_if_it_ends_a_waiting_repetition_with_the_reservation() {
+    let (server, _client) = Server::serving();
+    shell(&server, RESERVE, 0);
+    let [mut first, mut repetition] = [(); 2].map(|()| waiting_take(&server, "a --as pr-7"));
+    signal(&repetition.0, Signal::STOP);
+    shell(&server, "lockctl unreserve a --as ann", 0);
+    assert_eq!(exit_of(&mut first.0), Some(0));
+    shell(&server, "lockctl unreserve a --as pr-7", 0);
+    signal(&repetition.0, Signal::CONT);
+    assert_eq!(exit_of(&mut repetition.0), Some(76));
+}
+
+#[test]
+fn unreserve_succeeds_beside_ordinary_runs_with_the_name_of_its_holder() {
+    let (server, _client) = Server::serving();
+    let holds = Job::spawn(&server, "--as pr-7 --name pr-7 a");
+    holds.started();
+    let waits = Job::spawn(&server, "--as pr-7 --name pr-7 a");
+    until_waiting(&server, 1);
+    shell(&server, "lockctl unreserve a --as pr-7", 0);
+    holds.end(0);
+    waits.end(0);
 }
 
 #[test]

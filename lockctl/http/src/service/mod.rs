@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
+pub use self::reserving::TAKE_LEASE_MAX;
 pub(crate) use self::waiting::{Acquired, TRY_WAIT};
 use crate::cluster::{self, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};

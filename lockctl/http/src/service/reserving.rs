@@ -17,7 +17,8 @@ use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 pub(super) const TAKERS_MAX: usize = 1000;
 /// Longest lease of the session in which a take waits. That session protects no work, but it can get the lock after
 /// the service has died, and then blocks others for the rest of its lease. An outage does not use up a lease.
-const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
+#[doc(hidden)]
+pub const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
 
 /// Why one attempt has no answer.
 enum Failed {
@@ -56,6 +57,7 @@ impl Service {
     async fn take_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
         let too_many = |_| Refusal::Limit(format!("{TAKERS_MAX} callers wait for a reservation already"));
         let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
+        // `lockctl unreserve` recognizes a take by this name and this lease.
         let lease = self.cluster.lease.min(TAKE_LEASE_MAX);
         let new = NewSession { name: take.holder.clone(), lease, request_id: None };
         let session = ClusterSession::open(Arc::clone(&self.cluster), new);
