@@ -13,6 +13,7 @@ pub(crate) mod nesting;
 pub(crate) mod observer;
 pub(crate) mod period_request;
 pub(crate) mod reservation_request;
+mod reservation_warnings;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod unreachable;

@@ -6,10 +6,9 @@ use lock_client::reservation::{ReservationAnswer, Reserved, Take};
 use crate::cluster::lock_request::{LockRequest, NotAcquired, acquire_holds, in_session};
 use crate::cluster::session::{client_name, close};
 use crate::cluster::waiting::Waiting;
-use crate::cluster::waiting_takes;
+use crate::cluster::{reservation_warnings, waiting_takes};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::sentence;
 use crate::output::say;
 
 /// `request` must ask for the locks or the permit of `take`.
@@ -39,9 +38,11 @@ pub(crate) async fn reserve(
         Err(NotAcquired::Failed(failure))
     };
     let (client, reserved, _) = in_session(request, common, interrupted, attempt).await?;
-    let others = client.operator().reservations_of(&reserved.reservation.name).await.unwrap_or_default();
-    if let Some(other) = others.iter().find(|other| other.permit.is_some() != take.permit.is_some()) {
-        say(&format!("reservations with and without --limit do not exclude each other; {}", sentence(other)));
+    if let Some(warning) = reservation_warnings::of_wildcard(&reserved.reservation) {
+        say(&warning);
+    }
+    if let Some(warning) = reservation_warnings::of_other_kind(&client.operator(), &reserved.reservation).await {
+        say(&warning);
     }
     close(&client).await;
     Ok(reserved)

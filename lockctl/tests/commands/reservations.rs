@@ -164,6 +164,44 @@ fn unreserve_succeeds_beside_ordinary_runs_with_the_name_of_its_holder() {
 }
 
 #[test]
+fn reserve_warns_of_a_wildcard() {
+    let (server, _client) = Server::serving();
+    for name in ["'deploy/*'", "'web-?'"] {
+        let text = shell(&server, &format!("lockctl reserve {name} --as freeze --forever"), 0);
+        assert!(text.contains("names have no wildcards"), "{text}");
+    }
+}
+
+#[test]
+fn reserve_warns_of_a_present_use_of_the_other_kind_and_its_remedy_blocks_that_use() {
+    let (server, _client) = Server::serving();
+    for (used, reserved, remedy, right) in [
+        ("--limit 2 db", "db", "with --limit 2 --weight 2", "db --limit 2 --weight 2"),
+        ("web", "web --limit 2", "without --limit", "web"),
+    ] {
+        let job = Job::spawn(&server, used);
+        job.started();
+        let text = shell(&server, &format!("lockctl reserve {reserved} --as freeze --forever"), 0);
+        assert!(text.contains(&format!("pid {})", job.pid())) && text.contains(&format!("it {remedy}")), "{text}");
+        job.end(0);
+        shell(&server, &format!("lockctl reserve {right} --as freeze --forever"), 0);
+        shell(&server, &format!("lockctl run --try {used} -- true"), 75);
+    }
+}
+
+#[test]
+fn reserve_does_not_warn_of_the_same_kind_or_of_a_longer_name() {
+    let (server, _client) = Server::serving();
+    let jobs = ["--limit 2 db", "db/1", "--limit 2 web/1"].map(|arguments| Job::spawn(&server, arguments));
+    for job in &jobs {
+        job.started();
+    }
+    for name in ["db --limit 2", "web"] {
+        assert_eq!(shell(&server, &format!("lockctl reserve {name} --as ann --forever > /dev/null"), 0), "");
+    }
+}
+
+#[test]
 fn a_restore_keeps_and_lists_the_reservations() {
     let mut server = Server::start();
     server.text(&["members", "wait"]);

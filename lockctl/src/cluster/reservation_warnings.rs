@@ -1,0 +1,43 @@
+//! Warnings about a reservation that may not block the clients that it is meant to block.
+
+use lock_client::Operator;
+use lock_client::reservation::Reservation;
+
+use crate::cluster::users;
+use crate::output::reservation::sentence;
+use crate::output::text::{lock_name, process, quoted};
+
+/// A warning if the name looks like a pattern.
+pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
+    let name = reservation.name.as_str();
+    if !name.contains(['*', '?']) {
+        return None;
+    }
+    Some(format!("names have no wildcards, so this blocks only the name {}; reserve each name by itself", quoted(name)))
+}
+
+/// A warning if the reservation has a lock, and a client uses the semaphore with the same name, or the other way round.
+/// The reservation exists already, so a listing that fails only omits the warning.
+pub(super) async fn of_other_kind(operator: &Operator, reservation: &Reservation) -> Option<String> {
+    let name = &reservation.name;
+    let users = match reservation.permit {
+        Some(_) => users::of_lock(operator, name).await,
+        None => users::of_semaphore(operator, name).await,
+    };
+    let user = users.ok()?.into_iter().next()?;
+
+    let reserved = operator.reservations_of(name).await.unwrap_or_default();
+    if let Some(other) = reserved.iter().find(|other| other.id == user.session) {
+        return Some(format!("reservations with and without --limit do not exclude each other; {}", sentence(other)));
+    }
+    let (how, remedy) = match user.permit.map(|size| size.limit()) {
+        Some(limit) => (format!("with --limit {limit}"), format!("with --limit {limit} --weight {limit}")),
+        None => ("without --limit".to_owned(), "without --limit".to_owned()),
+    };
+    Some(format!(
+        "a lock and a semaphore do not exclude each other, and {} uses {} {how}; to block such clients, reserve it \
+         {remedy}",
+        process(&user.client, &user.host, user.pid),
+        lock_name(name.as_str())
+    ))
+}
