@@ -8,6 +8,7 @@ use crate::http::caller::{Process, Service};
 use crate::job::Job;
 use crate::program::{exit_of, lockctl, signal, until};
 use crate::server::Server;
+use crate::tls::{configured, start_with_rules};
 use crate::transfer::shell;
 
 const RESERVE: &str = "lockctl reserve a --as ann --for 3d --note \"$(printf 'big\\033[2J test')\"";
@@ -16,14 +17,12 @@ fn until_waiting(server: &Server, count: usize) {
     until("they wait", || server.json(&["inspect", "a"])["waiters"].as_array().map(Vec::len) == Some(count));
 }
 
-/// Starts `lockctl reserve`, and waits until it is in the queue of a lock or semaphore.
+/// Starts `lockctl reserve`, and waits until it is in the queue of the lock or semaphore `a`.
 fn waiting_take(server: &Server, arguments: &str) -> Process {
     let mut command = lockctl(&server.endpoint, &["reserve", "--forever"]);
     let take = Process(command.args(arguments.split(' ')).spawn().expect("it starts"));
-    until("the take waits", || {
-        let sessions = server.connect().sessions().expect("a list");
-        sessions.iter().any(|session| session.pid == take.0.id() && session.waits > 0)
-    });
+    let pid = format!(r#""pid":{},"#, take.0.id());
+    until("the take waits", || server.json(&["inspect", "a"]).to_string().contains(&pid));
     take
 }
 
@@ -102,7 +101,6 @@ fn unreserve_fails_and_names_the_take_while_one_of_its_holder_waits() {
     }
     for arguments in ["a", "a --name job-1", "a --limit 1", "--any b --any a"] {
         let mut take = waiting_take(&server, &format!("{arguments} --as pr-7"));
-        until("it waits for a", || server.text(&["inspect", "a"]).contains(&take.0.id().to_string()));
         let text = shell(&server, "lockctl unreserve a --as pr-7", 75);
         assert!(text.contains(&format!("pid {})", take.0.id())) && text.contains("stop each"), "{text}");
         shell(&server, "lockctl unreserve a --as pr; lockctl unreserve a --as pr-70; lockctl unreserve c --as pr-7", 0);
@@ -139,6 +137,31 @@ fn unreserve_fails_for_a_take_that_has_the_lock_but_not_yet_its_reservation() {
 }
 
 #[test]
+fn unreserve_fails_if_a_take_waits_behind_the_forced_reservation_of_its_holder() {
+    let (server, _client) = Server::serving();
+    let service = Service::start(&server.endpoint);
+    let (_, promised) = service.ask("POST", "/v1/reservations?name=a&holder=pr-7&for=1h&wait=20s", &[], "");
+    server.text(&["end-session", &promised["id"].to_string()]);
+    let mut take = waiting_take(&server, "a --as pr-7");
+    assert!(shell(&server, "lockctl unreserve a --as pr-7", 75).contains("has ended"));
+    assert_eq!(exit_of(&mut take.0), Some(0));
+}
+
+#[test]
+fn unreserve_succeeds_during_the_wait_after_a_restore() {
+    let (mut server, _client) = Server::serving();
+    shell(&server, RESERVE, 0);
+    server.kill(0);
+    let source = format!("--old-data-dir={}", server.cluster.data_dir(1).display());
+    let flags = ["restore", "--max-lease=1h", &source].map(str::to_owned);
+    let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
+    assert!(restore.output().expect("it runs").status.success());
+    server.restart(0);
+    assert!(shell(&server, "lockctl unreserve a --as ann --connect-timeout 20s", 0).contains("has ended"));
+    shell(&server, "lockctl unreserve a --as ann", 0);
+}
+
+#[test]
 fn unreserve_succeeds_if_it_ends_a_waiting_repetition_with_the_reservation() {
     let (server, _client) = Server::serving();
     shell(&server, RESERVE, 0);
@@ -161,6 +184,19 @@ fn unreserve_succeeds_beside_ordinary_runs_with_the_name_of_its_holder() {
     shell(&server, "lockctl unreserve a --as pr-7", 0);
     holds.end(0);
     waits.end(0);
+}
+
+#[test]
+fn unreserve_needs_no_right_to_list_and_says_what_it_cannot_see() {
+    let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nmay = ['acquire', 'reserve']"));
+    let messages = |arguments: &[&str]| {
+        let output = configured(cluster.dir.path(), arguments).output().expect("it runs");
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        String::from_utf8(output.stderr).expect("text")
+    };
+    assert_eq!(messages(&["reserve", "a", "--as=ann", "--forever"]), "");
+    assert_eq!(messages(&["unreserve", "a", "--as=ann"]), "");
+    assert!(messages(&["unreserve", "a", "--as=ann"]).contains("whether a take of this holder still waits"));
 }
 
 #[test]
