@@ -9,7 +9,7 @@ const { unsafe } = require('./sql-errors.js');
 const { enclosing, openCalls } = require('./transactions.js');
 
 class Gate {
-  /** Whether the program's callback has not settled. */
+  /** Whether the program's callback runs, or is still to come. */
   isOpen = true;
   /** Whether the callback has failed, so that its statements are cancelled. */
   hasThrown = false;
@@ -41,6 +41,12 @@ class Gate {
   /** The error of a statement that the gate does not admit. */
   refusal() {
     return this.failure ?? unsafe('late');
+  }
+
+  /** Leaves the transaction to the library's commit or rollback, also if no callback has run. */
+  close() {
+    this.isOpen = false;
+    this.isOver = true;
   }
 
   /** @param {unknown} error */

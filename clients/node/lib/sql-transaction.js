@@ -59,7 +59,7 @@ async function transact(db, options, steps) {
         isInTest,
         run: (statement, values = []) => adapter.run(tx, statement, values),
         call: (work) => gate.runCallback(() => resultOf(work(tx))),
-      }))).finally(() => (gate.isOver = true)));
+      }))).finally(() => gate.close()));
     try {
       await gate.runOwn(async () => await adapter.transaction(body, options));
     } finally {
