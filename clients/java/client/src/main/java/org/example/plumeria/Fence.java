@@ -274,8 +274,12 @@ public final class Fence {
      */
     public static void createTable(Connection connection) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
+        db.runAlone(() -> createUnlessVisible(db));
+    }
+
+    private static void createUnlessVisible(FenceConnection db) throws SQLException {
         try {
-            db.executeAlone(
+            db.execute(
                     switch (db.dialect) {
                         case POSTGRESQL -> FenceSql.POSTGRESQL_CREATE;
                         case MYSQL -> FenceSql.MYSQL_CREATE;
@@ -306,7 +310,7 @@ public final class Fence {
         String create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; "
                 + FenceSql.POSTGRESQL_CREATE_IN_SCHEMA
                 + "; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$";
-        db.executeAlone(create.replace("{schema}", '"' + schema + '"'));
+        db.runAlone(() -> db.execute(create.replace("{schema}", '"' + schema + '"')));
     }
 
     /**

@@ -19,6 +19,10 @@ final class FenceConnection {
         SQLITE
     }
 
+    interface Statements {
+        void run() throws SQLException;
+    }
+
     final Dialect dialect;
     private final Connection connection;
     /** A random text that differs after a replay of the transaction. Null unless the driver can replay it. */
@@ -110,11 +114,18 @@ final class FenceConnection {
         }
     }
 
-    /** Runs a statement. It commits unless the program has an open transaction. */
-    void executeAlone(String sql) throws SQLException {
-        boolean commits = !connection.getAutoCommit() && !hasTransaction();
-        execute(sql);
-        if (commits) {
+    /** Runs statements. If they begin a transaction, it also ends it. An open one stays with the program. */
+    void runAlone(Statements statements) throws SQLException {
+        boolean beginsTransaction = !connection.getAutoCommit() && !hasTransaction();
+        try {
+            statements.run();
+        } catch (SQLException e) {
+            if (beginsTransaction) {
+                rollBack(false, e);
+            }
+            throw e;
+        }
+        if (beginsTransaction) {
             connection.commit();
         }
     }
