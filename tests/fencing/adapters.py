@@ -40,6 +40,11 @@ class OldestTarget(Target):
         return list(languages()[self.language].oldest(self.adapter))
 
 
+def name_of(target: Target) -> str:
+    version = "oldest" if isinstance(target, OldestTarget) else "newest"
+    return "-".join([*target, version])
+
+
 def wants_all() -> bool:
     choice = os.environ.get("FENCING_ADAPTERS", "first")
     assert choice in ("first", "all"), "FENCING_ADAPTERS must be first or all"
@@ -63,6 +68,27 @@ def targets() -> list[Target]:
         ]
         chosen += found if wants_all() else found[:1]
     return chosen
+
+
+def oldest_targets() -> list[Target]:
+    """The oldest versions on PostgreSQL and MySQL, only in a run with all adapters."""
+    if not wants_all():
+        return []
+    return [
+        OldestTarget(*target)
+        for target in targets()
+        if target.server in ("postgresql", "mysql")
+        and target.adapter in getattr(languages()[target.language], "OLDEST", ())
+    ]
+
+
+def each_adapter() -> list[Target]:
+    """Each adapter on the first of its servers."""
+    return [
+        Target(language, adapter, SERVERS[dialects[0]][0])
+        for language, module in languages().items()
+        for adapter, dialects in module.ADAPTERS.items()
+    ]
 
 
 class Pair:

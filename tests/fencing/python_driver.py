@@ -14,7 +14,15 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import plumeria
-from plumeria.sql import TokenRegressed, UnsafeTransaction, fenced
+from plumeria.sql import (
+    TokenRegressed,
+    UnsafeTransaction,
+    create_table,
+    create_table_async,
+    fence,
+    fenced,
+)
+from plumeria.testing import rolled_back
 
 URL = os.environ["DATABASE_URL"]
 PARTS = urlsplit(URL)
@@ -227,6 +235,10 @@ class Core(Adapter):
     def connect(self) -> Any:
         return self.engine.connect()
 
+    async def begin_test(self) -> None:
+        self.db.begin()
+        rolled_back(self.db)
+
     def transaction(self) -> Any:
         db = self.tx or self.db
         return db.begin_nested() if db.in_transaction() else db.begin()
@@ -264,13 +276,29 @@ class Session(Core):
             balance = Column(BigInteger)
 
         self.account = Account
+        self.test_connection: Any = None
 
     def connect(self) -> Any:
+        return self.session(self.engine)
+
+    def session(self, bind: Any) -> Any:
         from sqlalchemy import orm
         from sqlalchemy.ext.asyncio import AsyncSession
 
         kind = AsyncSession if "async" in self.name else orm.Session
-        return kind(self.engine, expire_on_commit=False)
+        return kind(bind, expire_on_commit=False)
+
+    async def begin_test(self) -> None:
+        self.test_connection = await done(self.engine.connect())
+        await done(self.test_connection.begin())
+        rolled_back(self.test_connection)
+        self.db = self.session(self.test_connection)
+
+    async def finish(self, verb: str) -> None:
+        if not self.test_connection:
+            return await super().finish(verb)
+        await done(self.test_connection.close())
+        self.test_connection, self.db = None, self.connect()
 
     async def isolate(self, level: str) -> None:
         engine = getattr(self.engine, "sync_engine", self.engine)
@@ -381,7 +409,22 @@ class Interpreter:
                 with contextlib.suppress(plumeria.LockLost):
                     self.lock.close()
             case "begin":
-                await self.call(argument.upper())
+                await self.call(argument.upper(), self.held)
+            case "set":
+                first, second = f"{argument}/a", f"{argument}/b"
+                with self.client.lock_all([first], shared=[second]) as locks:
+                    await self.call("", *locks.values())
+            case "permit":
+                with self.client.semaphore(argument, 1) as permit:
+                    await self.call("", permit)
+            case "create" if self.is_async:
+                await create_table_async(adapter.db, schema=argument or None)
+            case "create":
+                create_table(adapter.db, schema=argument or None)
+            case "fence":
+                fence(adapter.db, self.held)
+            case "test":
+                await adapter.begin_test()
             case "plain" | "nest":
                 with contextlib.suppress(*[Exception] if verb == "nest" else []):
                     async with entered(adapter.transaction()):
@@ -434,19 +477,19 @@ class Interpreter:
                 sys.exit(f"unknown command: {line}")
         print("ok", value, flush=True)
 
-    async def call(self, level: str) -> None:
+    async def call(self, level: str, *locks: Any) -> None:
         if level:
             await self.adapter.isolate(level)
         if self.is_async:
             try:
-                async with fenced(self.adapter.db, self.held) as self.adapter.tx:
+                async with fenced(self.adapter.db, *locks) as self.adapter.tx:
                     await self.block()
             finally:
                 while self.abandoned:
                     await self.abandoned.pop()
                 self.adapter.tx = None
         else:
-            with fenced(self.adapter.db, self.held):
+            with fenced(self.adapter.db, *locks):
                 await self.block()
 
     async def stream(self, query: str) -> Any:

@@ -18,7 +18,7 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import servers
-from adapters import OldestTarget, Pair, Target, languages, targets, wants_all
+from adapters import Pair, Target, name_of, oldest_targets, targets
 from plumeria.sql import UnsafeTransaction, create_table, fenced
 from stores import Sql
 from test_helper import Paused, on
@@ -35,18 +35,7 @@ IDLE_TIMEOUTS = {
 
 
 def matrix() -> list[Target]:
-    newest = [it for it in targets() if it.server in IDLE_TIMEOUTS]
-    has_oldest = [
-        OldestTarget(*it)
-        for it in newest
-        if wants_all() and it.adapter in getattr(languages()[it.language], "OLDEST", ())
-    ]
-    return newest + has_oldest
-
-
-def name_of(target: Target) -> str:
-    version = "oldest" if isinstance(target, OldestTarget) else "newest"
-    return "-".join([*target, version])
+    return [it for it in targets() + oldest_targets() if it.server in IDLE_TIMEOUTS]
 
 
 # The first test of a version also installs it.

@@ -4,7 +4,8 @@ import { read, readSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { LockLostError, connect } from '../index.js';
-import { TokenRegressedError, UnsafeTransactionError, fenced } from '../sql.js';
+import { TokenRegressedError, UnsafeTransactionError, createTable, fenced } from '../sql.js';
+import { rolledBack } from '../testing.js';
 import { ADAPTERS, held } from './adapters.mjs';
 
 // Some libraries log to the standard output.
@@ -102,6 +103,7 @@ function synchronousBlock(tx) {
 /** @param {ReturnType<parse>} line */
 async function obey(line) {
   const db = enclosing ?? library.db;
+  const work = library.isSynchronous ? synchronousBlock : block;
   switch (line.verb) {
     case 'reset':
       await library.close();
@@ -121,14 +123,23 @@ async function obey(line) {
       await statement(db, line);
       return db.release?.();
     case 'plain': {
-      if (library.transact) return library.transact(db, library.isSynchronous ? synchronousBlock : block);
+      if (library.transact) return library.transact(db, work);
       const tx = await (library.enclose?.() ?? db.query('BEGIN').then(() => db));
       return block(tx).then(() => tx.query('COMMIT'), (error) => tx.query('ROLLBACK').then(() => Promise.reject(error))).finally(() => tx.release?.());
     }
     case 'begin': {
       const isolationLevel = /** @type {'serializable'} */ (line.argument) || undefined;
-      return fenced(db, lock, library.isSynchronous ? synchronousBlock : block, { isolationLevel }).finally(() => abandoned);
+      return fenced(db, lock, work, { isolationLevel }).finally(() => abandoned);
     }
+    case 'set':
+      return locks.requestAll([`${line.argument}/a`], { shared: [`${line.argument}/b`] }, (set) => fenced(db, set, work));
+    case 'permit':
+      return locks.semaphore(line.argument, 1).request((permit) => fenced(db, permit, work));
+    case 'create':
+      return createTable(db, { schema: line.argument || undefined });
+    case 'test':
+      await obey({ verb: 'enclose', argument: '' });
+      return void rolledBack(enclosing ?? db);
     default:
       return statement(db, line);
   }

@@ -37,6 +37,14 @@ test_plain.py also uses these lines, if the adapter's library has such a feature
     keep STATEMENT    Prepare it, or else keep the transaction's handle for it.
     kept              Run that statement.
 
+test_calls.py uses these lines for the other public calls of a fence:
+
+    create [SCHEMA]   Create the table of the fences.
+    set NAME          Like `begin`, under a new set: NAME/a exclusive and NAME/b shared.
+    permit NAME       Like `begin`, under a new permit of a semaphore with one slot.
+    fence             Make the deprecated call, which fences the open transaction.
+    test              Like `enclose`, and declare that a test rolls it back.
+
 `OLDEST` and `oldest(adapter)` give the drivers with the oldest supported libraries.
 `APPLICATIONS` and `application(name)` give the programs of test_applications.py, and
 `EXPORTERS` and `observed(exporter)` those of test_alert.py.

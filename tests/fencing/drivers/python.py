@@ -1,11 +1,14 @@
 """The adapters of `plumeria.sql.fenced`."""
 
 import functools
+import importlib.util
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+from servers import Missing
 
 ALL = ("postgresql", "mysql", "sqlite")
 ADAPTERS: dict[str, tuple[str, ...]] = {
@@ -28,6 +31,8 @@ EXPORTERS = ("prometheus", "otlp")
 
 
 def command(adapter: str) -> list[str]:
+    if adapter == "mysqlclient" and not importlib.util.find_spec("MySQLdb"):
+        raise Missing("no mysqlclient")
     program = Path(__file__).parents[1] / "python_driver.py"
     return [sys.executable, str(program), adapter]
 

@@ -107,11 +107,14 @@ func (h sqlHandle) finish(commits bool) error {
 
 func (h sqlHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
 
-func (h sqlHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
-	return plumeria.SQL(h.db.(*sql.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sql.Tx) error {
-		return block(sqlHandle{tx, h.dialect})
-	})
+func (h sqlHandle) database(level string) database {
+	return adapted[*sql.Tx]{
+		plumeria.SQL(h.db.(*sql.DB), h.dialect, levels[level]),
+		func(tx *sql.Tx) handle { return sqlHandle{tx, h.dialect} },
+	}
 }
+
+func (h sqlHandle) fence() error { return guard.Fence(ctx, h.db.(*sql.Tx), h.dialect) }
 
 type sqlxHandle struct{ sqlHandle }
 
@@ -123,11 +126,14 @@ func (h sqlxHandle) write(balance string) error {
 
 func (h sqlxHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
 
-func (h sqlxHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
-	return sqlxfence.New(h.db.(*sqlx.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sqlx.Tx) error {
-		return block(sqlxHandle{sqlHandle{tx, h.dialect}})
-	})
+func (h sqlxHandle) database(level string) database {
+	return adapted[*sqlx.Tx]{
+		sqlxfence.New(h.db.(*sqlx.DB), h.dialect, levels[level]),
+		func(tx *sqlx.Tx) handle { return sqlxHandle{sqlHandle{tx, h.dialect}} },
+	}
 }
+
+func (h sqlxHandle) fence() error { return guard.Fence(ctx, h.db.(*sqlx.Tx).Tx, h.dialect) }
 
 type pgxHandle struct {
 	root pgxfence.DB
@@ -163,12 +169,15 @@ func (h pgxHandle) enclose() (handle, error) {
 	return pgxHandle{tx.Conn(), tx}, nil
 }
 
-func (h pgxHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
-	options := pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(level)}
-	return pgxfence.New(h.root, options).Fenced(ctx, guard, func(_ context.Context, tx pgx.Tx) error {
-		return block(pgxHandle{h.root, tx})
-	})
+func (h pgxHandle) database(level string) database {
+	return adapted[pgx.Tx]{
+		pgxfence.New(h.root, pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(level)}),
+		func(tx pgx.Tx) handle { return pgxHandle{h.root, tx} },
+	}
 }
+
+// Guard.Fence needs a transaction of database/sql.
+func (h pgxHandle) fence() error { return errors.ErrUnsupported }
 
 type gormHandle struct{ db *gorm.DB }
 
@@ -207,8 +216,17 @@ func (h gormHandle) enclose() (handle, error) {
 	return gormHandle{tx}, tx.Error
 }
 
-func (h gormHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
-	return gormfence.New(h.db, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *gorm.DB) error {
-		return block(gormHandle{tx})
-	})
+func (h gormHandle) database(level string) database {
+	return adapted[*gorm.DB]{
+		gormfence.New(h.db, levels[level]),
+		func(tx *gorm.DB) handle { return gormHandle{tx} },
+	}
+}
+
+func (h gormHandle) fence() error {
+	tx := h.db.Statement.ConnPool
+	if prepared, ok := tx.(*gorm.PreparedStmtTX); ok {
+		tx = prepared.Tx
+	}
+	return guard.Fence(ctx, tx.(*sql.Tx), gormfence.New(h.db, nil).Dialect)
 }

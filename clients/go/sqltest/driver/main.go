@@ -25,7 +25,9 @@ type handle interface {
 	// transact runs a plain or nested transaction.
 	transact(block func(handle) error) error
 	query(statement string) (rows, error)
-	fenced(guard *plumeria.Guard, level string, block func(handle) error) error
+	database(level string) database
+	// fence calls Guard.Fence in this transaction.
+	fence() error
 }
 
 type rows interface {
@@ -35,6 +37,7 @@ type rows interface {
 }
 
 var (
+	guard *plumeria.Guard
 	kept  func() error
 	input = bufio.NewScanner(os.Stdin)
 	// The pool or connection.
@@ -57,7 +60,6 @@ func main() {
 	defer client.Close()
 	strict := must(plumeria.Connect(context.Background(), plumeria.Config{Strict: true}))
 	defer strict.Close()
-	var guard *plumeria.Guard
 	var current handle
 	disconnect := func() {}
 	for input.Scan() {
@@ -87,8 +89,25 @@ func main() {
 			}
 		case "plain":
 			err = current.transact(block)
+		case "test":
+			current = root.database("").rolledBack()
+		case "create":
+			if argument == "" {
+				err = current.database("").CreateTable(ctx)
+			} else {
+				err = current.database("").CreateTableIn(ctx, argument)
+			}
+		case "set":
+			locks := map[string]plumeria.Mode{argument + "/a": plumeria.Exclusive, argument + "/b": plumeria.Shared}
+			err = client.DoAll(ctx, locks, func(_ context.Context, set *plumeria.Guard) error {
+				return current.database("").fenced(set)
+			})
+		case "permit":
+			err = client.Semaphore(argument, 1).Do(ctx, func(_ context.Context, permit *plumeria.Permit) error {
+				return current.database("").fenced(permit)
+			})
 		case "begin":
-			err = current.fenced(guard, argument, block)
+			err = current.database(argument).fenced(guard)
 			abandoned.Wait()
 			if ctx.Err() != nil {
 				ctx, cancel = context.WithCancel(context.Background())
@@ -151,6 +170,8 @@ func statement(db handle, verb, argument string) (string, error) {
 		return "ok", db.write(argument)
 	case "sql":
 		return "ok", db.exec(argument)
+	case "fence":
+		return "ok", db.fence()
 	case "nest":
 		_ = db.transact(block)
 		return "ok", nil

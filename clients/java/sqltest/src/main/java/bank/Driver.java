@@ -11,10 +11,14 @@ import java.time.Duration;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.FutureTask;
+import org.example.plumeria.Fence;
 import org.example.plumeria.FenceException;
 import org.example.plumeria.Guard;
+import org.example.plumeria.Hold;
 import org.example.plumeria.LockLostException;
+import org.example.plumeria.Mode;
 import org.example.plumeria.Plumeria;
+import org.example.plumeria.junit.RolledBackTransaction;
 import org.springframework.transaction.IllegalTransactionStateException;
 
 /** Runs the lines of the scenarios in tests/fencing. The argument names the adapter. */
@@ -41,7 +45,10 @@ final class Driver {
         void finish(boolean commits) throws SQLException;
 
         /** The level -1 is the default one. */
-        void fenced(Guard guard, int level, Runnable block) throws SQLException;
+        void fenced(Hold hold, int level, Runnable block) throws SQLException;
+
+        /** Runs the action on a connection without a transaction. */
+        void withConnection(Fence.Action<SQLException> action) throws SQLException;
 
         void execute(String sql) throws SQLException;
 
@@ -103,6 +110,7 @@ final class Driver {
         };
     }
 
+    @SuppressWarnings("deprecation") // It tests Fence.enter.
     private String obey(String line) throws SQLException, InterruptedException {
         String verb = line.split(" ", 2)[0];
         String argument = line.substring(verb.length()).strip();
@@ -112,6 +120,17 @@ final class Driver {
             case "strict" -> guard = strict.acquire(argument);
             case "enclose" -> adapter.enclose();
             case "begin" -> adapter.fenced(guard, LEVELS.getOrDefault(argument, -1), this::block);
+            case "set" ->
+                client.request(argument + "/a")
+                        .and(argument + "/b", Mode.SHARED)
+                        .use(set -> adapter.fenced(set, -1, this::block));
+            case "permit" -> client.semaphore(argument, 1).use(permit -> adapter.fenced(permit, -1, this::block));
+            case "create" -> adapter.withConnection(db -> createTable(db, argument));
+            case "fence" -> Fence.enter(adapter.connection(), guard);
+            case "test" -> {
+                adapter.enclose();
+                RolledBackTransaction.declare();
+            }
             case "commit", "rollback" -> adapter.finish(verb.equals("commit"));
             case "write" -> adapter.write(Long.parseLong(argument));
             case "sql" -> adapter.execute(argument);
@@ -153,6 +172,14 @@ final class Driver {
             default -> throw new IllegalArgumentException(line);
         }
         return "ok";
+    }
+
+    private static void createTable(Connection db, String schema) throws SQLException {
+        if (schema.isEmpty()) {
+            Fence.createTable(db);
+        } else {
+            Fence.createTable(db, schema);
+        }
     }
 
     private void block() {

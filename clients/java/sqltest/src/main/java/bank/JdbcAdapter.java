@@ -6,7 +6,7 @@ import java.sql.SQLException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 import org.example.plumeria.Fence;
-import org.example.plumeria.Guard;
+import org.example.plumeria.Hold;
 
 /** Uses one plain connection. */
 final class JdbcAdapter implements Driver.Adapter {
@@ -50,13 +50,13 @@ final class JdbcAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void fenced(Guard guard, int level, Runnable block) throws SQLException {
+    public void fenced(Hold hold, int level, Runnable block) throws SQLException {
         if (level >= 0) {
             connection.setTransactionIsolation(level);
         }
         Connection plain = connection;
         try {
-            Fence.run(plain, guard, db -> {
+            Fence.run(plain, hold, db -> {
                 connection = db;
                 block.run();
             });
@@ -64,6 +64,11 @@ final class JdbcAdapter implements Driver.Adapter {
             connection = plain;
             abandoned.join();
         }
+    }
+
+    @Override
+    public void withConnection(Fence.Action<SQLException> action) throws SQLException {
+        action.run(connection);
     }
 
     @Override

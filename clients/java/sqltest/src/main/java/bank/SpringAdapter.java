@@ -9,7 +9,8 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
-import org.example.plumeria.Guard;
+import org.example.plumeria.Fence;
+import org.example.plumeria.Hold;
 import org.example.plumeria.spring.FencedTransactions;
 import org.slf4j.LoggerFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -91,10 +92,17 @@ final class SpringAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void fenced(Guard guard, int level, Runnable block) {
+    public void fenced(Hold hold, int level, Runnable block) {
         var definition = new DefaultTransactionDefinition();
         definition.setIsolationLevel(level);
-        new FencedTransactions(manager, definition).run(guard, block);
+        new FencedTransactions(manager, definition).run(hold, block);
+    }
+
+    @Override
+    public void withConnection(Fence.Action<SQLException> action) throws SQLException {
+        try (Connection connection = pool.getConnection()) {
+            action.run(connection);
+        }
     }
 
     @Override

@@ -1,0 +1,171 @@
+"""One table that runs each public call of a fence with each adapter.
+
+test_scenarios.py examines the fenced call in depth, by default with one adapter of each
+language. This table is short, so that each run has time for the other adapters, too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+import pytest
+
+import servers
+from adapters import (
+    Pair,
+    Target,
+    each_adapter,
+    name_of,
+    oldest_targets,
+    targets,
+    wants_all,
+)
+from drivers import Driver
+from plumeria.sql import create_table
+from test_plain import DATABASE_SQL, JDBC, PG, PGX, named
+from test_scenarios import (
+    TOO_SMALL,
+    a_later_write_refuses_the_holder,
+    both_continue,
+    increment,
+    refusal,
+)
+from test_scenarios import later_cluster as later_cluster
+from test_scenarios import pair_of as pair_of
+
+
+def the_table_is_created_once(pair: Pair) -> None:
+    pair.store.run("DROP TABLE plumeria_fences")
+    try:
+        pair.old("create")
+        both_continue(pair, 100)
+        # JPA keeps the only connection of its pool until the reset.
+        pair.new("reset", "create")
+        refusal(pair.old, "begin", match=TOO_SMALL)
+    except BaseException:
+        # The later scenarios need the table. An open transaction of the call blocks it.
+        pair.close()
+        create_table(pair.store.admin)
+        raise
+
+
+def an_existing_table_needs_no_privilege(pair: Pair) -> None:
+    pair.store.run("CREATE USER IF NOT EXISTS app")
+    pair.store.run("GRANT SELECT, INSERT, UPDATE ON bank.* TO app")
+    url, endpoints = pair.store.url.replace("root@", "app@"), pair.clusters[0].endpoints
+    with contextlib.closing(Driver(pair.command, url, LOCK_ENDPOINTS=endpoints)) as app:
+        app.start_over(f"{pair.name}/app")
+        app("create")
+        increment(app)
+    assert pair.store.balance() == 101
+
+
+def only_postgresql_creates_the_table_of_a_tenant(pair: Pair) -> None:
+    if pair.store.dialect != "postgresql":
+        refusal(pair.old, "create tenant", match="PostgreSQL")
+        return both_continue(pair, 100)
+    pair.store.run("CREATE SCHEMA tenant")
+    try:
+        pair.old("create tenant", "create tenant")
+        assert pair.store.run("SELECT seen FROM tenant.plumeria_fences") == []
+    finally:
+        # An open transaction of the call would block the removal.
+        pair.close()
+        pair.store.run("DROP SCHEMA tenant CASCADE")
+
+
+def a_failed_creation_leaves_no_transaction(pair: Pair) -> None:
+    refusal(pair.old, "create absent", match="absent|PostgreSQL")
+    both_continue(pair, 100)
+
+
+def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
+    pair.store.run("DELETE FROM plumeria_fences")
+    # A library that puts the values into the text must escape these characters.
+    name = f"{pair.name}/é'?$1%s"
+    for line in (f"set {name}", f"permit {name}"):
+        pair.old(line, "write 1", "end")
+        assert pair.new(line, "read", "write 100", "end") == [1]
+        refusal(pair.old, line, match=TOO_SMALL)
+    query = "SELECT name, slot, written > 0 FROM plumeria_fences ORDER BY name"
+    rows = [(name, 0, True), (f"{name}/a", -1, True), (f"{name}/b", -1, False)]
+    if pair.store.dialect == "mysql":
+        rows = [(text.encode(), slot, has_written) for text, slot, has_written in rows]
+    assert pair.store.run(query) == rows
+
+
+def the_deprecated_call_fences_an_open_transaction(pair: Pair) -> None:
+    pair.old("begin", "fence", "write 1", "end")
+    assert pair.new("plain", "fence", "read", "end") == [1]
+    refusal(pair.old, "plain", "fence", match=TOO_SMALL)
+
+
+def a_rolled_back_test_commits_nothing(pair: Pair) -> None:
+    pair.old("test")
+    increment(pair.old)
+    refusal(pair.old, "begin", "sql UPDATE accounts SET balance = 1", "throw")
+    assert pair.old("begin", "read", "end") == [101]
+    pair.old("rollback")
+    both_continue(pair, 100)
+
+
+ALL = {f"{target.language}-{target.adapter}" for target in each_adapter()}
+# Rust has one adapter, and checks.rs of its driver makes each call with it.
+ALL -= {"rust-sqlx"}
+SPRING = named(java="jdbc_template jpa")
+SQLALCHEMY = named(python="sqlalchemy sqlalchemy_core sqlalchemy_async")
+SYNCHRONOUS_PYTHON = {it for it in ALL if it.startswith("python") and "async" not in it}
+# Each scenario, and the adapters whose API has its call. A name can end with a server.
+TABLE: dict[Callable[[Pair], None], set[str]] = {
+    a_later_write_refuses_the_holder: ALL,
+    the_table_is_created_once: ALL,
+    # For PostgreSQL, all libraries have the same statement, which test_table.py runs.
+    an_existing_table_needs_no_privilege: {f"{it}-mysql" for it in ALL},
+    a_failed_creation_leaves_no_transaction: ALL,
+    sets_and_permits_have_their_own_rows: ALL,
+    the_deprecated_call_fences_an_open_transaction: (
+        SYNCHRONOUS_PYTHON | DATABASE_SQL | JDBC | SPRING
+    ),
+    a_rolled_back_test_commits_nothing: (
+        SQLALCHEMY
+        | PG
+        | named(node="knex mysql2 better_sqlite3")
+        | DATABASE_SQL
+        | PGX
+        | SPRING
+    ),
+    only_postgresql_creates_the_table_of_a_tenant: ALL,
+}
+
+
+def matrix() -> list[Target]:
+    if wants_all():
+        return targets() + oldest_targets()
+    # Only a run with all adapters compiles the native module of better-sqlite3.
+    return [target for target in each_adapter() if target.adapter != "better_sqlite3"]
+
+
+# The first test of a language also builds its driver.
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(
+    "target, scenario",
+    [
+        pytest.param(target, scenario, id=f"{name_of(target)}-{scenario.__name__}")
+        for target in matrix()
+        for scenario, adapters in TABLE.items()
+        if {f"{target.language}-{target.adapter}", "-".join(target)} & adapters
+    ],
+)
+def test_call(
+    pair_of: Callable[[Target], Pair], target: Target, scenario: Callable[[Pair], None]
+) -> None:
+    with contextlib.ExitStack() as after_failure:
+        try:
+            pair = pair_of(target)
+            after_failure.callback(pair.close)
+            pair.start_over()
+        except servers.Missing as missing:
+            pytest.skip(f"{name_of(target)}: {missing}")
+        scenario(pair)
+        after_failure.pop_all()
