@@ -4,6 +4,7 @@ import re
 import subprocess
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -57,7 +58,7 @@ def test_the_checks_of_the_library_pass(
     "adapter",
     [name for name, dialects in node.ADAPTERS.items() if "postgresql" in dialects]
     if wants_all()
-    else ["pg", "postgres_js", "postgres_js_3", "kysely_oldest"],
+    else ["pg", "postgres_js", "postgres_js_3", "kysely_oldest", "prisma"],
 )
 def test_no_statement_of_node_follows_the_end_of_its_transaction(
     adapter: str, variables: dict[str, str]
@@ -68,6 +69,23 @@ def test_no_statement_of_node_follows_the_end_of_its_transaction(
         pytest.skip(str(missing))
     environment = servers.clean_environment(**variables)
     subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+
+
+if wants_all():
+
+    @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+    @pytest.mark.parametrize("runtime", ["bun", "deno"])
+    def test_another_runtime_takes_a_lock_and_guards_its_fence(
+        runtime: str, variables: dict[str, str], tmp_path: Path
+    ) -> None:
+        try:
+            command = node.in_runtime(runtime)
+        except servers.Missing as missing:
+            pytest.skip(str(missing))
+        # Neither runtime may contact its maker.
+        variables |= {"DO_NOT_TRACK": "1", "DENO_NO_UPDATE_CHECK": "1"}
+        environment = servers.clean_environment(HOME=str(tmp_path), **variables)
+        subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
 
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)

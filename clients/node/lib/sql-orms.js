@@ -51,23 +51,37 @@ function dialectOf(name) {
 const isQuery = (statement) => /^(SELECT|SHOW)|RETURNING/.test(statement);
 
 /** @type {(db: any, gate: Gate) => Adapter} */
-const prisma = (db, gate) => ({
-  dialect: dialectOf(db._activeProvider),
-  transaction(body, { isolationLevel, timeout, maxWait }) {
-    const $allOperations = (/** @type {any} */ { query, args }) => gate.admit(() => query(args));
-    const options = { timeout, maxWait, isolationLevel: isolationLevel?.replace(/(?:^| )(.)/g, (_, first) => first.toUpperCase()) };
-    return db.$extends({ query: { $allOperations } }).$transaction(body, options);
-  },
-  async run(tx, statement, values) {
-    if (isQuery(statement)) return tx.$queryRawUnsafe(statement, ...values);
-    try {
-      return { affectedRows: await tx.$executeRawUnsafe(statement, ...values) };
-    } catch (cause) {
-      if (!hasCode(cause, [CANNOT_PREPARE])) throw cause;
-      throw new InvalidArgumentError("MySQL cannot prepare the fence's savepoint; use new PrismaMariaDb(url, { useTextProtocol: true })", { cause });
-    }
-  },
-});
+function prisma(db, gate) {
+  let hasGuard = false;
+  const $allOperations = (/** @type {any} */ { query, args }) => {
+    hasGuard = true;
+    return gate.admit(() => query(args));
+  };
+  return {
+    dialect: dialectOf(db._activeProvider),
+    transaction(body, { isolationLevel, timeout, maxWait }) {
+      const options = { timeout, maxWait, isolationLevel: isolationLevel?.replace(/(?:^| )(.)/g, (_, first) => first.toUpperCase()) };
+      return db.$extends({ query: { $allOperations } }).$transaction(body, options);
+    },
+    async run(tx, statement, values) {
+      const result = await runInPrisma(tx, statement, values);
+      // An extension that replaces `$transaction` can begin it on another client. The fence's first statement shows that.
+      if (!hasGuard) throw unsafe('noGuard');
+      return result;
+    },
+  };
+}
+
+/** @type {Adapter['run']} */
+const runInPrisma = async (tx, statement, values) => {
+  if (isQuery(statement)) return tx.$queryRawUnsafe(statement, ...values);
+  try {
+    return { affectedRows: await tx.$executeRawUnsafe(statement, ...values) };
+  } catch (cause) {
+    if (!hasCode(cause, [CANNOT_PREPARE])) throw cause;
+    throw new InvalidArgumentError("MySQL cannot prepare the fence's savepoint; use new PrismaMariaDb(url, { useTextProtocol: true })", { cause });
+  }
+};
 
 /** @type {(db: any, gate: Gate) => Adapter} */
 const typeorm = (db, gate) => ({
@@ -111,6 +125,8 @@ function guardSequelize(transaction, gate) {
 
 /** @type {(transaction: any, gate: Gate) => void} */
 function guardSavepoints({ savepoints }, gate) {
+  // Sequelize 7 keeps the state of a transaction private.
+  if (!savepoints) throw unsafe('noGuard');
   savepoints.push = (/** @type {unknown} */ inner) => Array.prototype.push.call(savepoints, guardSequelize(inner, gate));
 }
 
@@ -164,16 +180,23 @@ function kysely(db, gate) {
       const own = db.withPlugin(NO_PLUGIN);
       const executor = own.getExecutor();
       const withProvider = executor.withConnectionProvider.bind(executor);
+      let hasGuard = false;
       // A statement waits in the provider for the earlier ones, and a rollback can overtake it.
-      executor.withConnectionProvider = (/** @type {any} */ provider) =>
-        withProvider({
+      executor.withConnectionProvider = (/** @type {any} */ provider) => {
+        hasGuard = true;
+        return withProvider({
           async provideConnection(/** @type {(connection: unknown) => unknown} */ consumer) {
             if (!gate.admits) throw gate.refusal();
             return await provider.provideConnection((/** @type {unknown} */ it) => (gate.isOver ? Promise.reject(gate.refusal()) : lendKysely(it, consumer, gate)));
           },
         });
-      // Kysely omits the rollback after some of its errors, even if they belong to another transaction.
-      const work = (/** @type {unknown} */ tx) => body(tx).catch(() => Promise.reject(new Error('the block has failed')));
+      };
+      const work = async (/** @type {unknown} */ tx) => {
+        // A wrapper can begin the transaction with another executor.
+        if (!hasGuard) throw unsafe('noGuard');
+        // Kysely omits the rollback after some of its errors, even if they belong to another transaction.
+        return await body(tx).catch(() => Promise.reject(new Error('the block has failed')));
+      };
       return (isolationLevel ? own.transaction().setIsolationLevel(isolationLevel) : own.transaction()).execute(work);
     },
     async run(tx, statement, parameters) {

@@ -6,6 +6,7 @@
 
 const { readFile } = require('node:fs/promises');
 const { cancelWhile } = require('./sql-cancel.js');
+const { unsafe } = require('./sql-errors.js');
 
 /** @import { Gate } from './sql-gate.js' */
 
@@ -121,6 +122,8 @@ function errorsOfCallbacks(query, gate) {
  */
 function guarded(tx, gate, sent) {
   const { handler } = tx.unsafe('');
+  // The guard replaces this function. Bun.SQL has the same methods as postgres.js, but its queries start without it.
+  if (typeof handler !== 'function') throw unsafe('noGuard');
   /** @param {any} query */
   const send = (query) => {
     if (!gate.admits) return query.reject(gate.refusal());

@@ -105,7 +105,48 @@ for (const wait of adapter === 'pg_client' ? [] : [untilTheTimeout, pauseUntilTh
   });
 }
 
+/**
+ * By adapter, a client whose transactions bypass the guard.
+ * @type {Record<string, (db: any) => object>}
+ */
+const WRAPPERS = {
+  prisma: (db) => db.$extends({ client: { $transaction: (/** @type {unknown[]} */ ...all) => db.$transaction(...all) } }),
+  kysely_oldest: (db) => ({
+    selectFrom: nothing,
+    withoutPlugins: () => db.withoutPlugins(),
+    withPlugin: (/** @type {unknown} */ plugin) => Object.assign(db.withPlugin(plugin), { transaction: () => db.transaction() }),
+  }),
+  // Like those of Sequelize 7, its transactions do not show their savepoints.
+  sequelize: (db) => Object.create(db, {
+    transaction: { value: (/** @type {object} */ options, /** @type {Function} */ work) => db.transaction(options, () => work({})) },
+  }),
+  // Like those of Bun.SQL, its queries are plain promises.
+  postgres_js: (db) => ({
+    unsafe: nothing,
+    reserve: nothing,
+    begin: (/** @type {string} */ options, /** @type {Function} */ work) =>
+      db.begin(options, (/** @type {any} */ tx) => work({ unsafe: async (/** @type {unknown[]} */ ...all) => await tx.unsafe(...all) })),
+  }),
+};
+
+if (adapter in WRAPPERS) {
+  test('a client that cannot get the guard is refused before its block', async (t) => {
+    const { db, send, lock } = await open(t);
+    await assert.rejects(fenced(WRAPPERS[adapter](db), lock, (tx) => send(tx, write('unguarded'))), /cannot guard/);
+    assert.equal((await admin.query(IN_TRANSACTION)).rowCount, 0);
+    await fenced(db, lock, (tx) => send(tx, write('guarded')));
+    assert.deepEqual(await writes(), ['guarded']);
+  });
+}
+
 if (adapter === 'prisma') {
+  test('an extension of the queries keeps the guard', async (t) => {
+    const { db, send, lock } = await open(t);
+    const extended = db.$extends({ query: { $allOperations: (/** @type {any} */ { query, args }) => query(args) } });
+    await fenced(extended, lock, (tx) => send(tx, write('extended')));
+    assert.deepEqual(await writes(), ['extended']);
+  });
+
   test('the option timeout limits the transaction', async (t) => {
     const { db, send, lock } = await open(t);
     await assert.rejects(fenced(db, lock, (tx) => sleep(400).then(() => send(tx, write('slow'))), { timeout: 200 }), /expired|timeout/);

@@ -94,6 +94,16 @@ def oldest(adapter: str) -> list[str]:
     return [find("node"), str(with_packages("oldest") / "driver.mjs"), adapter]
 
 
+def in_runtime(runtime: str) -> list[str]:
+    """Returns the command that runs runtimes.mjs in Bun or Deno."""
+    folder = with_packages("runtimes")
+    # The package's script links the binary for this platform.
+    subprocess.run([find("npm"), "rebuild", runtime], cwd=folder, check=True)
+    flags = {"bun": ["--no-install"], "deno": ["run", "--allow-all"]}[runtime]
+    program = folder / "node_modules/.bin" / runtime
+    return [str(program), *flags, str(folder / "runtimes.mjs")]
+
+
 def observed(exporter: str) -> list[str]:
     return [find("node"), str(with_packages("exporters") / "observed.mjs"), exporter]
 

@@ -1,0 +1,39 @@
+// Takes a lock and fences a write in Bun or Deno. It needs an empty PostgreSQL database.
+
+import assert from 'node:assert/strict';
+import process from 'node:process';
+import { connect } from '../index.js';
+import { createTable, fenced } from '../sql.js';
+import { ADAPTERS } from './adapters.mjs';
+
+const locks = await connect();
+
+for (const adapter of ['pg', 'postgres_js', 'postgres_js_3']) {
+  const { db, run, close } = await ADAPTERS[adapter]();
+  await createTable(db);
+  await run(db, `CREATE TABLE ${adapter} (n integer)`);
+  const write = async (/** @type {unknown} */ tx) => await run(tx, `INSERT INTO ${adapter} VALUES (1)`);
+  await locks.request(adapter, async (lock) => {
+    await fenced(db, lock, write);
+    /** @type {unknown} */
+    let leaked;
+    const failed = fenced(db, lock, async (tx) => {
+      leaked = tx;
+      await write(tx);
+      throw new Error('thrown');
+    });
+    await assert.rejects(failed, /thrown/);
+    await assert.rejects(write(leaked), /is over/);
+  });
+  assert.equal((await run(db, `SELECT n FROM ${adapter}`)).length, 1);
+  await close();
+}
+
+const { Bun } = /** @type {any} */ (globalThis);
+if (Bun) {
+  const sql = new Bun.SQL(process.env.DATABASE_URL);
+  await assert.rejects(locks.request('bun', (lock) => fenced(sql, lock, () => {})), /cannot guard.*Bun\.SQL/);
+  await sql.close();
+}
+
+await locks.close();
