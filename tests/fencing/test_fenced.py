@@ -11,13 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import asyncpg
+import peewee
 import psycopg
 import pytest
 from sqlalchemy import NullPool, orm
 from sqlalchemy.ext import asyncio as async_orm
 
 import plumeria
-from holders import ROOT
+from holders import ROOT, block
 from plumeria.sql import (
     Adapter,
     StaleToken,
@@ -484,3 +485,33 @@ def test_an_adapter_of_sqlite_needs_a_transaction(store: Sql, autocommit: bool) 
     refusal = pytest.raises(UnsafeTransaction, match="outside a transaction")
     with refusal if autocommit else contextlib.nullcontext():
         enter(adapter, Paused(34))
+
+
+def open_with_peewee(store: Sql) -> peewee.Database:
+    if store.dialect == "postgresql":
+        return peewee.PostgresqlDatabase(store.url)
+    if store.dialect == "mysql":
+        return peewee.MySQLDatabase(**store.address)
+    return peewee.SqliteDatabase(store.address)
+
+
+@on()
+def test_the_adapter_of_the_reference_fences_the_models_of_peewee(store: Sql) -> None:
+    db = store.closes(open_with_peewee(store))
+    names: dict[str, Any] = {"db": db}
+    exec(block("Other libraries").replace("postgresql", store.dialect), names)
+    adapter = names["adapter"]
+
+    class Accounts(db.Model):
+        balance = peewee.BigIntegerField()
+
+    store.run("DROP TABLE plumeria_fences")
+    create_table(adapter)
+    with fenced(adapter, Paused(34)):
+        Accounts.update(balance=90).execute()
+    with pytest.raises(ZeroDivisionError), fenced(adapter, Paused(34)):
+        Accounts.update(balance=0).execute()
+        raise ZeroDivisionError
+    with pytest.raises(StaleToken):
+        enter(adapter, Paused(33))
+    assert store.balance() == 90
