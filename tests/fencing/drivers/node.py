@@ -37,6 +37,8 @@ def copy_library() -> Path:
     unused = shutil.ignore_patterns("examples", "node_modules")
     shutil.copytree(ROOT / "clients/node", package, ignore=unused, dirs_exist_ok=True)
     native = Path(os.environ["LOCK_BIN"]) / "libplumeria_node.so"
+    # A write to the old file can crash the drivers of another run, which map it.
+    (package / "plumeria.node").unlink(missing_ok=True)
     shutil.copy(native, package / "plumeria.node")
     return package
 
