@@ -45,6 +45,16 @@ jobs:
         run: |
           sudo git config --system --add safe.directory '*'
           sudo env "PATH=$PATH:${MAMBA_EXE%/*}" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/${{ matrix.script }}
+      - name: Keep the logs and the evidence of failed rounds
+        if: failure()
+        run: |
+          mkdir "$RUNNER_TEMP/logs"
+          sudo tar czf "$RUNNER_TEMP/logs/logs.tar.gz" --ignore-failed-read -C target test-logs campaign-failures tmp/campaign-failures
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ matrix.script }}
+          path: ${{ runner.temp }}/logs
       # The cache is pruned and saved without root.
       - name: Return the build to the runner's user
         run: sudo chown -R "$(id -u):$(id -g)" target "$HOME/.cargo"

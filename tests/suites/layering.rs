@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 /// Each crate, and the crates of this workspace that it may use.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
+    ("test-runner", &[]),
     ("library-tests", &[]),
     ("workspace-features", &[]),
     ("first-build", &[]),

@@ -1,0 +1,134 @@
+//! The command line, and the suites that it selects.
+
+use std::env;
+use std::num::NonZeroUsize;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::table::{Suite, Table};
+
+pub(crate) const USAGE: &str = "\
+Builds and runs the tests. tests/suites.toml describes the suites.
+
+  tests/run                 runs the tier 'quick'
+  tests/run NAME...         runs these suites or groups of suites
+  tests/run --tier TIER     runs the suites of a tier
+  tests/run --all           runs the tier 'all': the short form of all tests that Cargo starts
+  tests/run 'ARGUMENTS'...  passes each string to `cargo test`, such as '--test lab primary'
+  tests/run hosts TEST...   runs some tests of that suite; see tests/hosts/run
+
+  --list         names all tiers, groups and suites
+  --plan         prints the commands of the selected suites, and runs nothing
+  --only LABEL   runs only the test program with this label, as a failure prints it
+  --seed NUMBER  the seed of the soak suites; by default, it follows from the files of the last commit
+  --verbose      also prints the output of the suites that pass
+
+A filter that selects no test is a failure. So is a skipped test, if the variable CI is set.
+SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by default.";
+
+const DEFAULT_TIER: &str = "quick";
+const DEFAULT_SUITES_AT_ONCE: usize = 3;
+/// Seeds of the tree are below this number, so that a command can multiply them.
+const SEED_END: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Action {
+    Run,
+    Plan,
+    List,
+    Help,
+}
+
+pub(crate) struct Arguments<'a> {
+    pub(crate) action: Action,
+    /// The selected suites, in the order of the table.
+    pub(crate) suites: Vec<&'a Suite>,
+    /// The words after the name of a suite that takes arguments.
+    pub(crate) suite_arguments: Vec<String>,
+    /// Strings with arguments of `cargo test`.
+    pub(crate) cargo_selections: Vec<String>,
+    /// The label of the only test program that runs.
+    pub(crate) only: Option<String>,
+    pub(crate) seed: u64,
+    pub(crate) suites_at_once: usize,
+    pub(crate) is_verbose: bool,
+    /// Whether the command line has selected nothing, so that the default tier runs.
+    pub(crate) is_default: bool,
+}
+
+impl<'a> Arguments<'a> {
+    pub(crate) fn parse(mut words: impl Iterator<Item = String>, table: &'a Table) -> Result<Self> {
+        let mut action = Action::Run;
+        let (mut tiers, mut names) = (Vec::new(), Vec::new());
+        let (mut suite_arguments, mut cargo_selections) = (Vec::new(), Vec::new());
+        let (mut only, mut seed, mut is_verbose) = (None, None, false);
+
+        while let Some(word) = words.next() {
+            let mut value = || words.next().with_context(|| format!("{word} needs a value"));
+            match word.as_str() {
+                "--help" => action = Action::Help,
+                "--list" => action = Action::List,
+                "--plan" => action = Action::Plan,
+                "--all" => tiers.push("all".to_owned()),
+                "--tier" => tiers.push(value()?),
+                "--only" => only = Some(value()?),
+                "--seed" => seed = Some(value()?.parse().context("--seed needs a number")?),
+                "--verbose" => is_verbose = true,
+                name if table.suites.iter().any(|suite| suite.has_name(name)) => {
+                    if table.suites.iter().any(|suite| suite.name == name && suite.takes_arguments) {
+                        suite_arguments.extend(words.by_ref());
+                    }
+                    names.push(word);
+                }
+                _ => cargo_selections.push(word),
+            }
+        }
+
+        let is_default = tiers.is_empty() && names.is_empty() && cargo_selections.is_empty();
+        if is_default {
+            tiers.push(DEFAULT_TIER.to_owned());
+        }
+        for tier in &tiers {
+            ensure!(table.tiers.contains_key(tier), "there is no tier '{tier}'; --list names the tiers");
+        }
+        let is_selected = |suite: &&Suite| {
+            tiers.iter().any(|tier| suite.tiers.contains(tier)) || names.iter().any(|name| suite.has_name(name))
+        };
+        let suites: Vec<&Suite> = table.suites.iter().filter(is_selected).collect();
+        if only.is_some() {
+            let is_one_cargo_suite = suites.len() == 1 && suites[0].cargo.is_some() && cargo_selections.is_empty();
+            ensure!(is_one_cargo_suite, "--only needs the name of one suite that has test programs");
+        }
+
+        Ok(Arguments {
+            action,
+            suites,
+            suite_arguments,
+            cargo_selections,
+            only,
+            seed: seed.or_else(seed_of_tree).unwrap_or(1),
+            suites_at_once: suites_at_once()?,
+            is_verbose,
+            is_default,
+        })
+    }
+}
+
+/// Each change of the files gets a new seed, and a second run of the same files repeats the first.
+/// Returns `None` outside a Git repository.
+fn seed_of_tree() -> Option<u64> {
+    let output = Command::new("git").args(["rev-parse", "HEAD^{tree}"]).output().ok()?;
+    let hash = String::from_utf8(output.stdout).ok()?;
+    let number = u64::from_str_radix(hash.get(..10)?, 16).ok()?;
+    Some(number % SEED_END)
+}
+
+fn suites_at_once() -> Result<usize> {
+    let text = env::var("SUITES_AT_ONCE").unwrap_or_default();
+    if text.is_empty() {
+        return Ok(DEFAULT_SUITES_AT_ONCE);
+    }
+    let count: NonZeroUsize = text.parse().context("SUITES_AT_ONCE must be a number above 0")?;
+    Ok(count.get())
+}

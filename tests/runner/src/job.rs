@@ -1,0 +1,100 @@
+//! One command with a time limit and a log.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
+use crate::processes::{self, Family};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct Job {
+    /// The name in the report.
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    /// A script for Bash. It can use the variables of the table.
+    pub(crate) script: String,
+    /// What `"$@"` is in the script.
+    pub(crate) arguments: Vec<String>,
+    pub(crate) limit: Duration,
+    pub(crate) nice: u8,
+    /// The arguments with which `tests/run` repeats this job.
+    pub(crate) repeat: Vec<String>,
+}
+
+pub(crate) enum Kind {
+    /// It is no test, but its failure counts as one.
+    Build,
+    /// It counts as one test, unless it prints the results of Rust's harness.
+    Script,
+    /// A test program of Rust. Each of the filters must select a test.
+    Program { filters: Vec<String> },
+    /// A `cargo test` from the command line. It must run a test, and each of the filters must select one.
+    Selection { filters: Vec<String> },
+}
+
+/// Why a job has ended.
+pub(crate) enum End {
+    Exited(ExitStatus),
+    TimedOut,
+    Interrupted,
+}
+
+pub(crate) struct Ended {
+    pub(crate) end: End,
+    pub(crate) duration: Duration,
+    /// CPU time of the job, with all processes that it has waited for.
+    pub(crate) cpu: Duration,
+}
+
+/// Runs the command of a job until it ends, exceeds its limit, or the user interrupts the run.
+pub(crate) fn supervise(
+    mut command: Command,
+    limit: Duration,
+    log: &Path,
+    is_interrupted: &AtomicBool,
+) -> io::Result<Ended> {
+    // With a pipe, the runner would wait for each process that a failed test has left behind.
+    let output = File::options().append(true).create_new(true).open(log)?;
+    command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
+
+    let started = Instant::now();
+    let (mut child, mut family) = Family::spawn(command)?;
+    let early_end = loop {
+        let has_exited = has_exited(&child)?;
+        // Ctrl-C also reaches the job. Even if the job has exited, its processes in other groups have not.
+        if is_interrupted.load(Ordering::SeqCst) {
+            break Some(End::Interrupted);
+        }
+        if has_exited {
+            break None;
+        }
+        if started.elapsed() > limit {
+            break Some(End::TimedOut);
+        }
+        thread::sleep(POLL_INTERVAL);
+    };
+    let duration = started.elapsed();
+    if early_end.is_some() {
+        family.end();
+    }
+
+    let cpu = processes::cpu_time(Pid::from_child(&child));
+    let end = match early_end {
+        // A process that hangs in the kernel survives even SIGKILL, so the runner does not wait for this child.
+        Some(end) => end,
+        None => End::Exited(child.wait()?),
+    };
+    Ok(Ended { end, duration, cpu })
+}
+
+/// Does not reap the child, so its id stays reserved and its CPU time readable.
+fn has_exited(child: &Child) -> io::Result<bool> {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    Ok(waitid(WaitId::Pid(Pid::from_child(child)), options)?.is_some())
+}

@@ -1,0 +1,52 @@
+//! Runs the suites of `tests/suites.toml`. The script `tests/run` builds this program, and starts it in the checkout.
+//!
+//! The `arguments` select suites of the `table`, and `schedule` decides when each of them starts. A `run` turns a suite
+//! into jobs: one for a script, and one for each of the `test_programs` that Cargo has built. A `job` is a command with
+//! a time limit and a log. Its `outcome` follows from its exit status and its log, and goes into the `report`.
+
+mod arguments;
+mod job;
+mod listing;
+mod outcome;
+mod processes;
+mod report;
+mod run;
+mod schedule;
+mod table;
+mod test_programs;
+
+use std::process::ExitCode;
+
+use arguments::{Action, Arguments, USAGE};
+use report::print;
+use run::Run;
+use table::Table;
+
+/// Exit status for wrong arguments, a wrong table, or a folder that cannot be created.
+const CANNOT_START: u8 = 2;
+
+fn main() -> ExitCode {
+    match act() {
+        Ok(status) => status,
+        Err(error) => {
+            eprintln!("tests/run: {error:#}");
+            ExitCode::from(CANNOT_START)
+        }
+    }
+}
+
+fn act() -> anyhow::Result<ExitCode> {
+    let table = Table::read()?;
+    let arguments = Arguments::parse(std::env::args().skip(1), &table)?;
+    match arguments.action {
+        Action::Help => print(USAGE),
+        Action::List => print(&listing::all_suites(&table)),
+        Action::Plan => print(&listing::plan(&table, &arguments)),
+        Action::Run => {
+            let run = Run::new(&table, &arguments)?;
+            schedule::run_suites(&run, &arguments);
+            return Ok(run.finish());
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

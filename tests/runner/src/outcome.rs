@@ -1,0 +1,128 @@
+//! Judges a job by its end and its log.
+
+use std::collections::BTreeSet;
+use std::ops::AddAssign;
+
+use crate::job::{End, Job, Kind};
+
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) counts: Counts,
+    /// The lines that name a skipped test.
+    pub(crate) skips: BTreeSet<String>,
+    /// Why the job has failed. `counts.failed` is above 0 exactly if there is a reason.
+    pub(crate) failure: Option<String>,
+}
+
+/// Numbers of tests.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Counts {
+    pub(crate) passed: usize,
+    pub(crate) failed: usize,
+    /// Tests that lack a tool or a permission.
+    pub(crate) skipped: usize,
+    /// Tests that only a longer run starts.
+    pub(crate) ignored: usize,
+}
+
+impl Outcome {
+    pub(crate) fn of_job(job: &Job, end: &End, log: &str) -> Outcome {
+        let skips: BTreeSet<String> = log.lines().filter(|line| names_a_skip(line)).map(str::to_owned).collect();
+        let failure = match end {
+            End::Exited(status) if status.success() => unmatched_filter(&job.kind, log).or_else(|| refusal(&skips)),
+            End::Exited(status) => Some(status.to_string()),
+            End::TimedOut => Some(format!("it exceeded its limit of {}", humantime::format_duration(job.limit))),
+            End::Interrupted => Some("interrupted".to_owned()),
+        };
+
+        let mut counts = harness_counts(log, &skips).unwrap_or_else(|| match job.kind {
+            Kind::Script if failure.is_none() && skips.is_empty() => Counts { passed: 1, ..Counts::default() },
+            Kind::Script if failure.is_none() => Counts { skipped: 1, ..Counts::default() },
+            _ => Counts::default(),
+        });
+        // A crashed program reports no failed test. A program that passes can print the failure of a child that it
+        // has expected.
+        counts.failed = if failure.is_some() { counts.failed.max(1) } else { 0 };
+        Outcome { counts, skips, failure }
+    }
+
+    /// The outcome of a suite that cannot run on this machine.
+    pub(crate) fn skipped(line: String) -> Outcome {
+        let skips = BTreeSet::from([line]);
+        match refusal(&skips) {
+            Some(reason) => Outcome { skips, ..Outcome::failed(reason) },
+            None => Outcome { skips, counts: Counts { skipped: 1, ..Counts::default() }, failure: None },
+        }
+    }
+
+    pub(crate) fn failed(reason: String) -> Outcome {
+        Outcome { counts: Counts { failed: 1, ..Counts::default() }, failure: Some(reason), ..Outcome::default() }
+    }
+}
+
+/// CI has all tools, so a skip there means that a test is lost.
+fn refusal(skips: &BTreeSet<String>) -> Option<String> {
+    let is_refused = !skips.is_empty() && std::env::var_os("CI").is_some();
+    is_refused.then(|| "CI must not skip a test".to_owned())
+}
+
+fn names_a_skip(line: &str) -> bool {
+    // contrib/release and Python's unittest have their own words.
+    line.contains("SKIPPED") || line.starts_with("skipped: ") || line.contains(" ... skipped")
+}
+
+/// Rust's harness succeeds if a filter selects nothing, which would hide a renamed test.
+fn unmatched_filter(kind: &Kind, log: &str) -> Option<String> {
+    let (Kind::Program { filters } | Kind::Selection { filters }) = kind else { return None };
+    let started: Vec<&str> = log.lines().filter_map(started_test).collect();
+    if let Some(filter) = filters.iter().find(|filter| !started.iter().any(|test| test.contains(filter.as_str()))) {
+        return Some(format!("no test matches {filter}"));
+    }
+    if started.is_empty() && matches!(kind, Kind::Selection { .. }) {
+        return Some("no test ran".to_owned());
+    }
+    None
+}
+
+/// The name in a line such as `test NAME ... ok`, unless the test is left to longer runs.
+fn started_test(line: &str) -> Option<&str> {
+    let (name, result) = line.strip_prefix("test ")?.split_once(" ... ")?;
+    let is_ignored = result.starts_with("ignored") && !result.contains("SKIPPED");
+    (!is_ignored).then_some(name)
+}
+
+/// Adds up the lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` if there is none.
+fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
+    let results: Vec<&str> = log.lines().filter(|line| line.starts_with("test result: ")).collect();
+    if results.is_empty() {
+        return None;
+    }
+    let total = |word: &str| -> usize { results.iter().filter_map(|line| number_before(word, line)).sum() };
+
+    // The standard harness counts a test that calls `test_size::skip` as passed. The test can call it several times.
+    let names = skips.iter().filter_map(|line| line.strip_prefix("SKIPPED test ")?.split(' ').next());
+    let skipped_as_passed = names.collect::<BTreeSet<&str>>().len();
+    // The harness of tests/libraries counts a skipped test as ignored.
+    let skipped_as_ignored = skips.iter().filter(|line| line.contains(" ... ignored")).count();
+
+    Some(Counts {
+        passed: total(" passed;").saturating_sub(skipped_as_passed),
+        failed: total(" failed;"),
+        skipped: skipped_as_passed + skipped_as_ignored,
+        ignored: total(" ignored;").saturating_sub(skipped_as_ignored),
+    })
+}
+
+fn number_before(word: &str, line: &str) -> Option<usize> {
+    let (before, _) = line.split_once(word)?;
+    before.rsplit(' ').next()?.parse().ok()
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Counts) {
+        self.passed += other.passed;
+        self.failed += other.failed;
+        self.skipped += other.skipped;
+        self.ignored += other.ignored;
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides when each suite starts.
+//!
+//! Suites start in the order of the table. Most tests wait for processes and timers, so a suite can go into a lane,
+//! whose threads run it while the main thread continues with the next suite.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, Scope, ScopedJoinHandle};
+
+use crate::arguments::Arguments;
+use crate::run::Run;
+use crate::table::{ALONE, SHARED, Suite};
+
+/// Niceness of a build beside running tests, whose members have heartbeats with deadlines.
+const BUILD_BESIDE_TESTS: u8 = 10;
+
+/// Runs all that the arguments select, and returns when it has ended.
+pub(crate) fn run_suites(run: &Run<'_>, arguments: &Arguments<'_>) {
+    thread::scope(|scope| {
+        let mut lanes = Lanes { scope, open: BTreeMap::new(), shared_threads: arguments.suites_at_once };
+        for selection in &arguments.cargo_selections {
+            lanes.add(SHARED, move || run.execute(&run.selection_job(selection)));
+        }
+
+        for &suite in &arguments.suites {
+            for lane in &suite.after {
+                lanes.wait_for(lane);
+            }
+            match suite.lane.as_str() {
+                ALONE => {
+                    lanes.wait_for(SHARED);
+                    build_and_run(run, suite);
+                }
+                SHARED => {
+                    // The main thread builds, so the jobs of earlier suites keep all threads of the lane.
+                    let nice = if lanes.open.contains_key(SHARED) { BUILD_BESIDE_TESTS } else { suite.nice };
+                    for job in run.prepare(suite, nice) {
+                        lanes.add(SHARED, move || run.execute(&job));
+                    }
+                }
+                background => lanes.add(background, move || build_and_run(run, suite)),
+            }
+        }
+    });
+}
+
+fn build_and_run(run: &Run<'_>, suite: &Suite) {
+    for job in run.prepare(suite, suite.nice) {
+        run.execute(&job);
+    }
+}
+
+type Task<'scope> = Box<dyn FnOnce() + Send + 'scope>;
+
+struct Lanes<'scope, 'env> {
+    scope: &'scope Scope<'scope, 'env>,
+    open: BTreeMap<String, Lane<'scope>>,
+    shared_threads: usize,
+}
+
+/// A queue of tasks, with the threads that work on it. They end when the queue is dropped and empty.
+struct Lane<'scope> {
+    queue: Sender<Task<'scope>>,
+    threads: Vec<ScopedJoinHandle<'scope, ()>>,
+}
+
+impl<'scope> Lanes<'scope, '_> {
+    fn add(&mut self, name: &str, task: impl FnOnce() + Send + 'scope) {
+        let threads = if name == SHARED { self.shared_threads } else { 1 };
+        let lane = self.open.entry(name.to_owned()).or_insert_with(|| Lane::open(self.scope, threads));
+        lane.queue.send(Box::new(task)).expect("the threads of an open lane receive");
+    }
+
+    fn wait_for(&mut self, name: &str) {
+        let Some(Lane { queue, threads }) = self.open.remove(name) else { return };
+        drop(queue);
+        for thread in threads {
+            thread.join().expect("no task panics");
+        }
+    }
+}
+
+impl<'scope> Lane<'scope> {
+    fn open(scope: &'scope Scope<'scope, '_>, thread_count: usize) -> Self {
+        let (queue, tasks) = mpsc::channel();
+        let tasks = Arc::new(Mutex::new(tasks));
+        let mut threads = Vec::new();
+        for _ in 0..thread_count {
+            let tasks = Arc::clone(&tasks);
+            threads.push(scope.spawn(move || {
+                while let Some(task) = next_task(&tasks) {
+                    task();
+                }
+            }));
+        }
+        Lane { queue, threads }
+    }
+}
+
+/// A function of its own, so that the mutex is free while the task runs.
+fn next_task<'scope>(tasks: &Mutex<Receiver<Task<'scope>>>) -> Option<Task<'scope>> {
+    tasks.lock().expect("no thread panics while it receives").recv().ok()
+}

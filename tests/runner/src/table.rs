@@ -1,0 +1,153 @@
+//! The table of suites. The head of `tests/suites.toml` explains each key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Deserializer};
+
+const PATH: &str = "tests/suites.toml";
+
+/// The lane of a suite that waits for the shared lane, and then delays all later suites until it has ended.
+pub(crate) const ALONE: &str = "alone";
+/// The lane in which several jobs run at a time. All other lanes run one job at a time, in the background.
+pub(crate) const SHARED: &str = "shared";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Table {
+    /// Assignments of shell variables, which precede each command.
+    pub(crate) variables: String,
+    /// Names of the environment variables that change what a test does.
+    pub(crate) settings: Vec<String>,
+    /// Names of the test programs that never wait for a timer.
+    pub(crate) computing_programs: Vec<String>,
+    #[serde(deserialize_with = "duration")]
+    pub(crate) build_limit: Duration,
+    /// Time limit of a `cargo test` from the command line, with its build.
+    #[serde(deserialize_with = "duration")]
+    pub(crate) selection_limit: Duration,
+    /// The description of each tier, by its name.
+    pub(crate) tiers: BTreeMap<String, String>,
+    #[serde(default, rename = "build")]
+    pub(crate) builds: BTreeMap<String, Build>,
+    #[serde(rename = "suite")]
+    pub(crate) suites: Vec<Suite>,
+}
+
+/// A command that prepares files for suites. It runs at most once in a run.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Build {
+    pub(crate) run: String,
+    /// Assignments of environment variables for the suites that use this build.
+    #[serde(default)]
+    pub(crate) exports: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Suite {
+    pub(crate) name: String,
+    pub(crate) covers: String,
+    #[serde(default)]
+    pub(crate) tiers: Vec<String>,
+    #[serde(default)]
+    pub(crate) groups: Vec<String>,
+    /// Time limit of the script, or of each test program. It excludes the builds.
+    #[serde(default, deserialize_with = "duration")]
+    pub(crate) limit: Duration,
+    /// Tools without which the suite is skipped.
+    #[serde(default)]
+    pub(crate) needs: Vec<String>,
+    #[serde(default)]
+    pub(crate) builds: Vec<String>,
+    /// Assignments of environment variables.
+    #[serde(default)]
+    pub(crate) env: String,
+
+    /// A script for Bash.
+    pub(crate) run: Option<String>,
+    #[serde(default)]
+    pub(crate) takes_arguments: bool,
+
+    /// Arguments of `cargo test` that select test programs.
+    pub(crate) cargo: Option<String>,
+    /// The filters of each test program of which only some tests run.
+    #[serde(default)]
+    pub(crate) filters: BTreeMap<String, Vec<String>>,
+    /// Names of the test programs that the suite leaves out.
+    #[serde(default)]
+    pub(crate) except: Vec<String>,
+    /// Further arguments of each test program.
+    #[serde(default)]
+    pub(crate) harness: Vec<String>,
+
+    #[serde(default = "alone")]
+    pub(crate) lane: String,
+    /// Lanes that must be empty before this suite, or any later one, starts.
+    #[serde(default)]
+    pub(crate) after: Vec<String>,
+    #[serde(default)]
+    pub(crate) nice: u8,
+}
+
+impl Table {
+    pub(crate) fn read() -> Result<Table> {
+        let text = fs::read_to_string(PATH).context(PATH)?;
+        let table: Table = toml::from_str(&text).context(PATH)?;
+
+        let mut names = BTreeSet::new();
+        for suite in &table.suites {
+            ensure!(names.insert(&suite.name), "{PATH}: two suites have the name '{}'", suite.name);
+            table.check(suite).with_context(|| format!("{PATH}: the suite '{}'", suite.name))?;
+        }
+        Ok(table)
+    }
+
+    /// Refuses the mistakes with which a suite would silently not run, or run at the wrong time.
+    fn check(&self, suite: &Suite) -> Result<()> {
+        for tier in &suite.tiers {
+            ensure!(self.tiers.contains_key(tier), "there is no tier '{tier}'");
+        }
+        for group in &suite.groups {
+            ensure!(self.suites.iter().all(|other| other.name != *group), "its group '{group}' is also a suite");
+        }
+        for build in &suite.builds {
+            ensure!(self.builds.contains_key(build), "there is no build '{build}'");
+        }
+        for lane in &suite.after {
+            ensure!(self.suites.iter().any(|other| other.lane == *lane), "no suite has the lane '{lane}'");
+        }
+
+        ensure!(suite.run.is_none() || suite.cargo.is_none(), "it has both `run` and `cargo`");
+        if suite.run.is_some() || suite.cargo.is_some() {
+            ensure!(!suite.limit.is_zero(), "it needs a `limit`");
+        } else {
+            ensure!(!suite.builds.is_empty(), "it needs `run`, `cargo` or `builds`");
+        }
+        Ok(())
+    }
+
+    /// The assignments of all environment variables of a suite. Its own come last, so they can use the others.
+    pub(crate) fn environment<'a>(&'a self, suite: &'a Suite) -> Vec<&'a str> {
+        let exports = suite.builds.iter().map(|name| self.builds[name].exports.as_str());
+        exports.chain([suite.env.as_str()]).filter(|assignments| !assignments.is_empty()).collect()
+    }
+}
+
+impl Suite {
+    /// Whether this word is the name of the suite, or of one of its groups.
+    pub(crate) fn has_name(&self, word: &str) -> bool {
+        self.name == word || self.groups.iter().any(|group| group == word)
+    }
+}
+
+fn alone() -> String {
+    ALONE.to_owned()
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    humantime::parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}

@@ -1,0 +1,326 @@
+//! Runs the runner in tiny checkouts, each with a table of its own.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+const TABLE_HEAD: &str = r#"
+variables = "workspace=--workspace"
+settings = ["CI", "PLUMERIA_SEED"]
+computing_programs = []
+build_limit = "10m"
+selection_limit = "10m"
+tiers = { quick = "", all = "" }
+"#;
+
+const TWO_TESTS: &str = "#[test] fn first() {} #[test] fn second() {}";
+
+/// Starts a child that ignores SIGTERM, a daemon in a session of its own, and a child without an environment. Each
+/// writes its process id to the file `pids`.
+const HANG: &str = r#"
+    bash -c 'trap "" TERM; echo $$ >> pids; exec sleep 600' &
+    setsid --fork bash -c 'echo $$ >> pids; exec sleep 600'
+    env -i /bin/sh -c 'echo $$ >> pids; exec /bin/sleep 600' &
+    wait
+"#;
+
+#[test]
+fn a_run_that_passes_counts_each_test_and_each_script() {
+    let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("greeting", "echo hello")]);
+    checkout.write_crate(TWO_TESTS);
+    let run = checkout.run(&[]);
+    run.expect(0, "tests: 3 passed, 0 failed, 0 skipped");
+    assert!(!run.output.contains("hello"), "{}", run.output);
+    checkout.run(&["greeting", "--verbose"]).expect(0, "hello");
+}
+
+#[test]
+fn a_failed_test_fails_the_run_and_its_command_repeats_it() {
+    let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("later", "true")]);
+    checkout.write_crate(r#"#[test] fn right() {} #[test] fn wrong() { panic!("the cause") }"#);
+    let run = Run::finish(checkout.start(&[], &[("PLUMERIA_SEED", "7")]));
+    run.expect(1, "tests: 2 passed, 1 failed, 0 skipped");
+    run.expect(1, "    | the cause");
+    run.expect(1, "  repeat it with: PLUMERIA_SEED=7 tests/run unit --only --lib");
+    assert!(run.log_of_failure().contains("test wrong ... FAILED"));
+
+    checkout.run(&["unit", "--only", "--lib"]).expect(1, "tests: 1 passed, 1 failed, 0 skipped");
+}
+
+#[test]
+fn a_script_fails_at_its_first_failed_command_and_is_repeated_with_its_seed() {
+    let checkout = Checkout::new(&[script("soak", "echo with $seed; false | cat; true")]);
+    let run = checkout.run(&["--seed", "42"]);
+    run.expect(1, "    | with 42");
+    run.expect(1, "  repeat it with: tests/run --seed 42 soak");
+    run.expect(1, "tests: 0 passed, 1 failed, 0 skipped");
+}
+
+#[test]
+fn a_hung_suite_is_ended_with_its_processes_and_fails_by_name() {
+    let checkout = Checkout::new(&[script("hung", HANG).replace("10m", "10s"), script("later", "true")]);
+    let run = checkout.run(&[]);
+    run.expect(1, "failed: hung (it exceeded its limit of 10s)");
+    run.expect(1, "tests: 1 passed, 1 failed, 0 skipped");
+    checkout.expect_no_process_of_the_hang();
+}
+
+#[test]
+fn an_interrupt_ends_all_processes_and_starts_no_further_suite() {
+    let checkout = Checkout::new(&[script("hung", HANG), script("later", "touch later")]);
+    let runner = checkout.start(&[], &[]);
+    wait_until("the processes start", || checkout.read("pids").lines().count() == 3);
+    kill_process(Pid::from_child(&runner), Signal::INT).unwrap();
+
+    Run::finish(runner).expect(130, "failed: hung (interrupted)");
+    checkout.expect_no_process_of_the_hang();
+    assert!(!checkout.has("later"));
+}
+
+#[test]
+fn a_crashed_test_program_counts_as_a_failed_test() {
+    let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'")]);
+    checkout.write_crate("#[test] fn crashes() { std::process::abort() }");
+    let run = checkout.run(&[]);
+    run.expect(1, "tests: 0 passed, 1 failed, 0 skipped");
+    assert!(run.output.contains("failed: unit: --lib (signal: 6"), "{}", run.output);
+}
+
+#[test]
+fn a_failed_build_of_tests_shows_the_message_of_the_compiler() {
+    let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("later", "true")]);
+    checkout.write_crate(r#"compile_error!("the cause");"#);
+    let run = checkout.run(&[]);
+    run.expect(1, "    | error: the cause");
+    run.expect(1, "failed: build of unit (exit status: 101)");
+    run.expect(1, "tests: 1 passed, 1 failed, 0 skipped");
+}
+
+#[test]
+fn a_build_runs_once_and_its_failure_fails_each_suite_that_needs_it() {
+    let checkout = Checkout::new(&[
+        "[build.right]\nrun = 'echo right >> builds'\nexports = 'GIFT=1'\n".to_owned(),
+        "[build.wrong]\nrun = 'echo wrong >> builds; false'\n".to_owned(),
+        script("first", "[[ $GIFT == 1 ]]") + "builds = ['right']\n",
+        script("second", "touch ran") + "builds = ['right', 'wrong']\n",
+        script("third", "touch ran") + "builds = ['wrong']\n",
+    ]);
+    let run = checkout.run(&[]);
+    run.expect(1, "failed: third (it needs the build 'wrong', which has failed)");
+    run.expect(1, "tests: 1 passed, 3 failed, 0 skipped");
+    assert_eq!(checkout.read("builds"), "right\nwrong\n");
+    assert!(!checkout.has("ran"));
+}
+
+#[test]
+fn each_kind_of_skip_is_named_and_fails_only_under_ci() {
+    let harness = |line: &str, counts: &str| format!("echo '{line}'; echo 'test result: ok. {counts}; 0 measured'");
+    let checkout = Checkout::new(&[
+        script("tool", "false") + "needs = ['no-such-tool']\n",
+        script("part", "echo 'SKIPPED: one part'"),
+        script("standard", &harness("SKIPPED test one: no root", "2 passed; 0 failed; 0 ignored")),
+        script("libraries", &harness("test go ... ignored (SKIPPED: no go)", "0 passed; 0 failed; 2 ignored")),
+    ]);
+    let run = checkout.run(&[]);
+    run.expect(0, "SKIPPED: tool (no no-such-tool)");
+    run.expect(0, "SKIPPED: one part");
+    run.expect(0, "Tests that are left to longer runs: 1");
+    run.expect(0, "tests: 1 passed, 0 failed, 4 skipped");
+
+    let run = Run::finish(checkout.start(&[], &[("CI", "true")]));
+    for name in ["tool", "part", "standard", "libraries"] {
+        run.expect(1, &format!("failed: {name} (CI must not skip a test)"));
+    }
+}
+
+#[test]
+fn a_filter_without_a_match_fails() {
+    let checkout = Checkout::new(&[
+        suite("renamed-test", "cargo = '--lib'\nfilters.tiny = ['first', 'third']"),
+        suite("renamed-program", "cargo = '--lib'\nfilters.other = ['first']"),
+    ]);
+    checkout.write_crate(TWO_TESTS);
+    checkout.run(&["renamed-test"]).expect(1, "failed: renamed-test: --lib third (no test matches third)");
+    checkout.run(&["renamed-test", "--only", "other"]).expect(1, "failed: renamed-test (no test program matches)");
+    let run = checkout.run(&["renamed-program"]);
+    run.expect(1, "failed: renamed-program (it has filters for 'other', but no such program)");
+
+    checkout.run(&["--lib first"]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+    checkout.run(&["--lib -- first third"]).expect(1, "failed: --lib -- first third (no test matches third)");
+    checkout.run(&["--lib -- --ignored"]).expect(1, "failed: --lib -- --ignored (no test ran)");
+}
+
+#[test]
+fn a_test_runs_once_unless_its_variables_differ() {
+    let checkout = Checkout::new(&[
+        suite("some", "cargo = '--lib'\nfilters.tiny = ['first']"),
+        suite("rest", "cargo = '--lib'"),
+        suite("again", "cargo = '--lib'\nfilters.tiny = ['second']"),
+        suite("different", "cargo = '--lib'\nenv = 'OTHER=1'"),
+    ]);
+    checkout.write_crate(TWO_TESTS);
+    let run = checkout.run(&["some", "rest", "again", "--verbose"]);
+    run.expect(0, "tests: 2 passed, 0 failed, 0 skipped");
+    run.expect(0, "test first ... ok");
+    run.expect(0, "test second ... ok");
+    checkout.run(&["rest", "different"]).expect(0, "tests: 4 passed, 0 failed, 0 skipped");
+}
+
+#[test]
+fn a_second_run_does_not_erase_the_failure_of_the_first() {
+    let checkout = Checkout::new(&[
+        script("wrong", "echo the cause; false"),
+        script("waiting", "touch waiting; until [[ -e continue ]]; do sleep 0.05; done"),
+        script("right", "true"),
+    ]);
+    let first = checkout.start(&["wrong", "waiting"], &[]);
+    wait_until("the first run waits", || checkout.has("waiting"));
+    let second = checkout.run(&["right"]);
+    fs::write(checkout.0.path().join("continue"), "").unwrap();
+
+    let first = Run::finish(first);
+    second.expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+    first.expect(1, "tests: 1 passed, 1 failed, 0 skipped");
+    assert_eq!(first.log_of_failure(), "the cause\n");
+}
+
+#[test]
+fn suites_in_lanes_overlap_and_a_suite_waits_for_the_lanes_that_it_names() {
+    let after = |file: &str| format!("until [[ -e {file} ]]; do sleep 0.05; done");
+    let checkout = Checkout::new(&[
+        script("background", &format!("{}; sleep 0.3; touch background", after("alone"))) + "lane = 'own'\n",
+        script("left", &format!("touch left; {}; sleep 0.3; touch shared", after("right"))) + "lane = 'shared'\n",
+        script("right", &format!("touch right; {}", after("left"))) + "lane = 'shared'\n",
+        script("alone", "touch alone; [[ -e shared ]]"),
+        script("last", "[[ -e background ]]") + "after = ['own']\n",
+    ]);
+    checkout.run(&[]).expect(0, "tests: 5 passed, 0 failed, 0 skipped");
+}
+
+#[test]
+fn a_group_selects_its_suites_and_a_suite_can_take_arguments() {
+    let checkout = Checkout::new(&[
+        script("first", "true") + "groups = ['pair']\n",
+        script("second", "true") + "groups = ['pair']\n",
+        script("hosts", "[[ $* == 'first other' ]]") + "takes_arguments = true\n",
+    ]);
+    checkout.run(&["pair"]).expect(0, "tests: 2 passed, 0 failed, 0 skipped");
+    checkout.run(&["hosts", "first", "other"]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+}
+
+#[test]
+fn a_plan_prints_the_commands_and_runs_none() {
+    let checkout = Checkout::new(&[script("only", "touch ran")]);
+    checkout.run(&["--plan"]).expect(0, "touch ran");
+    assert!(!checkout.has("ran"));
+}
+
+#[test]
+fn an_unknown_tier_is_refused_in_the_table_and_on_the_command_line() {
+    let checkout = Checkout::new(&[script("lost", "true").replace("quick", "quik")]);
+    checkout.run(&[]).expect(2, "tests/run: tests/suites.toml: the suite 'lost': there is no tier 'quik'");
+    let checkout = Checkout::new(&[script("only", "true")]);
+    checkout.run(&["--tier", "quik"]).expect(2, "tests/run: there is no tier 'quik'; --list names the tiers");
+}
+
+/// A row of the table, in the tier `quick`.
+fn suite(name: &str, command: &str) -> String {
+    format!("[[suite]]\nname = '{name}'\ncovers = ''\ntiers = ['quick']\nlimit = '10m'\n{command}\n")
+}
+
+fn script(name: &str, text: &str) -> String {
+    suite(name, &format!("run = '''{text}\n'''"))
+}
+
+struct Checkout(TempDir);
+
+impl Checkout {
+    fn new(rows: &[String]) -> Checkout {
+        let checkout = Checkout(TempDir::new().expect("a folder"));
+        checkout.write("tests/suites.toml", &format!("{TABLE_HEAD}{}", rows.concat()));
+        checkout
+    }
+
+    fn write_crate(&self, source: &str) {
+        self.write("Cargo.toml", "[package]\nname = 'tiny'\nedition = '2024'\n[workspace]\n");
+        self.write("src/lib.rs", source);
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        let path = self.0.path().join(file);
+        fs::create_dir_all(path.parent().expect("it is in the checkout")).expect("a folder");
+        fs::write(path, text).expect("a file");
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.0.path().join(file)).unwrap_or_default()
+    }
+
+    fn has(&self, file: &str) -> bool {
+        self.0.path().join(file).exists()
+    }
+
+    fn start(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_test-runner"));
+        // These belong to the run that has started this test.
+        for name in ["CI", "CARGO_TARGET_DIR", "CARGO_TERM_COLOR", "PLUMERIA_SEED", "SUITES_AT_ONCE"] {
+            command.env_remove(name);
+        }
+        command.args(arguments).envs(variables.iter().copied()).current_dir(self.0.path());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the runner starts")
+    }
+
+    fn run(&self, arguments: &[&str]) -> Run {
+        Run::finish(self.start(arguments, &[]))
+    }
+
+    fn expect_no_process_of_the_hang(&self) {
+        let pids = self.read("pids");
+        assert_eq!(pids.lines().count(), 3);
+        for pid in pids.lines() {
+            // The command line of a zombie is empty.
+            let command = fs::read_to_string(Path::new("/proc").join(pid).join("cmdline")).unwrap_or_default();
+            assert!(!command.contains("sleep"), "the process {pid} still runs");
+        }
+    }
+}
+
+/// A run that has ended.
+struct Run {
+    status: Option<i32>,
+    output: String,
+}
+
+impl Run {
+    fn finish(runner: Child) -> Run {
+        let output = runner.wait_with_output().expect("the runner ends");
+        let text = [output.stdout, output.stderr].concat();
+        Run { status: output.status.code(), output: String::from_utf8_lossy(&text).into_owned() }
+    }
+
+    /// Checks the exit status, and that the output has this whole line.
+    #[track_caller]
+    fn expect(&self, status: i32, line: &str) {
+        assert_eq!(self.status, Some(status), "{}", self.output);
+        assert!(self.output.lines().any(|other| other == line), "the line '{line}' is missing:\n{}", self.output);
+    }
+
+    fn log_of_failure(&self) -> String {
+        let path = self.output.lines().find_map(|line| line.strip_prefix("  log: ")).expect("the summary names a log");
+        fs::read_to_string(path).expect("the log exists")
+    }
+}
+
+fn wait_until(what: &str, is_true: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !is_true() {
+        assert!(started.elapsed() < PATIENCE, "no sign that {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
