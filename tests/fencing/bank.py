@@ -22,6 +22,7 @@ import itertools
 import json
 import queue
 import random
+import shlex
 import signal
 import subprocess
 import sys
@@ -59,8 +60,9 @@ class Worker:
 
     def __init__(self, bank: Bank) -> None:
         program = Path(__file__).with_name("bank_worker.py")
+        mode = "fence" if bank.is_fenced else "no-fence"
         self.process = subprocess.Popen(
-            [sys.executable, program, "fence" if bank.is_fenced else "no-fence"],
+            [sys.executable, program, mode, str(bank.dice.getrandbits(32))],
             env=servers.clean_environment(
                 DATABASE_URL=bank.url, LOCK_ENDPOINTS=bank.locks.endpoints
             ),
@@ -95,8 +97,11 @@ class Worker:
 
 
 class Bank:
-    def __init__(self, url: str, locks: servers.LockCluster, is_fenced: bool) -> None:
+    def __init__(
+        self, url: str, locks: servers.LockCluster, is_fenced: bool, seed: int
+    ) -> None:
         self.url, self.locks, self.is_fenced = url, locks, is_fenced
+        self.dice = random.Random(seed)
         self.db = psycopg.connect(url, autocommit=True)
         create_table(self.db)
         self.db.execute(f"""
@@ -149,7 +154,7 @@ class Bank:
             time.sleep(0.1)
 
     def idle_worker(self) -> Worker:
-        return random.choice([w for w in self.workers if w.order is None])
+        return self.dice.choice([w for w in self.workers if w.order is None])
 
     def delay_write(self) -> None:
         if all(worker.order != "late" for worker in self.workers):
@@ -162,9 +167,9 @@ class Bank:
         self.counts["killed workers"] += 1
 
     def kill_member(self) -> None:
-        member = random.choice(list(self.locks.running))
+        member = self.dice.choice(list(self.locks.running))
         self.locks.kill(member)
-        time.sleep(random.uniform(0, 2))
+        time.sleep(self.dice.uniform(0, 2))
         self.locks.start(member)
         self.counts["killed members"] += 1
 
@@ -178,7 +183,7 @@ class Bank:
             self.pause_holder()
             ((greatest,),) = self.db.execute("SELECT MAX(seen) FROM plumeria_fences")
 
-        operator = Operator(self.locks, work)
+        operator = Operator(self.locks, work, self.dice.getrandbits(32))
         sizes = itertools.cycle([3, 2, 1])
 
         def recover(lags: bool) -> None:
@@ -192,7 +197,7 @@ class Bank:
             "old copies of one member": operator.put_back_one_directory,
             "old copies of all members": operator.put_back_all_directories,
             "rollbacks": lambda: operator.roll_back(
-                earlier, random.sample(list(self.locks.addresses), next(sizes))
+                earlier, self.dice.sample(list(self.locks.addresses), next(sizes))
             ),
         }
         self.allows_two_holders = True
@@ -322,9 +327,11 @@ class Bank:
         print(f"bank: {time.monotonic() - self.started:.0f} s: {text}", flush=True)
 
 
-def run(minutes: float, is_fenced: bool, earlier: Path | None = None) -> int:
+def run(
+    minutes: float, is_fenced: bool, earlier: Path | None = None, seed: int = 1
+) -> int:
     with servers.postgresql() as url, servers.lock_cluster(3) as locks:
-        bank = Bank(url, locks, is_fenced)
+        bank = Bank(url, locks, is_fenced, seed)
         try:
             bank.run(minutes * 60, earlier)
         except Violation as violation:
@@ -348,6 +355,12 @@ def main() -> int:
     parser.add_argument(
         "--minutes", type=float, default=1, help="duration; open pauses add to it"
     )
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=random.randrange(10**9),
+        help="chooses the faults and the transfers; random by default",
+    )
     variants = parser.add_mutually_exclusive_group()
     variants.add_argument(
         "--careless",
@@ -360,14 +373,29 @@ def main() -> int:
     )
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    print(f"bank: seed {arguments.seed}", flush=True)
     try:
-        return run(arguments.minutes, not arguments.no_fence, arguments.careless)
+        is_fenced = not arguments.no_fence
+        status = run(arguments.minutes, is_fenced, arguments.careless, arguments.seed)
     except servers.Missing as missing:
         print(f"SKIPPED: the workload with PostgreSQL ({missing})")
         return 0
     except (Exception, KeyboardInterrupt):
         traceback.print_exc()
-        return 2
+        status = 2
+    if status:
+        print(f"repeat it with: {repeat_command(arguments)}")
+    return status
+
+
+def repeat_command(arguments: argparse.Namespace) -> str:
+    words = ["tests/fencing/run", "bank", f"--seed={arguments.seed}"]
+    words.append(f"--minutes={arguments.minutes:g}")
+    if arguments.careless:
+        words.append(f"--careless={arguments.careless}")
+    if arguments.no_fence:
+        words.append("--no-fence")
+    return shlex.join(words)
 
 
 if __name__ == "__main__":

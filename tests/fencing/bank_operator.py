@@ -17,8 +17,11 @@ import servers
 class Operator:
     """Acts on three members. `work` returns when clients have used the cluster."""
 
-    def __init__(self, locks: servers.LockCluster, work: Callable[[], object]) -> None:
+    def __init__(
+        self, locks: servers.LockCluster, work: Callable[[], object], seed: int = 1
+    ) -> None:
         self.locks, self.work = locks, work
+        self.dice = random.Random(seed)
 
     def empty_all_directories(self) -> None:
         self.work()
@@ -59,7 +62,7 @@ class Operator:
         Returns the jobs that the survivor knew.
         """
         self.wait_until_in_sync()
-        survivor = random.choice(list(self.locks.addresses))
+        survivor = self.dice.choice(list(self.locks.addresses))
         known = [uuid.uuid4().hex for _ in range(3)]
         assert all(map(self.runs, known))
         last_op = max(self._applied_ops().values())

@@ -151,6 +151,7 @@ def main() -> None:
     # Each pause loses a session, which the library reports as a warning.
     logging.getLogger("plumeria").setLevel(logging.ERROR)
     threading.Thread(target=read_orders, daemon=True).start()
+    random.seed(int(sys.argv[2]))
     worker = Worker(os.environ["DATABASE_URL"], sys.argv[1] == "fence")
     order = None
     while True:
