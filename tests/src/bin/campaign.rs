@@ -5,7 +5,7 @@
     reason = "these tests run real processes in real time; the bans are for the simulator"
 )]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -236,7 +236,11 @@ async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
         let outcome = run_round(&settings, &Ground::Loopback).await;
         match &outcome {
             Ok(report) => println!("{mode}: {report}"),
-            Err(violation) => println!("VIOLATED: {}\nevidence: {}", violation.what, violation.evidence.display()),
+            Err(violation) => {
+                println!("VIOLATED: {}", violation.what);
+                println!("repeat it with: {}", repeat_command_of_loops(flags, first.seed, *mode));
+                println!("evidence: {}", violation.evidence.display());
+            }
         }
         outcome.is_ok()
     };
@@ -300,7 +304,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             }
             Err(violation) => {
                 println!("VIOLATED: {}", violation.what);
-                println!("repeat it with: tests/scripts/campaign --rounds 1 --seed {seed}{}", again(arguments));
+                println!("repeat it with: {}", repeat_command(arguments, &settings));
                 println!("evidence: {}", violation.evidence.display());
                 return Err("a round failed".into());
             }
@@ -314,9 +318,17 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
     Ok(())
 }
 
-/// Flags that change the choices of a seed.
-fn again(arguments: &Arguments) -> String {
-    let mut flags = format!(" --round-seconds {}", arguments.round_seconds);
+/// The command that repeats the choices of one round.
+fn repeat_command(arguments: &Arguments, round: &RoundSettings) -> String {
+    // tests/scripts/campaign adds the drivers and lockctl, and these change the choices of a seed.
+    let has_all_clients = arguments.common.drivers.is_some() && round.lockctl.is_some();
+    let program = if has_all_clients { "tests/scripts/campaign" } else { "tests/scripts/run-program campaign" };
+    let mut flags = format!(" --rounds 1 --seed {} --round-seconds {}", round.seed, arguments.round_seconds);
+    if !has_all_clients {
+        flags += &path_flag("--drivers", arguments.common.drivers.as_deref());
+    }
+    flags += &path_flag("--lockctl", round.lockctl.as_deref());
+    flags += &path_flag("--server", arguments.common.server.as_deref());
     if let Some(members) = arguments.members {
         flags += &format!(" --members {members}");
     }
@@ -339,7 +351,24 @@ fn again(arguments: &Arguments) -> String {
     if arguments.loopback {
         flags += " --loopback";
     }
-    flags
+    if arguments.one_address {
+        flags += " --one-address";
+    }
+    format!("{program}{flags}")
+}
+
+/// The command that repeats the kill loops of one mode.
+fn repeat_command_of_loops(flags: &LoopFlags, seed: u64, mode: Durability) -> String {
+    let KillLoops { kills, at_once } = flags.loops;
+    let drivers = path_flag("--drivers", flags.common.drivers.as_deref());
+    let server = path_flag("--server", flags.common.server.as_deref());
+    format!(
+        "tests/scripts/kill-loops --seed {seed} --durability {mode} --kills {kills} --at-once {at_once}{drivers}{server}"
+    )
+}
+
+fn path_flag(flag: &str, path: Option<&Path>) -> String {
+    path.map(|path| format!(" {flag} {}", path.display())).unwrap_or_default()
 }
 
 fn complain(line: &str) -> ExitCode {
