@@ -14,7 +14,8 @@ fn crates(packages: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_quick_run_builds_each_crate_with_the_features_of_the_complete_run() {
-    let cores = include_str!("../../suites.toml").lines().find_map(|line| line.strip_prefix("cores=")).expect("the list");
+    let cores =
+        include_str!("../../suites.toml").lines().find_map(|line| line.strip_prefix("cores=")).expect("the list");
     let complete = crates("--workspace --exclude=plumeria-bench");
     // The suite of one crate selects no other crate that could enable a feature.
     for packages in [cores.trim_matches('\''), "-p workspace-features"] {
