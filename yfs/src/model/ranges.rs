@@ -75,6 +75,15 @@ impl Ranges {
         self.0.iter().find(|lock| lock.excludes(new))
     }
 
+    /// What a request has to wait for: a conflicting lock, or else the free lock of an earlier waiter. `own` is the
+    /// wait of the request.
+    pub(crate) fn obstacle(&self, new: &RangeLock, own: Option<RangeLock>) -> Option<RangeLock> {
+        if let Some(lock) = self.conflict(new) {
+            return Some(*lock);
+        }
+        self.waits_before(new, own).find(|wanted| self.conflict(wanted).is_none())
+    }
+
     /// The conflicting locks that earlier requests wait for. `own` is the wait of the new request.
     pub(crate) fn waits_before(&self, new: &RangeLock, own: Option<RangeLock>) -> impl Iterator<Item = RangeLock> {
         let earlier = self.0.iter().take_while(move |entry| Some(**entry) != own);
@@ -175,6 +184,18 @@ mod tests {
             assert!(ranges.waits_before(&lock(3), None).eq([lock(1), lock(2)]));
             assert_eq!(ranges.waits_before(&lock(1), Some(lock(1).to_wait())).count(), 0);
         }
+    }
+
+    #[test]
+    fn a_request_yields_only_to_a_waiter_whose_lock_is_free() {
+        let lock = |number, is_write| RangeLock { owner: owner(number), pid: 1, is_write, start: 0, end: 9 };
+        let (holder, writer, reader) = (lock(1, false), lock(2, true), lock(3, false));
+        let mut ranges = Ranges(vec![holder, writer.to_wait()]);
+        assert_eq!(ranges.obstacle(&reader, None), None);
+        assert_eq!(ranges.obstacle(&writer, Some(writer.to_wait())), Some(holder));
+        ranges.unlock(holder.owner, 0, 9);
+        assert_eq!(ranges.obstacle(&reader, None), Some(writer));
+        assert_eq!(ranges.obstacle(&writer, Some(writer.to_wait())), None);
     }
 
     proptest! {

@@ -4,8 +4,9 @@
 //! and again, because the lock service does not know these locks. The locks of a mount that has
 //! ended have no effect.
 //!
-//! **No request passes an earlier waiter whose lock is free.** The waiters of all mounts are in the list, too. A
-//! blocking request also yields to the other waiters for [`YIELD_MAX`], so that overlapping readers let a writer in.
+//! **No request passes an earlier waiter whose lock is free.** The waiters of all mounts are in the list, too.
+//! A request passes a waiter that a lock blocks, because the holder of that lock may depend on the request. So
+//! overlapping readers can starve a writer, as in Linux.
 //! The waiters of a mount lose their places if one of them leaves its free lock unused for [`UNCLAIMED_MAX`].
 //!
 //! Each lock belongs to the handle through which it was taken, and ends with it at the latest. If the next
@@ -38,9 +39,6 @@ const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 /// Longest pause after a slow attempt. It must be well below [`UNCLAIMED_MAX`].
 const SLOW_RETRY_MAX: Duration = Duration::from_secs(1);
-/// Longest wait behind a waiter that is blocked by a lock. The holder of that lock may depend on the new request, so a
-/// wait without a limit could be a deadlock that Linux does not have.
-const YIELD_MAX: Duration = Duration::from_secs(1);
 /// Longest time for which a free lock is kept for a waiter of another mount, which may be cut off from the store.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(5);
 
@@ -168,7 +166,7 @@ impl Session {
         is_write: bool,
         waits: bool,
     ) -> Result<(), Errno> {
-        let (mut pause, mut last_ahead, began) = (RETRY_MIN, 0, Instant::now());
+        let (mut pause, mut last_ahead) = (RETRY_MIN, 0);
         let mut waiter = Waiter { session: self, ino, wait: None };
         if !is_write {
             self.before_unlock(ino, range).await?;
@@ -180,12 +178,7 @@ impl Session {
             let held = self.hold(ino, Mode::Exclusive).await?;
             self.forget_absent_waiters(&held)?;
             let new = self.range_lock(ino, range, is_write);
-            let yields = waits && began.elapsed() < YIELD_MAX && self.lock_owners.lock().find(ino, range).is_none();
-            let find = |ranges: &Ranges| {
-                let goes_first = |wanted: &RangeLock| yields || ranges.conflict(wanted).is_none();
-                ranges.conflict(&new).copied().or_else(|| ranges.waits_before(&new, waiter.wait).find(goes_first))
-            };
-            let is_free = self.obstacle(&held, find).await?.is_none();
+            let is_free = self.obstacle(&held, |ranges| ranges.obstacle(&new, waiter.wait)).await?.is_none();
             if is_free && held.cache().ranges.lock_count() + 2 > RANGES_MAX {
                 self.forget_ended_mounts(&held).await?;
             }

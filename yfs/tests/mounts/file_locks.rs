@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
 
-use crate::cluster::{Cluster, Mount, can_mount, wait_until};
+use crate::cluster::{Cluster, Mount, Process, can_mount, wait_until};
 use crate::coherence::with_mounts;
 use crate::open_files::{open, range, set_lock};
 use crate::python::Python;
@@ -70,6 +71,38 @@ fn a_waiting_writer_blocks_no_reader_for_ever_and_leaves_no_trace_when_it_gives_
             .expect("locked");
         drop((writer, first));
         wait_until("the lock is free", || try_lock(&second).is_ok());
+    });
+}
+
+/// Starts a process that waits for an exclusive lock on a file, and returns when it is in that call.
+fn start_waiting_writer(path: &Path) -> Process {
+    let writer = Process(Command::new("flock").arg(path).arg("true").spawn().expect("started"));
+    let (call, in_flock) = (format!("/proc/{}/syscall", writer.0.id()), format!("{} ", libc::SYS_flock));
+    wait_until("the writer waits", || fs::read_to_string(&call).expect("read").starts_with(&in_flock));
+    writer
+}
+
+#[test]
+fn a_reader_with_a_timeout_or_a_timer_passes_a_writer_that_another_reader_blocks() {
+    with_mounts("readers", |mounts| {
+        let Some(mut python) = Python::start() else { return };
+        let path = mounts[0].join("file");
+        let holder = open(&path);
+        flock(&holder, FlockOperation::LockShared).expect("locked");
+        let mut writer = start_waiting_writer(&path);
+
+        let reader = Command::new("flock").args(["--shared", "--wait", "1"]).arg(&path).arg("true").status();
+        assert_eq!(reader.expect("flock runs").code(), Some(0));
+
+        // Python repeats the call after each signal.
+        let timer = "import signal; signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(0, 0.2, 0.2)";
+        let line = format!("{timer}; file = open({path:?}); fcntl.flock(file, fcntl.LOCK_SH); file.close()");
+        let reader = std::thread::spawn(move || python.run(&line));
+        wait_until("the reader with a timer has had its lock", || reader.is_finished());
+        assert_eq!(reader.join().expect("it ends"), 0);
+
+        drop(holder);
+        assert!(writer.0.wait().expect("it ends").success());
     });
 }
 
