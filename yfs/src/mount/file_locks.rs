@@ -204,9 +204,9 @@ impl Session {
             }
             // Each attempt takes the inode from the holder of the lock, so slow attempts must leave it time to work.
             let least = (attempt.elapsed() * (1 + ahead)).min(SLOW_RETRY_MAX);
-            let unlocked = self.unlocked.notified();
+            let changed = Arc::clone(held.ranges_changed()).notified_owned();
             drop(held);
-            drop(tokio::time::timeout(pause.max(least), unlocked).await);
+            drop(tokio::time::timeout(pause.max(least), changed).await);
             pause = (pause * 2).min(RETRY_MAX);
         }
     }
@@ -323,7 +323,7 @@ impl Session {
         let mut edit = Edit::new(self, [held]);
         edit.set_ranges(held, ranges);
         edit.finish();
-        self.unlocked.notify_waiters();
+        held.ranges_changed().notify_waiters();
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 use lock_client::{Lock, LockGuard};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
+use tokio::sync::Notify;
 
 use super::cache::Cache;
 use super::log::RecordNumber;
@@ -38,6 +39,8 @@ pub(crate) struct Node {
     pub(super) last_record: AtomicU64,
     /// The free locks that other mounts wait for, and when this mount first found each of them free.
     unclaimed: Mutex<Vec<(RangeLock, Instant)>>,
+    /// Wakes the requests that wait for a file lock on this inode.
+    ranges_changed: Arc<Notify>,
 }
 
 /// The right to use an inode whose cache may not be loaded.
@@ -75,6 +78,7 @@ impl Node {
             loading,
             last_record: AtomicU64::new(0),
             unclaimed: Mutex::default(),
+            ranges_changed: Arc::default(),
         }
     }
 
@@ -119,6 +123,11 @@ impl Held {
 
     pub(super) fn unclaimed(&self) -> MutexGuard<'_, Vec<(RangeLock, Instant)>> {
         self.node.unclaimed.lock()
+    }
+
+    /// Gets a notification when this mount changes the file locks of the inode.
+    pub(super) fn ranges_changed(&self) -> &Arc<Notify> {
+        &self.node.ranges_changed
     }
 
     pub(super) fn grant(&self) -> Grant {

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use lock_client::{AcquireError, FlushError, LockClient, Mode, Revocation};
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::cache::Cache;
@@ -66,8 +66,6 @@ pub(crate) struct Session {
     pub(crate) open_files: Arc<OpenFiles>,
     /// Owners of locks on ranges of files.
     pub(super) lock_owners: Arc<Mutex<Owners>>,
-    /// A program of this host has changed a lock on a range.
-    pub(super) unlocked: Notify,
     /// Permits for the prefetches of listings.
     pub(super) prefetches: Arc<Semaphore>,
     /// The entries that large directories had when their listings began.
@@ -100,7 +98,6 @@ impl Session {
             log: Arc::new(Log::new(mount, has_bucket, Arc::clone(&owner.losses), Arc::clone(&untidy))),
             numbers: Numbers::default(),
             lock_owners: Arc::clone(&owner.lock_owners),
-            unlocked: Notify::new(),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
             listings: Mutex::default(),
             untidy,
