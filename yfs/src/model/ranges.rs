@@ -98,6 +98,15 @@ impl Ranges {
         self.0.iter().filter_map(RangeLock::wanted).filter(is_free).filter(is_first)
     }
 
+    /// Whether an owner has a lock.
+    pub(crate) fn lists(&self, owner: Owner) -> bool {
+        self.0.iter().any(|lock| lock.owner == owner)
+    }
+
+    pub(crate) fn has_write_lock(&self, owner: Owner) -> bool {
+        self.0.iter().any(|lock| lock.owner == owner && lock.is_write)
+    }
+
     /// Removes the waits of a mount, and keeps its locks.
     pub(crate) fn forget_waits(&mut self, mount: MountId) {
         self.0.retain(|entry| entry.owner.mount != mount || entry.wanted().is_none());

@@ -4,6 +4,7 @@
 //! not say whether that signal is fatal. Programs do not expect `EINTR` from a file. So the mount looks at the
 //! process while its request waits.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -54,6 +55,12 @@ impl Mount {
             }
         }
     }
+}
+
+/// Whether a thread belongs to a process. `false` for the id 0, which the kernel sends for a caller outside the PID
+/// namespace of the mount.
+pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
+    Path::new(&format!("/proc/{process}/task/{thread}")).exists()
 }
 
 /// The name of a thread's program, and whether the thread exits or has a fatal signal pending.

@@ -18,12 +18,12 @@ use crate::model::inode::{Ino, Inode, Name};
 impl Mount {
     /// Waits until the store has all changes of an inode, from all mounts. Returns an error if that
     /// takes too long, or if there is a loss to report.
-    pub(crate) async fn sync(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
+    pub(crate) async fn sync(&self, thread: u32, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         let store = |session: Arc<Session>| async move {
             session.handles.check_own_locks(handle)?;
             session.store_changes(ino).await
         };
-        let stored = self.run(store).await;
+        let stored = self.run_for(thread, store).await;
         // A session reports its losses before the next one begins. So this check covers all earlier ones.
         self.handles.report_loss(handle).and(self.losses.check_intact(ino)).and(stored)
     }
@@ -31,6 +31,7 @@ impl Mount {
     /// Creates a file, and opens it when the store has it.
     pub(super) async fn create_stored(
         &self,
+        thread: u32,
         (dir, name, new): (Ino, Name, New),
         flags: i32,
     ) -> Result<(Ino, Inode, HandleId), Errno> {
@@ -40,13 +41,17 @@ impl Mount {
             // The file stays usable if another mount removes its name before it is open.
             session.open_files.look_up(&held, false).map(|()| held.ino())
         };
-        let ino = self.run_and_store(create).await?;
+        let ino = self.run_and_store(thread, create).await?;
         self.run(|session| async move { session.open_created(&session.hold(ino, Mode::Shared).await?, flags) }).await
     }
 
     /// Runs an operation, and waits until the store has all changes of the mount. Returns an error if the mount
     /// has lost changes meanwhile.
-    pub(super) async fn run_and_store<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    pub(super) async fn run_and_store<T, F>(
+        &self,
+        thread: u32,
+        operation: impl Fn(Arc<Session>) -> F,
+    ) -> Result<T, Errno>
     where
         F: Future<Output = Result<T, Errno>>,
     {
@@ -54,7 +59,7 @@ impl Mount {
             let (losses, changed) = (self.losses.count(), operation(session));
             async move { Ok((losses, changed.await?)) }
         };
-        let (losses, result) = self.run(counted).await?;
+        let (losses, result) = self.run_for(thread, counted).await?;
         self.run(|session| async move { session.log.flush_all().await.map_err(|_| INTERRUPTED) }).await?;
         if self.losses.count() == losses { Ok(result) } else { Err(Errno::IO) }
     }

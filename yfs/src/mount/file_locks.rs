@@ -25,7 +25,7 @@ use lock_client::Mode;
 use rustix::io::Errno;
 
 use super::edit::Edit;
-use super::handles::HandleId;
+use super::handles::{BarredProcess, HandleId};
 use super::held::{Held, INTERRUPTED};
 use super::session::Session;
 use crate::model::change::MountId;
@@ -84,6 +84,8 @@ struct LocalOwner {
     pid: u32,
     /// One of its locks is or was a write lock.
     is_writer: bool,
+    /// One of its present locks is a write lock.
+    has_write_lock: bool,
 }
 
 impl Owners {
@@ -107,6 +109,10 @@ impl Owners {
     /// to an open file instead of a process.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) -> Vec<Owner> {
         self.take(ino, |local| local.handle == handle)
+    }
+
+    fn on_file(&mut self, ino: Ino) -> impl Iterator<Item = &mut LocalOwner> {
+        self.by_file.get_mut(&ino).into_iter().flatten()
     }
 
     fn find(&mut self, ino: Ino, range: Range) -> Option<&mut LocalOwner> {
@@ -226,14 +232,25 @@ impl Session {
         self.lock_owners.lock().find(ino, range).is_some_and(|local| local.is_writer)
     }
 
-    /// Lets the handles with locks on a file fail. Another mount may have changed the `touched` files.
-    pub(super) fn end_file_locks(&self, ino: Ino, touched: &[Ino]) {
+    /// Lets the handles with locks on a file fail.
+    pub(super) fn end_file_locks(&self, ino: Ino) {
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
         for local in owners.by_file.remove(&ino).unwrap_or_default() {
-            let owner = (local.owner.kind == Kind::Range).then_some(local.kernel_number);
-            self.handles.on_lock_ended(local.handle, owner, local.pid, local.is_writer, touched);
             tracing::error!("process {} has lost its lock on {}", local.pid, self.losses.paths.lock().of(ino));
+            self.fail_holder(ino, &local);
+        }
+    }
+
+    /// Lets the requests fail that may rely on the ended locks of an owner.
+    fn fail_holder(&self, ino: Ino, local: &LocalOwner) {
+        let LocalOwner { kernel_number, handle, pid, .. } = *local;
+        let is_fcntl = local.owner.kind == Kind::Range;
+        self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
+        if is_fcntl && local.has_write_lock {
+            self.handles.bar(BarredProcess { ino, handle, owner: kernel_number, pid });
+            let path = self.losses.paths.lock().of(ino);
+            tracing::error!("process {pid} can use no file of this mount until it closes {path}");
         }
     }
 
@@ -283,6 +300,7 @@ impl Session {
         let mut ranges = held.cache().ranges.clone();
         ranges.0.retain(|entry| Some(*entry) != wait);
         ranges.lock(new);
+        let has_write_lock = ranges.has_write_lock(new.owner);
         let mut owners = self.lock_owners.lock();
         self.set_ranges(held, ranges)?;
         let is_writer = new.is_write || owners.find(held.ino(), range).is_some_and(|local| local.is_writer);
@@ -293,6 +311,7 @@ impl Session {
             handle: range.handle,
             pid: range.pid,
             is_writer,
+            has_write_lock,
         };
         owners.by_file.entry(held.ino()).or_default().push(local);
         Ok(())
@@ -301,11 +320,12 @@ impl Session {
     fn remove_locks(&self, held: &Held, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
         let mut ranges = held.cache().ranges.clone();
         owners.iter().for_each(|owner| ranges.unlock(*owner, start, end));
-        let has_locks = |owner: &&Owner| ranges.0.iter().any(|lock| lock.owner == **owner);
-        let finished: Vec<Owner> = owners.iter().filter(|owner| !has_locks(owner)).copied().collect();
         let mut locals = self.lock_owners.lock();
-        self.set_ranges(held, ranges)?;
-        locals.take(held.ino(), |local| finished.contains(&local.owner));
+        self.set_ranges(held, ranges.clone())?;
+        locals.take(held.ino(), |local| owners.contains(&local.owner) && !ranges.lists(local.owner));
+        for local in locals.on_file(held.ino()) {
+            local.has_write_lock = ranges.has_write_lock(local.owner);
+        }
         Ok(())
     }
 

@@ -15,14 +15,16 @@
 //! pages, truncations and `fallocate` name no owner. They fail for all handles that were open when the lock ended.
 //! Except for pages, they name a thread, so they also fail for the process of the lock.
 //!
-//! A write lock of `fcntl` can protect other files, such as SQLite's WAL. So its process also fails on the files that
-//! were open for writing, and that another mount may have changed.
+//! **A process whose write lock of `fcntl` has ended can use no file until it closes the locked one.** Such a lock can
+//! protect any other file, also one that does not exist yet, such as the WAL of a database. The process is *barred*.
+//! It can still look up names, unlock and close. Requests for pages are not affected, because all processes share them.
 
 use std::collections::{HashMap, HashSet};
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use super::callers::is_thread_of;
 use super::privileges::Caller;
 use crate::model::inode::Ino;
 
@@ -44,6 +46,7 @@ struct Table {
     /// Some of these losses are newer than the last report of the root directory.
     is_new_to_root: bool,
     ended_ranges: Vec<EndedRange>,
+    barred: Vec<BarredProcess>,
 }
 
 /// The locks of `fcntl` that one owner had on a file when the session ended.
@@ -59,6 +62,19 @@ struct EndedRange {
     is_writer: bool,
     /// Number of the newest handle of the mount at that time.
     last_handle: u64,
+}
+
+/// A process that held a write lock of `fcntl` when its locks on a file ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BarredProcess {
+    /// The locked file.
+    pub(super) ino: Ino,
+    /// The handle that took the last lock.
+    pub(super) handle: HandleId,
+    /// The kernel's number for the owner of the lock.
+    pub(super) owner: u64,
+    /// 0 if the process is not in the PID namespace of the mount. Only requests with its `owner` fail then.
+    pub(super) pid: u32,
 }
 
 #[derive(Debug)]
@@ -106,25 +122,44 @@ impl Handles {
         let mut table = self.0.lock();
         table.open.remove(&id);
         table.ended_ranges.retain(|ended| ended.handle != id);
+        table.barred.retain(|barred| barred.handle != id);
     }
 
-    /// Notes that a file lock has ended with its session. Only a lock of `fcntl` has an owner. Another mount may
-    /// have changed the `touched` files.
-    pub(super) fn on_lock_ended(&self, id: HandleId, owner: Option<u64>, pid: u32, is_writer: bool, touched: &[Ino]) {
+    /// Notes that a file lock has ended with its session. Only a lock of `fcntl` has an owner.
+    pub(super) fn on_lock_ended(&self, id: HandleId, owner: Option<u64>, pid: u32, is_writer: bool) {
         let Table { last, open, ended_ranges, .. } = &mut *self.0.lock();
         if let Some(opened) = open.get_mut(&id) {
             opened.has_ended_lock = true;
             let ended = |owner| EndedRange { ino: opened.ino, owner, pid, handle: id, is_writer, last_handle: *last };
             ended_ranges.extend(owner.map(ended));
-            for &ino in touched.iter().filter(|_| is_writer) {
-                ended_ranges.extend(owner.map(|owner| EndedRange {
-                    ino,
-                    is_writer: false,
-                    last_handle: 0,
-                    ..ended(owner)
-                }));
-            }
         }
+    }
+
+    /// Lets all requests of a process fail until it closes the locked file.
+    pub(super) fn bar(&self, process: BarredProcess) {
+        let mut table = self.0.lock();
+        if table.open.contains_key(&process.handle) {
+            table.barred.push(process);
+        }
+    }
+
+    /// Ends the bar of a process that closes its locked file. `thread` closes a descriptor of `handle`.
+    pub(super) fn lift_bar(&self, ino: Ino, handle: HandleId, owner: u64, thread: u32) {
+        self.0.lock().barred.retain(|barred| {
+            let closes_file = barred.ino == ino && barred.owner == owner;
+            // The owner of `F_OFD_SETLK` is the open file, whose end the kernel reports only after `close`.
+            let closes_handle = barred.handle == handle && is_thread_of(thread, barred.pid);
+            !closes_file && !closes_handle
+        });
+    }
+
+    /// Fails if the process of a thread is barred. Only reads, writes and locks also name an `owner`.
+    ///
+    /// Call it within the operation, because the lock can end while a request waits for the next session.
+    pub(super) fn check_not_barred(&self, thread: u32, owner: Option<u64>) -> Result<(), Errno> {
+        let barred = self.0.lock().barred.clone();
+        let is_caller = |barred: &BarredProcess| owner == Some(barred.owner) || is_thread_of(thread, barred.pid);
+        if barred.iter().any(is_caller) { Err(Errno::IO) } else { Ok(()) }
     }
 
     /// A process has closed a descriptor of a file, which gives up all its locks of `fcntl` on that file. Fails if
@@ -154,7 +189,7 @@ impl Handles {
     /// Fails if a lock of the caller's process on this file has ended. For changes that name no owner.
     pub(super) fn check_process(&self, ino: Ino, caller: Caller) -> Result<(), Errno> {
         let pids: Vec<u32> = self.0.lock().ended_ranges.iter().filter(|it| it.ino == ino).map(|it| it.pid).collect();
-        let has_ended = !pids.is_empty() && caller.process().is_some_and(|pid| pids.contains(&pid));
+        let has_ended = pids.into_iter().any(|pid| is_thread_of(caller.pid, pid));
         if has_ended { Err(Errno::IO) } else { Ok(()) }
     }
 

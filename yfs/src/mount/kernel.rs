@@ -58,7 +58,7 @@ impl Filesystem for FileSystem {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.serve(request, reply, (request.pid(), ino(parent), text(name)), async |session, (thread, dir, name)| {
+        self.resolve(request, reply, (request.pid(), ino(parent), text(name)), async |session, (thread, dir, name)| {
             session.look_up(thread, dir, &name).await
         });
     }
@@ -73,7 +73,7 @@ impl Filesystem for FileSystem {
 
     fn getattr(&self, request: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         self.mount.kernel.lookups.forget(request.pid());
-        self.serve(request, reply, ino(number), async |session, ino| session.lend(ino, false).await);
+        self.resolve(request, reply, ino(number), async |session, ino| session.lend(ino, false).await);
     }
 
     fn setattr(
@@ -115,7 +115,7 @@ impl Filesystem for FileSystem {
     }
 
     fn readlink(&self, request: &Request, number: INodeNo, reply: ReplyData) {
-        self.serve(request, reply, ino(number), async |session, ino| match session.inode(ino).await?.extra {
+        self.resolve(request, reply, ino(number), async |session, ino| match session.inode(ino).await?.extra {
             Extra::Link(target) => Ok(target.into()),
             Extra::None | Extra::Directory { .. } => Err(Errno::INVAL),
         });
@@ -159,7 +159,8 @@ impl Filesystem for FileSystem {
         let new = new(request, FileType::RegularFile.as_raw_mode() | mode);
         let arguments = (ino(parent), text(name), new);
         if self.is_synchronous(Changes::Names) {
-            return self.answer(request.pid(), reply, async move |mount| mount.create_stored(arguments, flags).await);
+            let thread = request.pid();
+            return self.answer(thread, reply, async move |mount| mount.create_stored(thread, arguments, flags).await);
         }
         self.serve(request, reply, arguments, move |session, (dir, name, new)| async move {
             session.open_created(&session.create_or_find(dir, &name, new, flags).await?, flags)
@@ -240,9 +241,13 @@ impl Filesystem for FileSystem {
     ) {
         // Only direct reads have an owner.
         let pages = owner.is_none().then(|| self.mount.pages.on_request(ino(number)));
-        self.answer(request.pid(), reply, async move |mount| {
+        let thread = request.pid();
+        self.answer(thread, reply, async move |mount| {
             let _pages = pages;
             let read = |session: Arc<Session>| async move {
+                if let Some(owner) = owner {
+                    session.handles.check_not_barred(thread, Some(owner.0))?;
+                }
                 session.handles.check_locks(HandleId(handle.0), owner.map(|owner| owner.0))?;
                 session.read(ino(number), offset, size).await
             };
@@ -281,6 +286,8 @@ impl Filesystem for FileSystem {
             let write = |session: Arc<Session>| async move {
                 if writer == Writer::Mapping {
                     session.check_write_back(file, HandleId(handle.0)).await?;
+                } else {
+                    session.handles.check_not_barred(thread, owner.map(|owner| owner.0))?;
                 }
                 session.handles.check_locks(HandleId(handle.0), owner.map(|owner| owner.0))?;
                 session.write(file, start, data, writer).await
@@ -293,7 +300,7 @@ impl Filesystem for FileSystem {
                 }
             })?;
             if is_synchronous {
-                mount.sync(file, HandleId(handle.0)).await?;
+                mount.sync(thread, file, HandleId(handle.0)).await?;
             }
             Ok(u32::try_from(data.len()).unwrap_or(u32::MAX))
         });
@@ -301,12 +308,14 @@ impl Filesystem for FileSystem {
 
     fn flush(&self, request: &Request, number: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let range = Range::whole(Kind::Range, owner.0, HandleId(handle.0), 0);
-        self.unlock(request.pid(), reply, async move |mount| mount.close(ino(number), range).await);
+        let thread = request.pid();
+        self.unlock(thread, reply, async move |mount| mount.close(thread, ino(number), range).await);
     }
 
     fn fsync(&self, request: &Request, number: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.answer(request.pid(), reply, async move |mount| {
-            mount.sync(ino(number), HandleId(handle.0)).await?;
+        let thread = request.pid();
+        self.answer(thread, reply, async move |mount| {
+            mount.sync(thread, ino(number), HandleId(handle.0)).await?;
             // A synchronous write does not report this, because a write that fails with `NOSPC` has no effect.
             mount.handles.report_refusal(HandleId(handle.0))
         });

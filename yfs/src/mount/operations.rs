@@ -40,6 +40,21 @@ impl Mount {
         self.run_with_grace(Duration::ZERO, operation).await
     }
 
+    /// Like [`Mount::run`], for a thread. Fails if its process is barred: see `handles.rs`.
+    pub(super) async fn run_for<T, F>(&self, thread: u32, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        let checked = |session| {
+            let operation = operation(session);
+            async move {
+                self.handles.check_not_barred(thread, None)?;
+                operation.await
+            }
+        };
+        self.run(checked).await
+    }
+
     /// The least grace for a write-back of this file's pages.
     pub(super) fn grace_of_pages(&self, ino: Ino) -> Duration {
         if self.lock_owners.lock().of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
@@ -159,8 +174,8 @@ impl Mount {
         }
     }
 
-    /// A process closes a descriptor, which gives up its locks of `fcntl` on the file.
-    pub(super) async fn close(&self, ino: Ino, range: Range) -> Result<(), Errno> {
+    /// A thread closes a descriptor, which gives up the locks of `fcntl` that its process has on the file.
+    pub(super) async fn close(&self, thread: u32, ino: Ino, range: Range) -> Result<(), Errno> {
         // Without a write lock, `close` needs no session.
         let latest = self.latest.lock().clone();
         let stored = if latest.is_some_and(|session| session.is_writer(ino, range)) {
@@ -169,6 +184,7 @@ impl Mount {
             Ok(())
         };
         self.unlock_range(ino, range).await?;
+        self.handles.lift_bar(ino, range.handle, range.owner, thread);
         self.handles.on_close(ino, range.owner).and(stored).and(self.handles.check_close(range.handle))
     }
 

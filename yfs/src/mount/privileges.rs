@@ -45,11 +45,6 @@ impl Caller {
         }
     }
 
-    /// Id of the caller's process, if its thread can be inspected.
-    pub(super) fn process(self) -> Option<u32> {
-        self.status("Tgid:")?.trim().parse().ok()
-    }
-
     fn is_in_group(self, gid: u32) -> bool {
         let has_group = |groups: String| groups.split_whitespace().any(|group| group.parse() == Ok(gid));
         self.gid == gid || self.status("Groups:").is_some_and(has_group)

@@ -106,6 +106,25 @@ impl FileSystem {
         A: Clone + Send + Sync + 'static,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
+        let thread = request.pid();
+        self.answer(thread, reply, async move |mount| {
+            mount.run_for(thread, |session| operation(session, arguments.clone())).await
+        });
+    }
+
+    /// Like [`FileSystem::serve`], for a step on the way to a file. It also serves a barred process, because a failed
+    /// lookup makes the kernel drop the name for all processes, with the mounts below it.
+    pub(super) fn resolve<T, A, F>(
+        &self,
+        request: &Request,
+        reply: impl Reply<T>,
+        arguments: A,
+        operation: impl Fn(Arc<Session>, A) -> F + Send + Sync + 'static,
+    ) where
+        T: Send + 'static,
+        A: Clone + Send + Sync + 'static,
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
         self.answer(request.pid(), reply, async move |mount| {
             mount.run(|session| operation(session, arguments.clone())).await
         });
@@ -127,8 +146,9 @@ impl FileSystem {
         if !self.is_synchronous(kind) {
             return self.serve(request, reply, arguments, operation);
         }
-        self.answer(request.pid(), reply, async move |mount| {
-            mount.run_and_store(|session| operation(session, arguments.clone())).await
+        let thread = request.pid();
+        self.answer(thread, reply, async move |mount| {
+            mount.run_and_store(thread, |session| operation(session, arguments.clone())).await
         });
     }
 
@@ -160,10 +180,10 @@ impl FileSystem {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let (file, id) = (ino(number), request.request_id());
+        let (file, id, thread) = (ino(number), request.request_id(), request.pid());
         let is_write = match kind {
             libc::F_UNLCK => {
-                return self.unlock(request.pid(), reply, async move |mount| {
+                return self.unlock(thread, reply, async move |mount| {
                     let stored = mount.run(|session| async move { session.before_unlock(file, range).await }).await;
                     mount.unlock_range(file, range).await.and(stored)
                 });
@@ -172,9 +192,12 @@ impl FileSystem {
         };
         let wait = Wait { all: Arc::clone(&self.waits), id, signal: Arc::default() };
         self.waits.lock().insert(id, Arc::clone(&wait.signal));
-        self.answer(request.pid(), reply, async move |mount| {
+        self.answer(thread, reply, async move |mount| {
             let wait = wait;
-            let lock = |session: Arc<Session>| async move { session.lock_range(file, range, is_write, waits).await };
+            let lock = |session: Arc<Session>| async move {
+                session.handles.check_not_barred(thread, Some(range.owner))?;
+                session.lock_range(file, range, is_write, waits).await
+            };
             tokio::select! {
                 biased;
                 locked = mount.run_unlimited(Duration::ZERO, lock), if waits => locked,

@@ -77,7 +77,7 @@ impl Mount {
     pub(super) fn give_up_locks(&self, ended: &Session) {
         let locked = self.lock_owners.lock().files();
         for ino in locked {
-            ended.end_file_locks(ino, &[]);
+            ended.end_file_locks(ino);
             self.pages.discard(ino);
         }
     }
@@ -92,11 +92,10 @@ impl Mount {
 
         // The unlock of a write lock confirms all changes under it, also those of other files.
         let has_lost = self.losses.count() > losses;
-        let (mut conflicts, mut touched, mut last) = (Vec::new(), Vec::new(), 0);
+        let (mut conflicts, mut last) = (Vec::new(), 0);
         for (ino, (before, was_cached)) in files {
             let found = session.inspect(ino).await?;
             let changed = found.as_ref().map(|found| found.inode.changed);
-            touched.extend((changed != before).then_some(ino));
             let (owners, has_writer) = self.lock_owners.lock().of(ino);
             // A file that was not cached may have changed during the session. That matters only to its pages.
             let is_intact = (changed == before || !was_cached && !self.pages.has(ino))
@@ -114,7 +113,7 @@ impl Mount {
         }
         session.log.flush_patiently(last).await?;
         for ino in conflicts {
-            session.end_file_locks(ino, &touched);
+            session.end_file_locks(ino);
             self.pages.discard(ino);
         }
         Ok(())

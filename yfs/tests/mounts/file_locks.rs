@@ -159,7 +159,78 @@ fn a_process_whose_write_lock_has_ended_cannot_overwrite_other_files_of_the_next
         fcntl_lock(open(&other.join("index")), FlockOperation::LockExclusive).expect("locked");
         fs::write(other.join("wal"), "rival").expect("written");
     });
-    assert_eq!([&wal, &own].map(|file| code(file.write_at(b"late", 0))), [Some(libc::EIO), None]);
+    assert_eq!([&wal, &own].map(|file| code(file.write_at(b"late", 0))), [Some(libc::EIO); 2]);
+}
+
+/// Lets another mount take the locks of `fcntl` on the file `database` from a mount, and waits for its return.
+fn lose_database(cluster: &Cluster, mount: &Mount) {
+    sync(mount);
+    outlast_lease(cluster, mount, |other| {
+        fcntl_lock(open(&other.join("database")), FlockOperation::LockExclusive).expect("locked");
+    });
+    wait_for_session(mount);
+}
+
+#[test]
+fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_locked_one() {
+    const USES: [&str; 12] = [
+        // DuckDB commits to a new file, and does not use the locked one for that.
+        "os.close(os.open('database.wal', os.O_WRONLY | os.O_CREAT))",
+        "os.close(os.open('own/log', os.O_RDONLY))",
+        "os.write(log, b'late')",
+        "os.pread(log, 1, 0)",
+        "os.fsync(log)",
+        "os.ftruncate(log, 0)",
+        "fcntl.flock(log, fcntl.LOCK_SH)",
+        "os.listdir('own')",
+        "os.mkdir('own/directory')",
+        "os.rename('own/old', 'own/new')",
+        "os.unlink('own/removed')",
+        "ThreadPoolExecutor().submit(os.symlink, 'log', 'own/link').result()",
+    ];
+    let lock_of_process = "fcntl.lockf(database, fcntl.LOCK_EX)";
+    let lock_of_open_file = "fcntl.fcntl(database, fcntl.F_OFD_SETLK, struct.pack('hhqqq', fcntl.F_WRLCK, 0, 0, 0, 0))";
+    for (lock, closed) in [(lock_of_process, libc::EIO), (lock_of_open_file, 0)] {
+        let Some(cluster) = Cluster::small() else { return };
+        let mount = start(&cluster, &[]);
+        let Some(mut python) = Python::start() else { return };
+        for name in ["database", "own/log", "own/old", "own/removed"] {
+            fs::write(mount.dir.join(name), "").expect("created");
+        }
+        assert_eq!(python.run("import struct; from concurrent.futures import ThreadPoolExecutor"), 0);
+        let files = "database, log, other = [os.open(name, os.O_RDWR) for name in ['database', 'own/log', 'own/old']]";
+        assert_eq!(python.run(&format!("os.chdir({:?}); {files}; {lock}", mount.dir)), 0);
+        assert_eq!(python.run("fcntl.lockf(other, fcntl.LOCK_EX)"), 0);
+        lose_database(&cluster, &mount);
+
+        assert_eq!(USES.map(|line| python.run(line)), [libc::EIO; USES.len()], "{lock}");
+        assert!(mount.log().contains("can use no file of this mount until it closes /database"));
+        fs::write(mount.dir.join("own/log"), "text").expect("another process is not affected");
+        assert_eq!(python.run("os.stat('own/log'); fcntl.lockf(other, fcntl.LOCK_UN); os.close(other)"), 0);
+        // Neither an unlock nor the exit of a child that has inherited the descriptor ends this.
+        assert_eq!(python.run("fcntl.lockf(database, fcntl.LOCK_UN)"), libc::EIO);
+        assert_eq!(python.run("os.waitpid(os.fork() or os._exit(0), 0)"), 0);
+        assert_eq!(python.run(USES[0]), libc::EIO);
+
+        assert_eq!(python.run("os.close(database)"), closed);
+        assert_eq!(USES.map(|line| python.run(line)), [0; USES.len()], "{lock}");
+    }
+}
+
+#[test]
+fn a_process_whose_ended_lock_was_no_write_lock_of_fcntl_can_use_other_files() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let [downgraded, unlocked, whole] = [(); 3].map(|()| open(&mount.dir.join("database")));
+    set_lock(&downgraded, libc::F_WRLCK, 0, 1).and_then(|()| set_lock(&downgraded, libc::F_RDLCK, 0, 1)).expect("set");
+    // An idle program of SQLite in WAL mode keeps a read lock, and has had write locks beside it.
+    for (kind, byte) in [(libc::F_RDLCK, 1), (libc::F_WRLCK, 2), (libc::F_UNLCK, 2)] {
+        set_lock(&unlocked, kind, byte, 1).expect("set");
+    }
+    try_lock(&whole).expect("locked");
+    lose_database(&cluster, &mount);
+    assert_eq!([&downgraded, &unlocked, &whole].map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
+    fs::write(mount.dir.join("own/log"), "text").expect("written");
 }
 
 #[test]
