@@ -150,8 +150,26 @@ class AsyncAdapted(AsyncDatabase):
 
 
 class _Tortoise(AsyncAdapted):
+    _gate: Gate | None = None
+
+    @contextlib.asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        try:
+            async with super().transaction():
+                yield
+        except Exception as error:
+            # Tortoise replaces the block's exception with that of the failed rollback.
+            cause = self._gate.cause_of_disconnect if self._gate else None
+            if cause is None or cause is error:
+                raise
+            raise cause from cause.__cause__
+
     def lend(self, gate: Gate) -> Any:
+        self._gate = gate
         return _guard_tortoise(self.handle, gate)
+
+    def driver_connection(self) -> Any:
+        return getattr(self.handle, "_connection", None)
 
 
 def _guard_tortoise(transaction: Any, gate: Gate) -> Any:

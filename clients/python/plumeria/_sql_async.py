@@ -8,6 +8,13 @@ import contextlib
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
+from plumeria._sql_cleanup import (
+    AsyncpgCanceller,
+    Canceller,
+    PsycopgCanceller,
+    close_psycopg_async,
+    free_psycopg_async,
+)
 from plumeria._sql_drivers import (
     END_IT_FIRST,
     OPEN_IN_LIBPQ,
@@ -26,7 +33,7 @@ from plumeria._sql_fence import (
     UnsafeTransaction,
     mark,
 )
-from plumeria._sql_gate import CANCEL_DELAY, CLOSE_DELAY, Gate, View
+from plumeria._sql_gate import Gate, View
 
 
 class AsyncDatabase(abc.ABC):
@@ -38,6 +45,10 @@ class AsyncDatabase(abc.ABC):
     def lend(self, gate: Gate) -> Any:
         """What `fenced` gives its block."""
         return View(self.connection, gate)
+
+    def driver_connection(self) -> Any:
+        """The connection of the running transaction, or None if it is unknown."""
+        return self.connection
 
     async def create(self, work: Steps[None]) -> None:
         """Like `Database.create`."""
@@ -98,40 +109,24 @@ class _Psycopg(AsyncDatabase):
                 try:
                     yield
                 except BaseException:
-                    await self._interrupt()
+                    await free_psycopg_async(db)
                     raise
                 return
             # That block has swallowed `psycopg.Rollback`.
             raise UnsafeTransaction(ENDED)
         except asyncio.CancelledError:
             if not has_begun:
-                await db.close()
+                await close_psycopg_async(db)
             raise
         finally:
             # psycopg refuses to end it while another task is inside a savepoint. The
             # program's next commit would then include the writes of this block.
             if has_begun and db.info.transaction_status in OPEN_IN_LIBPQ:
-                await db.close()
+                await close_psycopg_async(db)
             # A broken connection must not hide the outcome of the transaction.
             with contextlib.suppress(Exception):
                 if not db.closed:
                     await db.set_autocommit(had_autocommit)
-
-    async def _interrupt(self) -> None:
-        """A stream or COPY has the lock that the rollback needs."""
-        db = self.connection
-        with contextlib.ExitStack() as unless_free:
-            # This also runs if the task is cancelled.
-            unless_free.callback(db.pgconn.finish)
-            for delay in (CANCEL_DELAY, CLOSE_DELAY):
-                with contextlib.suppress(asyncio.TimeoutError):
-                    if db.lock.locked():
-                        await asyncio.wait_for(db.lock.acquire(), delay)
-                        db.lock.release()
-                    unless_free.pop_all()
-                    return
-                with contextlib.suppress(Exception):
-                    await asyncio.to_thread(db.cancel)
 
 
 class _Asyncpg(AsyncDatabase):
@@ -184,6 +179,15 @@ def async_driver(connection: object) -> AsyncDatabase:
         "pass one asynchronous connection of psycopg, asyncpg, Tortoise or SQLAlchemy, "
         f"an AsyncSession or an Adapter, not {type(connection).__name__}"
     )
+
+
+def canceller_of(driver_connection: object) -> Canceller:
+    packages = packages_of(driver_connection)
+    if "asyncpg" in packages:
+        return AsyncpgCanceller(driver_connection)
+    if "psycopg" in packages:
+        return PsycopgCanceller(driver_connection)
+    return Canceller()
 
 
 def async_sqlalchemy(connection: Any) -> Any:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import re
-import socket
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from plumeria import _sql_fence as steps
+from plumeria._sql_cleanup import free_psycopg
 from plumeria._sql_fence import Dialect, Passage, Result, Steps, T, UnsafeTransaction
-from plumeria._sql_gate import CANCEL_DELAY, CLOSE_DELAY
 
 END_IT_FIRST = (
     "call commit() or rollback() first, also after a read; if it is a fenced block, "
@@ -177,31 +176,11 @@ class _Psycopg(_Driver):
             try:
                 yield
             except BaseException:
-                self._interrupt()
+                free_psycopg(self.connection)
                 raise
             return
         # That block has swallowed `psycopg.Rollback`.
         raise UnsafeTransaction(steps.ENDED)
-
-    def _interrupt(self) -> None:
-        """A statement, stream or COPY has the lock that the rollback needs."""
-        db = self.connection
-        for delay in (CANCEL_DELAY, CLOSE_DELAY):
-            if db.lock.acquire(timeout=delay):
-                db.lock.release()
-                return
-            with contextlib.suppress(Exception):
-                db.cancel()
-        # Another thread must leave libpq before `finish` frees the connection.
-        with (
-            contextlib.suppress(Exception),
-            socket.socket(fileno=socket.dup(db.fileno())) as duplicate,
-        ):
-            duplicate.shutdown(socket.SHUT_RDWR)
-        if db.lock.acquire(timeout=CLOSE_DELAY):
-            db.lock.release()
-        # `close` could return the connection to a pool.
-        db.pgconn.finish()
 
 
 class _Mysql(_Driver):

@@ -13,18 +13,28 @@ from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any
 
 from plumeria._mistakes import UnsafeTransaction
+from plumeria._sql_cleanup import (
+    CANCEL_DELAY,
+    CANCEL_TIMEOUT,
+    CLOSE_DELAY,
+    Canceller,
+    uninterrupted,
+)
 
 _LATE = "the fenced transaction is over; await each statement inside its block"
 _COMMIT = "the fenced transaction commits at the end of its block; remove the commit"
-# Seconds for which a failed block lets its statements run. A cancellation ends their
-# whole tasks, and can close the connection.
-CANCEL_DELAY = 0.1
-# Seconds after the cancellation until a connection that is still busy is closed.
-CLOSE_DELAY = 1
 
 
 def _cancellations(task: asyncio.Task[Any] | None) -> int:
     return task.cancelling() if sys.version_info >= (3, 11) and task else 0
+
+
+async def _ends_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:
+    try:
+        await asyncio.wait_for(work, seconds)
+    except asyncio.TimeoutError:
+        return False
+    return True
 
 
 class Gate:
@@ -36,6 +46,10 @@ class Gate:
         # number of its earlier cancellations.
         self._running: list[tuple[asyncio.Task[Any] | None, int]] = []
         self._has_ended_one = asyncio.Event()
+        # The task that ends the block.
+        self._owner: object = None
+        # The block's exception, if it has led to a disconnect. A rollback then fails.
+        self.cause_of_disconnect: BaseException | None = None
         # The task that checks the transaction after its block.
         self.checker: object = None
 
@@ -54,42 +68,56 @@ class Gate:
                 self._has_ended_one.set()
 
     @contextlib.asynccontextmanager
-    async def block(self) -> AsyncIterator[None]:
+    async def block(self, canceller: Canceller) -> AsyncIterator[None]:
         """Encloses the program's block. No admitted statement outlasts its end."""
         try:
             try:
                 yield
             finally:
-                self.is_open = False
+                self.is_open, self._owner = False, asyncio.current_task()
             await self._wait_for_others()
-        except Exception:
-            if self._others():
-                with contextlib.suppress(asyncio.TimeoutError):
-                    await asyncio.wait_for(self._wait_for_others(), CANCEL_DELAY)
+        except BaseException as error:
+            # A rollback fails or waits while a statement runs.
+            if self._others() or canceller.is_pending():
+                await uninterrupted(self._end_statements(canceller, error))
             raise
-        finally:
-            await self._cancel_others()
 
     def _others(self) -> list[asyncio.Task[Any]]:
         """The block's own task can be in a statement of a suspended generator."""
-        own = asyncio.current_task()
-        return [task for task, _ in self._running if task and task is not own]
+        return [task for task, _ in self._running if task and task is not self._owner]
 
     async def _wait_for_others(self) -> None:
         while self._others():
             self._has_ended_one.clear()
             await self._has_ended_one.wait()
 
-    async def _cancel_others(self) -> None:
-        """A rollback fails while a statement runs, and the transaction stays."""
+    async def _end_statements(self, canceller: Canceller, error: BaseException) -> None:
+        """Ends the statements of a block that has failed or was cancelled."""
+        if canceller.can_block_loop():
+            # A statement must end without a cancellation, by itself or with its socket.
+            if not await _ends_within(self._wait_for_others(), CLOSE_DELAY):
+                canceller.disconnect()
+                self.cause_of_disconnect = error
+                await _ends_within(self._wait_for_others(), CLOSE_DELAY)
+        elif isinstance(error, Exception):
+            await _ends_within(self._wait_for_others(), CANCEL_DELAY)
+
+        if await _ends_within(self._cancel_others(canceller), CANCEL_TIMEOUT):
+            return
+        if canceller.disconnect():
+            self.cause_of_disconnect = error
+            # SQLAlchemy can still wait for the cancellation, to close gracefully.
+            for task in self._others():
+                task.cancel()
+        await self._wait_for_others()
+
+    async def _cancel_others(self, canceller: Canceller) -> None:
         for task in self._others():
             # A second cancellation would interrupt the driver's cleanup.
             if (task, _cancellations(task)) in self._running:
                 task.cancel()
-        # Like a TaskGroup, this wait outlasts further cancellations.
-        while self._others():
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._wait_for_others()
+        await self._wait_for_others()
+        await canceller.wait()
 
     def guarded(self, method: Any) -> Any:
         """Makes each call of a method a statement."""

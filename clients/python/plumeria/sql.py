@@ -30,7 +30,7 @@ from plumeria._outages import (
     is_in_transaction_of,
 )
 from plumeria._sql_adapters import Adapted, Adapter, async_adapted
-from plumeria._sql_async import async_driver, async_sqlalchemy
+from plumeria._sql_async import async_driver, async_sqlalchemy, canceller_of
 from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packages_of
 from plumeria._sql_fence import Dialect, StaleToken, TokenRegressed, UnsafeTransaction
 from plumeria._sql_frameworks import Alchemy, Django
@@ -192,7 +192,8 @@ async def _async_block(
             stack.push_async_exit(
                 lambda *error: owner.run_sync(lambda _: block.__exit__(*error))
             )
-            async with gate.block():
+            driver = await owner.run_sync(lambda it: Alchemy(it).driver_connection())
+            async with gate.block(canceller_of(driver)):
                 yield View(owner, gate)
         return
     database = async_adapted(connection) or async_driver(connection)
@@ -201,7 +202,7 @@ async def _async_block(
         passage = await database.perform(steps.present(dialect, claims))
         await database.perform(database.mark(passage))
         idle = await database.perform(activity.before_block(dialect, claims))
-        async with gate.block():
+        async with gate.block(canceller_of(database.driver_connection())):
             yield database.lend(gate)
         gate.checker = asyncio.current_task()
         try:
