@@ -126,14 +126,14 @@ impl Ranges {
         self.0.retain(|lock| lock.owner.mount != ended);
     }
 
-    /// The list in which the locks of these owners of an ended mount belong to its next session. `None` if another
-    /// mount has removed them (Y14).
+    /// The list in which the locks of these owners of an ended mount belong to its next session. `None` if it has
+    /// none of them, for example because another mount has removed them (Y14).
     pub(crate) fn taken_back(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
-        let is_intact = owners.iter().all(|owner| self.0.iter().any(|lock| lock.owner == *owner));
+        let is_listed = owners.iter().any(|owner| self.lists(*owner));
         let mut ranges = self.clone();
         ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)).for_each(|lock| lock.owner.mount = mount);
         owners.iter().filter(|owner| owner.mount != mount).for_each(|owner| ranges.forget(owner.mount));
-        (is_intact || mutant::is(Mutant::TakesBackUsedLock)).then_some(ranges)
+        (is_listed || mutant::is(Mutant::TakesBackUsedLock)).then_some(ranges)
     }
 
     /// Unlocks a range of an owner.

@@ -86,6 +86,8 @@ struct LocalOwner {
     is_writer: bool,
     /// One of its present locks is a write lock.
     has_write_lock: bool,
+    /// Its locks have ended for their holder, whose requests fail. They still exclude other owners.
+    has_ended: bool,
 }
 
 impl Owners {
@@ -232,37 +234,54 @@ impl Session {
         self.lock_owners.lock().find(ino, range).is_some_and(|local| local.is_writer)
     }
 
-    /// Lets the handles with locks on a file fail.
-    pub(super) fn end_file_locks(&self, ino: Ino) {
+    /// Lets the handles with locks on a file fail. The locks that the session `adopter` has taken back still exclude
+    /// other owners. The mount forgets the others.
+    pub(super) fn end_file_locks(&self, ino: Ino, adopter: Option<MountId>) {
+        let path = self.losses.paths.lock().of(ino);
+        let is_lost = |local: &LocalOwner| Some(local.owner.mount) != adopter;
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
-        for local in owners.by_file.remove(&ino).unwrap_or_default() {
-            tracing::error!("process {} has lost its lock on {}", local.pid, self.losses.paths.lock().of(ino));
-            self.fail_holder(ino, &local);
+        for local in owners.on_file(ino) {
+            if is_lost(local) {
+                tracing::error!("process {} has lost its lock on {path}", local.pid);
+            } else {
+                tracing::error!("process {} cannot use its lock on {path}, which still excludes others", local.pid);
+            }
+            if !local.has_ended {
+                local.has_ended = true;
+                self.fail_holder(ino, local, &path);
+            }
         }
+        owners.take(ino, is_lost);
     }
 
     /// Lets the requests fail that may rely on the ended locks of an owner.
-    fn fail_holder(&self, ino: Ino, local: &LocalOwner) {
+    fn fail_holder(&self, ino: Ino, local: &LocalOwner, path: &str) {
         let LocalOwner { kernel_number, handle, pid, .. } = *local;
         let is_fcntl = local.owner.kind == Kind::Range;
         self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
         if is_fcntl && local.has_write_lock {
             self.handles.bar(BarredProcess { ino, handle, owner: kernel_number, pid });
-            let path = self.losses.paths.lock().of(ino);
             tracing::error!("process {pid} can use no file of this mount until it closes {path}");
         }
     }
 
-    /// Moves the locks on a held file from an earlier session to this one. Returns `false` if they were removed.
+    /// Moves the locks that a held file still lists from an earlier session to this one. Returns whether it has listed
+    /// all owners.
     pub(super) fn adopt_locks(&self, held: &Held) -> Result<bool, Errno> {
         let mut owners = self.lock_owners.lock();
-        let Some(ranges) = held.cache().ranges.taken_back(&owners.of(held.ino()).0, self.mount) else {
-            return Ok(false);
-        };
+        let found = held.cache().ranges.clone();
+        let Some(ranges) = found.taken_back(&owners.of(held.ino()).0, self.mount) else { return Ok(false) };
         self.set_ranges(held, ranges)?;
-        owners.by_file.get_mut(&held.ino()).into_iter().flatten().for_each(|local| local.owner.mount = self.mount);
-        Ok(true)
+        let mut has_all = true;
+        for local in owners.on_file(held.ino()) {
+            if found.lists(local.owner) {
+                local.owner.mount = self.mount;
+            } else {
+                has_all = false;
+            }
+        }
+        Ok(has_all)
     }
 
     /// Unlocks a range of a file for these owners.
@@ -312,6 +331,7 @@ impl Session {
             pid: range.pid,
             is_writer,
             has_write_lock,
+            has_ended: false,
         };
         owners.by_file.entry(held.ino()).or_default().push(local);
         Ok(())
@@ -319,8 +339,15 @@ impl Session {
 
     fn remove_locks(&self, held: &Held, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
         let mut ranges = held.cache().ranges.clone();
-        owners.iter().for_each(|owner| ranges.unlock(*owner, start, end));
         let mut locals = self.lock_owners.lock();
+        for owner in owners {
+            // The unlock of an ended lock reports an error, after which SQLite does not unlock its other ranges.
+            if locals.on_file(held.ino()).any(|local| local.owner == *owner && local.has_ended) {
+                ranges.unlock(*owner, 0, u64::MAX);
+            } else {
+                ranges.unlock(*owner, start, end);
+            }
+        }
         self.set_ranges(held, ranges.clone())?;
         locals.take(held.ino(), |local| owners.contains(&local.owner) && !ranges.lists(local.owner));
         for local in locals.on_file(held.ino()) {

@@ -3,6 +3,9 @@
 //! **A file lock outlasts a session only if no other mount has had a conflicting lock (Y14).** A change by another
 //! mount also ends it, if this mount had the file in its cache or has pages of it.
 //!
+//! **A lock that the store still lists excludes others until it is unlocked or closed, even if it has ended for its
+//! holder.** The holder may never use the descriptor again, as with `flock lockfile job`, so its job keeps running.
+//!
 //! The locks of an ended mount stay in the store's list of the file. Another mount removes them all when one is in
 //! its way, and stores that before it continues. So the list shows each conflict. A read causes no conflict.
 //!
@@ -10,7 +13,8 @@
 //!    list if another mount has used the file (Y2). That ends the locks of this file, and the new session. The next
 //!    session continues with the other files.
 //! 2. It compares each file that is locked or open for writing with its state at the end of the session.
-//! 3. It moves the locks that are still listed to the new session. The others end: see `handles.rs`.
+//! 3. It moves the locks that are still listed to the new session. If one is missing, or the file is not intact, the
+//!    locks of that file end for their holders: see `handles.rs`.
 //!
 //! No operation runs before the last step, so the write-backs of pages wait too (K5).
 
@@ -38,7 +42,7 @@ pub(super) struct Suspended {
     files: BTreeMap<Ino, (Option<Time>, bool)>,
     /// For each file, the last record with its locks that the store may lack.
     unconfirmed: BTreeMap<Ino, Record>,
-    /// Files whose locks cannot be taken back.
+    /// Files whose list in the store may differ from the locks that their holders have.
     refused: BTreeSet<Ino>,
     /// Number of the mount's losses before the replay.
     losses: u64,
@@ -77,7 +81,7 @@ impl Mount {
     pub(super) fn give_up_locks(&self, ended: &Session) {
         let locked = self.lock_owners.lock().files();
         for ino in locked {
-            ended.end_file_locks(ino);
+            ended.end_file_locks(ino, None);
             self.pages.discard(ino);
         }
     }
@@ -98,22 +102,19 @@ impl Mount {
             let changed = found.as_ref().map(|found| found.inode.changed);
             let (owners, has_writer) = self.lock_owners.lock().of(ino);
             // A file that was not cached may have changed during the session. That matters only to its pages.
-            let is_intact = (changed == before || !was_cached && !self.pages.has(ino))
-                && !refused.contains(&ino)
-                && !(has_lost && has_writer)
-                && found.is_some_and(|found| found.ranges.taken_back(&owners, session.mount).is_some());
-            // Locks that an earlier attempt has moved must stay, because the store lists them under this session.
-            let is_moved = owners.iter().any(|owner| owner.mount == session.mount);
-            if !is_moved && (!is_intact || !owners.is_empty() && !session.take_back(ino, changed).await?) {
+            let is_unchanged = found.is_some() && (changed == before || !was_cached && !self.pages.has(ino));
+            let is_intact = is_unchanged && !refused.contains(&ino) && !(has_lost && has_writer);
+            // Taking back counts as a use of the file, so it needs a lock that is still listed.
+            let is_listed = found.is_some_and(|found| owners.iter().any(|owner| found.ranges.lists(*owner)));
+            let has_all_locks = if is_listed { session.take_back(ino, changed).await? } else { owners.is_empty() };
+            if !is_intact || !has_all_locks {
                 conflicts.push(ino);
-            } else if is_moved && changed != before && self.pages.has(ino) {
-                self.pages.discard(ino);
             }
             last = last.max(session.last_record(ino));
         }
         session.log.flush_patiently(last).await?;
         for ino in conflicts {
-            session.end_file_locks(ino);
+            session.end_file_locks(ino, Some(session.mount));
             self.pages.discard(ino);
         }
         Ok(())
@@ -127,13 +128,15 @@ impl Session {
         if checked.is_err() && matches!(self.inspect(ino).await, Ok(None)) { Err(Errno::STALE) } else { checked }
     }
 
-    /// Moves the locks of a file to this session. Returns `false` if there was a conflict since its inspection.
+    /// Moves the listed locks of a file to this session. Returns `false` if a lock is missing, or if the file has
+    /// changed since its inspection.
     async fn take_back(&self, ino: Ino, changed: Option<Time>) -> Result<bool, Errno> {
         let held = match self.hold(ino, Mode::Exclusive).await {
             Err(Errno::STALE) => return Ok(false),
             held => held?,
         };
         held.check()?;
-        Ok(Some(held.inode().changed) == changed && self.adopt_locks(&held)?)
+        let has_all_locks = self.adopt_locks(&held)?;
+        Ok(has_all_locks && Some(held.inode().changed) == changed)
     }
 }

@@ -1,9 +1,10 @@
 //! Locks of `flock` and `fcntl` between mounts, and across the sessions of one mount.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -128,10 +129,10 @@ fn y14_a_conflict_ends_only_the_locks_of_its_file() {
     wait_for_session(&mount);
     assert_eq!([&taken, &changed, &late_taken].map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
     assert_eq!([&untouched, &read, &late].map(|file| code(file.write_at(b"x", 0))), [None; 3]);
-    assert_eq!(["own/untouched", "read", "own/late"].map(rival_locks), [Err(Errno::AGAIN); 3]);
+    assert_eq!(["own/untouched", "read", "own/late", "changed"].map(rival_locks), [Err(Errno::AGAIN); 4]);
     assert_eq!(fs::read(cluster.mount(1).join("own/data")).expect("read"), b"text");
     assert_eq!(losses(&mount.dir, &[]).0, Some(0));
-    drop((untouched, read, late));
+    drop((untouched, read, late, changed));
     names.into_iter().for_each(|name| wait_until("the lock is free", || rival_locks(name).is_ok()));
 }
 
@@ -146,6 +147,96 @@ fn a_write_lock_ends_if_a_change_of_another_file_under_it_is_lost() {
     journal.write_all_at(b"commit", 0).expect("written");
     outlast_lease(&cluster, &mount, |other| drop(fs::read(other.join("journal"))));
     assert_eq!(fcntl_lock(&database, FlockOperation::Unlock), Err(Errno::IO));
+}
+
+/// Cuts a mount off, lets it lose a change of the file `bait`, and waits for its return.
+fn lose_other_file(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce(&Path)) {
+    let bait = open(&mount.dir.join("bait"));
+    bait.write_all_at(b"stored", 0).and_then(|()| bait.sync_all()).expect("stored");
+    mount.link.set_cut(true);
+    bait.write_all_at(b"lost", 0).expect("written");
+    outlast_lease(cluster, mount, meanwhile);
+    wait_for_session(mount);
+    assert_eq!(losses(&mount.dir, &["--acknowledge"]).1, "/bait\n");
+}
+
+#[test]
+fn a_job_under_flock_excludes_other_jobs_after_its_mount_has_lost_another_file() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let (path, mut command) = (mount.dir.join("own/lockfile"), Command::new("flock"));
+    command.arg(&path).args(["sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut job = Process(command.spawn().expect("started"));
+    job.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the job runs");
+    lose_other_file(&cluster, &mount, |_| {});
+    let rivals = [path, cluster.mount(1).join("own/lockfile")].map(|path| open(&path));
+    assert_eq!(rivals.each_ref().map(try_lock), [Err(Errno::AGAIN); 2]);
+    job.0.wait().expect("it ends with its input");
+    wait_until("the lock is free", || try_lock(&rivals[1]).is_ok());
+}
+
+#[test]
+fn an_ended_lock_that_the_store_lists_excludes_others_until_it_is_unlocked_or_closed() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let names = ["own/flock-unlocked", "own/flock-closed", "own/fcntl-unlocked", "own/fcntl-closed", "own/changed"];
+    let files = names.map(|name| open(&mount.dir.join(name)));
+    let lock = |name: &str, file: &File| {
+        if name.contains("fcntl") { fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) } else { try_lock(file) }
+    };
+    let rival_locks = |name| lock(name, &open(&cluster.mount(1).join(name)));
+    names.iter().zip(&files).try_for_each(|(name, file)| lock(name, file)).expect("locked");
+    lose_other_file(&cluster, &mount, |other| fs::write(other.join("own/changed"), "rival").expect("written"));
+    assert_eq!(files.each_ref().map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 5]);
+    assert_eq!(names.map(rival_locks), [Err(Errno::AGAIN); 5]);
+    assert!(mount.log().contains("cannot use its lock on /own/changed, which still excludes others"));
+
+    let [flock_unlocked, flock_closed, fcntl_unlocked, fcntl_closed, _changed] = files;
+    assert_eq!(flock(&flock_unlocked, FlockOperation::Unlock), Err(Errno::IO));
+    assert_eq!(fcntl_lock(&fcntl_unlocked, FlockOperation::Unlock), Err(Errno::IO));
+    assert_eq!([names[0], names[2]].map(rival_locks), [Ok(()); 2]);
+    drop((flock_closed, fcntl_closed));
+    assert_eq!(rival_locks(names[3]), Ok(()));
+    wait_until("the lock is free", || rival_locks(names[1]).is_ok());
+    assert_eq!(rival_locks(names[4]), Err(Errno::AGAIN));
+}
+
+#[test]
+fn an_ended_lock_that_the_store_lists_outlasts_a_second_outage() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let holder = open(&mount.dir.join("own/file"));
+    try_lock(&holder).expect("locked");
+    lose_other_file(&cluster, &mount, |_| {});
+    fs::write(mount.dir.join("bait"), "again").expect("written");
+    sync(&mount);
+    outlast_lease(&cluster, &mount, |_| {});
+    wait_until("the mount has returned again", || mount.log().matches("available again").count() >= 2);
+    assert_eq!(code(holder.write_at(b"x", 0)), Some(libc::EIO));
+    let rival = open(&cluster.mount(1).join("own/file"));
+    assert_eq!(try_lock(&rival), Err(Errno::AGAIN));
+    drop(holder);
+    wait_until("the lock is free", || try_lock(&rival).is_ok());
+}
+
+#[test]
+fn a_failed_transaction_of_sqlite_leaves_no_lock_while_its_program_keeps_running() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let (Some(mut other), mut programs) = (Python::start(), Vec::new()) else { return };
+    for begin in ["immediate", "exclusive"] {
+        let mut python = Python::start().expect("started");
+        let script = format!("create table t as select 1 as n; begin {begin}; insert into t values (2)");
+        assert_eq!(python.run(&format!("{}; db.executescript('{script}')", connect(&mount.dir, begin))), 0);
+        programs.push((python, begin));
+    }
+    lose_other_file(&cluster, &mount, |_| {});
+    for (python, name) in &mut programs {
+        assert_eq!(python.run("db.execute('commit')"), -1, "{name}");
+        let insert = "db.execute('insert into t values (4)')";
+        let check = "assert db.execute('select sum(n) from t').fetchall() == [(5,)]";
+        assert_eq!(other.run(&format!("{}; {insert}; {check}", connect(&cluster.mount(1), name))), 0, "{name}");
+    }
 }
 
 #[test]
