@@ -34,9 +34,14 @@ _BLOCKED_LOOP = (
     "a blocking call of Client has stopped all tasks of an event loop for {:.1f} s; "
     "use AsyncClient and `async with`"
 )
-_SHARED_RLOCK = (
+_RLOCK_OF_OTHER_TASK = (
     "two tasks of an event loop are inside this rlock, because it belongs to their "
     "thread; use AsyncClient and `async with`"
+)
+_RLOCK_OF_OTHER_CONTEXT = (
+    "code without the holder's context variables, such as another request, is inside "
+    "this rlock, because it runs on the holder's thread; use lock() instead of rlock() "
+    "in a dependency of FastAPI, and wherever requests or tasks share a thread"
 )
 _IN_ATOMIC = (
     "the lock is taken inside a transaction of Django, so it is released before the "
@@ -121,10 +126,16 @@ def _timed(name: str) -> Iterator[None]:
             report(_EVENT_LOOP, _BLOCKED_LOOP.format(seconds), name)
 
 
-def report_shared_rlock(request: _native.Request) -> None:
+def report_rlock_of_other_task(request: _native.Request) -> None:
     """The native module calls this if a task enters the rlock of a suspended one."""
     if not request._allowed & _EVENT_LOOP.bit:
-        report(_EVENT_LOOP, _SHARED_RLOCK, request._names[0])
+        report(_EVENT_LOOP, _RLOCK_OF_OTHER_TASK, request._names[0])
+
+
+def report_rlock_of_other_context(request: _native.Request) -> None:
+    """The native module calls this if a thread reenters from an unrelated context."""
+    if not request._allowed & _EVENT_LOOP.bit:
+        report(_EVENT_LOOP, _RLOCK_OF_OTHER_CONTEXT, request._names[0])
 
 
 def check_block(request: _native.Request) -> None:

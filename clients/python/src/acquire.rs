@@ -13,10 +13,12 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
 use crate::confirm;
+use crate::context_mark::ContextMark;
 use crate::errors::{Closed, Deadlock, about, exception, warn};
 use crate::held::Held;
 use crate::holds::{Caller, Hold, Kind};
 use crate::operation::Operation;
+use crate::owner::Owner;
 use crate::request::Request;
 use crate::site::{Site, Stack, references};
 
@@ -194,8 +196,10 @@ fn add(
     if this.get().allowed != 0 {
         held.get().allowed.fetch_or(this.get().allowed, Ordering::Relaxed);
     }
-    let (request, thread) = (this.clone().into_any().unbind(), std::thread::current().id());
-    let hold = Hold { caller, thread, block, held, unused, request, kind: this.get().kind };
+    let (request, kind) = (this.clone().into_any().unbind(), this.get().kind);
+    let owner = Owner::current(this.py(), caller);
+    let context_mark = if matches!(kind, Kind::Reentrant) { ContextMark::set(this.py()) } else { None };
+    let hold = Hold { caller, owner, context_mark, block, held, unused, request, kind };
     let may_begin = hold.block.is_none() || hold.lock().begin_block();
     this.get().holds().add(hold);
     if may_begin { Ok(()) } else { Err(about(this.get().name(), Closed::new_err("the client is closed"))) }
@@ -206,7 +210,7 @@ fn add(
 fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held>>> {
     let (request, py) = (this.get(), this.py());
     let (name, mode) = &request.request.locks[0];
-    let is_own = |hold: &&Hold| hold.caller == caller && !hold.lock().is_inherited();
+    let is_own = |hold: &&Hold| hold.is_made_by(py, caller) && !hold.lock().is_inherited();
     let own = request.holds().of(name).iter().rfind(is_own).map(|hold| hold.clone_ref(py));
     // A plain lock has no owner: its block may have moved on to another thread.
     let is_owned =
@@ -219,16 +223,29 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
         let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
         return Err(about(name, Deadlock::new_err(message)));
     }
-    if let Some(site) = &hold.block
-        && site.is_coroutine(py)?
-        && !Stack::current(py).contains(site)
-    {
-        py.import("plumeria._mistakes")?.call_method1("report_shared_rlock", (this,))?;
-    }
+    warn_of_shared_thread(this, &hold)?;
     if hold.lock().has_grace() {
         request.has_joined_grace.store(true, Ordering::Relaxed);
     }
     Ok(Some(hold.held))
+}
+
+/// Warns if the caller shares only its thread with the code that uses `outer`.
+fn warn_of_shared_thread(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
+    let py = this.py();
+    let is_in_coroutine = outer.block.as_ref().map_or(Ok(false), |site| site.is_coroutine(py))?;
+    let report = if is_in_coroutine {
+        "report_rlock_of_other_task"
+    } else if outer.context_mark.as_ref().is_some_and(|mark| !mark.is_visible(py)) {
+        "report_rlock_of_other_context"
+    } else {
+        return Ok(());
+    };
+    let is_enclosing = outer.block.as_ref().is_some_and(|site| Stack::current(py).contains(site));
+    if !is_enclosing {
+        py.import("plumeria._mistakes")?.call_method1(report, (this,))?;
+    }
+    Ok(())
 }
 
 /// Returns the wait until the caller's outer use is valid, or `None` if it has no outer use.
@@ -249,7 +266,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
         let stack = Stack::current(py);
         let is_enclosing = |hold: &Hold| hold.block.as_ref().is_some_and(|site| stack.contains(site));
         let may_stay = |hold: &&Hold| {
-            (hold.caller == caller || is_enclosing(hold))
+            (hold.is_made_by(py, caller) || is_enclosing(hold))
                 && Request::of(py, hold).request.max_hold.is_none()
                 && !hold.lock().is_lost()
         };

@@ -3,13 +3,13 @@
 //! The list belongs to the client, not to a lock object. So a lock stays held if the program drops
 //! that object, and a hold is recognised through every object with the same name.
 
-use std::thread::{self, ThreadId};
-
 use hashbrown::HashMap;
 use lock_client::{LockName, PermitSize};
 use pyo3::prelude::*;
 
+use crate::context_mark::ContextMark;
 use crate::held::Held;
+use crate::owner::Owner;
 use crate::site::{Site, Stack};
 
 /// Id of a thread, greenlet or asyncio task.
@@ -29,8 +29,10 @@ pub(crate) struct Hold {
     /// The thread or task that made the hold. It owns only a reentrant lock. For other locks, it
     /// selects one of several holds that a release could mean.
     pub(crate) caller: Caller,
-    /// The caller's thread. Python gives the id of an ended thread to the next one, but this id is unique.
-    pub(crate) thread: ThreadId,
+    /// Tells the caller from a later one with the same id.
+    pub(crate) owner: Owner,
+    /// Set for a reentrant lock.
+    pub(crate) context_mark: Option<ContextMark>,
     /// `None` if `acquire` made the hold.
     pub(crate) block: Option<Site>,
     /// Nested holds of a reentrant lock share this object.
@@ -56,7 +58,8 @@ impl Hold {
     pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
         Hold {
             caller: self.caller,
-            thread: self.thread,
+            owner: self.owner.clone_ref(py),
+            context_mark: self.context_mark.clone(),
             kind: self.kind,
             block: self.block.as_ref().map(|site| site.clone_ref(py)),
             held: self.held.clone_ref(py),
@@ -70,11 +73,16 @@ impl Hold {
         self.block.as_ref().is_some_and(|site| site.ends_in_its_frame(py))
     }
 
+    /// Whether the running thread or greenlet, whose id is `caller`, has made the hold.
+    pub(crate) fn is_made_by(&self, py: Python<'_>, caller: Caller) -> bool {
+        self.caller == caller && self.owner.still_has_its_id(py)
+    }
+
     /// Whether the code that uses the hold is the one that calls. Call this without the mutex.
     pub(crate) fn is_used_by(&self, py: Python<'_>, caller: Caller, stack: &Stack<'_>) -> bool {
         match &self.block {
             Some(site) if site.ends_in_its_frame(py) => stack.contains(site),
-            _ => self.caller == caller && self.thread == thread::current().id(),
+            _ => self.is_made_by(py, caller),
         }
     }
 }

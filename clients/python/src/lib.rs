@@ -14,6 +14,7 @@ mod acquire;
 mod client;
 mod confirm;
 mod confirm_request;
+mod context_mark;
 mod doorbell;
 mod errors;
 mod events;
@@ -21,6 +22,7 @@ mod held;
 mod holds;
 mod lock_objects;
 mod operation;
+mod owner;
 mod release;
 mod request;
 mod revocation;
@@ -52,6 +54,8 @@ mod _native {
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         crate::errors::prepare(module.py());
+        crate::context_mark::prepare(module.py())?;
+        crate::owner::prepare(module.py())?;
         crate::site::prepare(module.py())
     }
 }

@@ -145,7 +145,7 @@ fn of_only_hold(this: &Bound<'_, Request>, is_meant: impl Fn(&Hold) -> bool) -> 
 
 /// Ends the holds that a call of `release` means.
 pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
-    if let Some(released) = of_only_hold(this, |hold| hold.caller == caller && hold.block.is_none()) {
+    if let Some(released) = of_only_hold(this, |hold| is_of_caller(this.py(), hold, caller) && hold.block.is_none()) {
         return released;
     }
     let (request, mut released) = (this.get(), Released::default());
@@ -241,10 +241,18 @@ pub(crate) fn shown(this: &Bound<'_, Request>, name: &LockName, caller: Caller) 
 
 /// The caller's newest hold through this object. A reentrant lock also takes one through another object.
 fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
-    holds.iter().rposition(|hold| hold.caller == caller && hold.request.is(this)).or_else(|| {
-        let is_own = |hold: &Hold| hold.caller == caller && matches!(hold.kind, Kind::Reentrant);
+    holds.iter().rposition(|hold| is_of_caller(this.py(), hold, caller) && hold.request.is(this)).or_else(|| {
+        let is_own = |hold: &Hold| is_of_caller(this.py(), hold, caller) && matches!(hold.kind, Kind::Reentrant);
         holds.iter().rposition(is_own).filter(|_| matches!(this.get().kind, Kind::Reentrant))
     })
+}
+
+/// A reentrant lock needs its owner. For other locks the id is enough, because a task can move between threads.
+fn is_of_caller(py: Python<'_>, hold: &Hold, caller: Caller) -> bool {
+    match hold.kind {
+        Kind::Reentrant => hold.is_made_by(py, caller),
+        Kind::Locks | Kind::Permit(_) => hold.caller == caller,
+    }
 }
 
 /// The oldest hold that another thread or task has made with `acquire` through this object.

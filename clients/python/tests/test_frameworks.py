@@ -4,6 +4,7 @@ Each application is a recipe between `PRELUDE` and a few lines of its own. Its c
 have a lease of an hour, so a free lock was given back and has not just expired.
 """
 
+import asyncio
 import concurrent.futures
 import contextlib
 import http.client
@@ -263,6 +264,49 @@ def test_the_greenlet_that_logs_holds_nothing_up(script, patch):
     assert program.finish() == ["True"]
 
 
+@pytest.mark.parametrize("patch", ["gevent", "eventlet"])
+def test_a_new_greenlet_with_the_id_of_an_ended_one_does_not_reenter(script, patch):
+    program = script(f"""
+        import logging, warnings
+        logging.disable()
+        warnings.simplefilter("ignore")
+        import {"gevent.monkey" if patch == "gevent" else "eventlet"}, greenlet
+        {PATCHES[patch]}
+        client = plumeria.Client(cache=True)
+        lock = client.rlock(NAME)
+        # The cached lock needs no wait, which would need a greenlet of the hub.
+        with lock:
+            pass
+        old = greenlet.greenlet(lambda: print(lock.acquire(), lock.acquire(False)))
+        old.switch()
+        old_id = id(old)
+        del old
+        later = [greenlet.greenlet() for _ in range(1000)]
+        (new,) = [it for it in later if id(it) == old_id]
+        new.run = lambda: print(lock.held, lock.acquire(False))
+        new.switch()
+    """)
+    assert program.finish() == ["True True", "None False"]
+
+
+def test_a_thread_keeps_the_rlock_of_its_ended_greenlet_without_a_patch(client, name):
+    lock = client.rlock(name)
+    assert importlib.import_module("greenlet").greenlet(lock.acquire).switch()
+    assert lock.acquire(blocking=False)
+
+
+def test_calls_of_one_task_through_asgiref_reenter_silently(client, name, caplog):
+    sync_to_async = importlib.import_module("asgiref.sync").sync_to_async
+    lock = client.rlock(name)
+
+    async def nest():
+        for call in (lock.acquire, lock.acquire, lock.release, lock.release):
+            await sync_to_async(call)()
+
+    asyncio.run(nest())
+    assert not lock.locked() and "rlock" not in caplog.text
+
+
 def test_other_greenlets_run_and_can_end_the_wait_for_an_outage(own_cluster, script):
     program = script("""
         import gevent, gevent.monkey
@@ -318,6 +362,19 @@ def test_uvicorn_with_fastapi(shop):
     assert shop.post_many(24) == shop.post_many(60, "threads") == {200}
     assert shop.shipped == 84
     shop.shut_down_during(lambda: in_thread(shop.post))
+
+
+def test_an_rlock_in_a_dependency_warns_of_the_second_request(shop):
+    log = "import logging; logging.basicConfig(filename='log')"
+    after = FASTAPI.replace("client.lock", "client.rlock")
+    shop.write(f"from fastapi import Depends, FastAPI; {log}", "FastAPI(", after)
+    shop.serve("uvicorn shop:app --fd={} --no-access-log")
+
+    def has_warned():
+        assert shop.post_many(20, "threads") == {200}
+        return "use lock() instead of rlock()" in (shop.folder / "log").read_text()
+
+    until(has_warned)
 
 
 # The answer of chat 0 has no end. Its large parts also fill the socket.

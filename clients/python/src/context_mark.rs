@@ -1,0 +1,54 @@
+//! Tells nested uses of a reentrant lock from other requests that a pool runs on the holder's thread.
+//!
+//! Each hold leaves a mark in a context variable. The code that the holder calls sees that mark, also in a copy of
+//! the context, or after asgiref has copied the variables back. anyio runs each call in a copy that it then discards.
+//!
+//! A missing mark is only a reason to warn. A holder can also run nested code in an older or empty context, and that
+//! code would wait forever if it could not enter.
+//!
+//! No function here runs Python code, so no signal handler can raise between an acquire and the record of its hold.
+
+use std::sync::{Arc, Weak};
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+
+static VARIABLE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+/// Creates the context variable, so that no later call runs an import.
+pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
+    let create = || py.import("contextvars")?.call_method1("ContextVar", ("reentrant_holds",)).map(Bound::unbind);
+    VARIABLE.get_or_try_init(py, create).map(drop)
+}
+
+/// The value of the context variable. A hold can end in another context than it began, so it cannot remove its mark.
+#[pyclass(frozen, module = "plumeria._native")]
+struct Marks(Vec<Weak<()>>);
+
+/// The mark of one hold. The address of the allocation identifies it.
+#[derive(Clone)]
+pub(crate) struct ContextMark(Arc<()>);
+
+impl ContextMark {
+    /// Adds a new mark to the current context, and removes those of ended holds.
+    pub(crate) fn set(py: Python<'_>) -> Option<Self> {
+        let mark = Arc::new(());
+        let mut marks = current_marks(py);
+        marks.retain(|mark| mark.strong_count() > 0);
+        marks.push(Arc::downgrade(&mark));
+        VARIABLE.get(py)?.call_method1(py, intern!(py, "set"), (Marks(marks),)).ok()?;
+        Some(ContextMark(mark))
+    }
+
+    /// Whether the current context has this mark.
+    pub(crate) fn is_visible(&self, py: Python<'_>) -> bool {
+        current_marks(py).iter().any(|mark| mark.as_ptr() == Arc::as_ptr(&self.0))
+    }
+}
+
+fn current_marks(py: Python<'_>) -> Vec<Weak<()>> {
+    let Some(variable) = VARIABLE.get(py) else { return Vec::new() };
+    let Ok(value) = variable.call_method1(py, intern!(py, "get"), (py.None(),)) else { return Vec::new() };
+    value.cast_bound::<Marks>(py).map_or(Vec::new(), |marks| marks.get().0.clone())
+}

@@ -1,0 +1,57 @@
+//! The thread or greenlet that has made a hold.
+//!
+//! Python gives the id of an ended thread or greenlet to a later one. A hold can outlive both, so the id alone
+//! would let that later one enter a reentrant lock that it has never acquired.
+
+use std::thread::{self, ThreadId};
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyWeakrefReference};
+
+use crate::holds::Caller;
+
+static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
+
+/// Imports what this file needs, so that no later call runs an import.
+pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
+    MODULES.import(py, "sys", "modules").map(drop)
+}
+
+pub(crate) struct Owner {
+    /// Unlike Python's id of a thread, this one is unique.
+    thread: ThreadId,
+    /// Set if the caller's id is that of a greenlet. A strong reference would keep Python from ending an abandoned
+    /// greenlet, and with it the greenlet's blocks.
+    greenlet: Option<Py<PyWeakrefReference>>,
+}
+
+impl Owner {
+    /// The running code, whose id is `caller`. Call this without the mutex.
+    pub(crate) fn current(py: Python<'_>, caller: Caller) -> Self {
+        Owner { thread: thread::current().id(), greenlet: greenlet_with_id(py, caller) }
+    }
+
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
+        Owner { thread: self.thread, greenlet: self.greenlet.as_ref().map(|greenlet| greenlet.clone_ref(py)) }
+    }
+
+    /// Whether running code that has the owner's id is the owner. This may be called under a mutex.
+    pub(crate) fn still_has_its_id(&self, py: Python<'_>) -> bool {
+        // The id of a greenlet is its address, which stays taken as long as the object exists.
+        let is_collected = self.greenlet.as_ref().is_some_and(|greenlet| greenlet.bind(py).upgrade().is_none());
+        self.thread == thread::current().id() && !is_collected
+    }
+}
+
+/// The running greenlet, if gevent or eventlet has made its address the id of the thread. Without their patches, as
+/// under SQLAlchemy's asyncio, a hold belongs to the thread and outlives the greenlet.
+fn greenlet_with_id(py: Python<'_>, caller: Caller) -> Option<Py<PyWeakrefReference>> {
+    let module = MODULES.get(py)?.bind(py).get_item(intern!(py, "greenlet")).ok()??;
+    let greenlet = module.call_method0(intern!(py, "getcurrent")).ok()?;
+    if greenlet.as_ptr().addr() as Caller != caller {
+        return None;
+    }
+    PyWeakrefReference::new(&greenlet).ok().map(Bound::unbind)
+}
