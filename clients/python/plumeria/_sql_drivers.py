@@ -121,8 +121,8 @@ class _Driver(Database):
     remedy = END_IT_FIRST
 
     def create(self, work: Steps[None]) -> None:
-        # The other databases commit a first CREATE by themselves.
-        begins = self.dialect == "postgresql" and not self.is_open()
+        # SQLite commits a first CREATE by itself. MySQL does not if it denies it.
+        begins = self.dialect != "sqlite" and not self.is_open()
         with self.transaction() if begins else contextlib.nullcontext():
             self.perform(work)
 
