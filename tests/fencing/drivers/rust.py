@@ -12,7 +12,9 @@ ADAPTERS: dict[str, tuple[str, ...]] = {"sqlx": ("postgresql",)}
 
 @functools.cache
 def command(adapter: str) -> list[str]:
-    build = [find("cargo"), "build", "--package=plumeria", f"--features={adapter}"]
+    build = [find("cargo"), "build", "--package=plumeria"]
+    # With this package, Cargo reuses most dependencies of the other tests.
+    build += ["--package=workspace-features", f"--features=plumeria/{adapter}"]
     build += ["--example=fence-driver", "--message-format=json-render-diagnostics"]
     messages = map(json.loads, subprocess.check_output(build, cwd=ROOT).splitlines())
     return [message["executable"] for message in messages if message.get("executable")]
