@@ -25,7 +25,7 @@ use crate::{FlushMarkMode, Frame, Options, SnapshotMeta, Store};
 /// Time for each of these tests.
 const SECONDS: u64 = 2;
 /// Least number of seeds, also on a slow machine.
-pub(super) const SEEDS_MIN: u64 = 200;
+pub(super) const SEEDS_MIN: u64 = 400;
 /// Time limit for one seed, which normally takes less than a millisecond.
 const SEED_MAX: Duration = Duration::from_secs(120);
 
