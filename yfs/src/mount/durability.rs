@@ -41,7 +41,7 @@ impl Mount {
             // The file stays usable if another mount removes its name before it is open.
             session.open_files.look_up(&held, false).map(|()| held.ino())
         };
-        let ino = self.run_and_store(thread, create).await?;
+        let ino = Box::pin(self.run_and_store(thread, create)).await?;
         self.run(|session| async move { session.open_created(&session.hold(ino, Mode::Shared).await?, flags) }).await
     }
 
