@@ -95,7 +95,10 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
             }
             Vec::new()
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => {
+            say("the holder has no reservation now, but a take of it may still wait: repeat this command");
+            return Err(error.into());
+        }
     };
     takes.retain(|take| !freed.iter().any(|reservation| ends_with(take, reservation)));
     if takes.is_empty() { Ok(exit::OK) } else { Err(still_waiting(options, &takes)) }
