@@ -29,8 +29,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use crate::acquire::owner::Owner;
-use crate::acquire::release_socket::{ReleaseSocket, Released};
-use crate::acquire::subshells::other_request_of;
+use crate::acquire::release_socket::{self, ReleaseSocket, Released};
+use crate::acquire::subshells::own_holder;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, acquire};
 use crate::cluster::session::CLOSE_TIMEOUT;
@@ -49,7 +49,10 @@ use crate::process::signals::{self, Signals};
 /// process has its renewal. Together with the close, it is shorter than the caller's wait for the answer.
 const RENEWAL_WAIT: Duration = Duration::from_secs(7);
 /// Time between two checks of a waiting subshell for a sibling that has ended without a release.
-const SIBLING_POLL: Duration = Duration::from_millis(500);
+const SIBLING_POLL: Duration = Duration::from_secs(1);
+/// Further time between these checks for each request of the lock. Each check reads the sockets of all requests, so the
+/// work would otherwise grow with the square of their number.
+const SIBLING_POLL_PER_REQUEST: Duration = Duration::from_millis(50);
 
 /// What the background process reports to `acquire`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -96,8 +99,8 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
         return Err(acquired_already(owner.innermost(), name));
     };
-    if let Some(other) = other_request_of(owner, name) {
-        return Err(acquired_already(other.user, name));
+    if let Some(holder) = own_holder(owner, name) {
+        return Err(acquired_already(holder, name));
     }
     let names = [name.clone()];
     let interrupted = async || {
@@ -105,7 +108,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
             _ = front.confirmed() => {}
             () = watched.ended() => {}
             failure = signals.interruption() => return failure,
-            user = inherited_request(owner, name) => return acquired_already(user, name),
+            holder = later_own_holder(owner, name) => return acquired_already(holder, name),
             call = socket.next() => {
                 call.answer(Released::Confirmed).await;
                 return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
@@ -118,6 +121,13 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let mut held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
     // The owner's work goes on after an outage, so the lock must not go back under it.
     held.keep_through_outages();
+    let mark = match ReleaseSocket::mark_as_held(owner, name) {
+        Ok(mark) => mark,
+        Err(error) => {
+            held.release().await;
+            return Err(cannot(error));
+        }
+    };
     let reported = tokio::select! {
         biased;
         reported = is_reported(&held, &mut front) => reported,
@@ -136,7 +146,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     // The caller does not wait for the end of an outage, because this process goes on without it.
     let is_confirmed = tokio::time::timeout(CLOSE_TIMEOUT, &mut release).await.ok();
     // The caller may acquire the lock again as soon as it has the answer.
-    drop(socket);
+    drop((mark, socket));
     if let Some(call) = call {
         let released = match (was_held, is_confirmed) {
             (false, _) => Released::Lost,
@@ -154,14 +164,17 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     Ok(exit::OK)
 }
 
-/// Resolves when a subshell has ended without a release, and has left its lock to a shell of `owner`. Returns that
-/// shell. It would keep the lock while it waits for this call.
-async fn inherited_request(owner: &Owner, name: &LockName) -> Pid {
+/// Resolves when a shell of `owner` has got the lock, usually from a subshell that has ended without a release. Returns
+/// that shell, which would keep the lock while it waits for this call.
+async fn later_own_holder(owner: &Owner, name: &LockName) -> Pid {
+    let mut pause = SIBLING_POLL;
     loop {
-        tokio::time::sleep(SIBLING_POLL).await;
-        if let Some(other) = other_request_of(owner, name) {
-            return other.user;
+        tokio::time::sleep(pause).await;
+        if let Some(holder) = own_holder(owner, name) {
+            return holder;
         }
+        let requests = u32::try_from(release_socket::owners(name).len()).unwrap_or(u32::MAX);
+        pause = SIBLING_POLL + SIBLING_POLL_PER_REQUEST * requests;
     }
 }
 

@@ -21,14 +21,13 @@ use serde_json::json;
 use crate::acquire::holder::Acquired;
 use crate::acquire::owner::{Owner, owners};
 use crate::acquire::release_socket::Released;
-use crate::acquire::subshells::Request;
 use crate::options::arguments::Common;
 use crate::options::locking::Acquire;
 use crate::output::failure::{Failure, exit};
 use crate::output::text::shell_argument;
 use crate::output::{print, print_json, say};
 use crate::platform::command_processes::HOLDS_FOR;
-use crate::platform::this_program;
+use crate::platform::{RunningProcesses, this_program};
 use crate::process::signals::Children;
 
 /// Acquires a lock for the process that called `lockctl`.
@@ -78,15 +77,10 @@ fn again(variable: &str, value: &str) -> Command {
 
 /// Releases a lock that the same caller has acquired.
 pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) -> Result<u8, Failure> {
-    let requests = subshells::requests(name);
+    let requests = release_socket::owners(name);
     let mut released = None;
     for caller in owners(pid) {
-        let owner = match subshells::released_by(&caller, &requests) {
-            Some(request) => request.owner.clone(),
-            // A sandbox can hide the list of sockets. The address of a lock without a subshell needs no list.
-            None => Owner::new(vec![caller.pid()]),
-        };
-        released = release_socket::release(&owner, name)
+        released = release_for(&caller, &requests, name, pid.is_some())
             .await
             .map_err(|error| Failure::system(format!("the process that holds '{name}' does not answer: {error}")))?;
         if released.is_some() {
@@ -115,13 +109,44 @@ pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) 
     }
 }
 
-fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Request]) -> String {
+/// Ends the one of the `requests` that `caller` may release. Returns `None` if there is none.
+async fn release_for(
+    caller: &Owner,
+    requests: &[Owner],
+    name: &LockName,
+    is_named: bool,
+) -> std::io::Result<Option<Released>> {
+    if let Some(request) = subshells::released_by(caller, requests, &RunningProcesses) {
+        let user = subshells::user(request, &RunningProcesses);
+        let released = release_socket::release(request, name).await?;
+        if released.is_some() && !caller.contains(user) && !is_named {
+            say(&format!(
+                "released '{name}' for the subshell {user}, which still runs; to confirm this, pass --pid {}",
+                caller.innermost()
+            ));
+        }
+        return Ok(released);
+    }
+    // A sandbox can hide the list of sockets. The addresses of the caller and of the shells around it need no list.
+    for length in (1..=caller.processes().len()).rev() {
+        let shell = Owner::new(caller.processes()[..length].to_vec());
+        if let Some(released) = release_socket::release(&shell, name).await? {
+            return Ok(Some(released));
+        }
+    }
+    Ok(None)
+}
+
+fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Owner]) -> String {
     let owner = named.map_or_else(|| "the calling program".to_owned(), |pid| format!("process {pid}"));
     let argument = shell_argument(name.as_str());
-    match others {
-        [] => format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder"),
-        [Request { user: other, .. }, ..] => format!(
-            "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
-        ),
-    }
+    // Several subshells can have a request. The message is about the one that holds the lock.
+    let holders = release_socket::holders(name);
+    let Some(other) = holders.first().or(others.first()) else {
+        return format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder");
+    };
+    let other = subshells::user(other, &RunningProcesses);
+    format!(
+        "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
+    )
 }

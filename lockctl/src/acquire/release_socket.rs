@@ -3,6 +3,7 @@
 //! The background process listens on a local socket without a file. The socket's address,
 //! `@lockctl/USER/OWNER/LOCK`, disappears with the process, however it ends. The address contains
 //! the processes of the lock's owner, so the list of sockets shows which shell has acquired a lock.
+//! A second socket, whose address ends with `/held`, shows that the process has the lock and does not wait for it.
 //! Both sides accept only processes of the same user, as reported by the kernel.
 //!
 //! Only Linux has sockets without files. On other systems, `platform` uses files in `/tmp`.
@@ -25,6 +26,8 @@ use crate::platform;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Time until the next try to accept a connection after an error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// End of the address that marks a holder.
+const HELD: &str = "/held";
 
 /// The background process's side.
 #[derive(Debug)]
@@ -72,7 +75,16 @@ fn is_of_this_user(stream: &UnixStream) -> bool {
 impl ReleaseSocket {
     /// Returns `None` if another process holds this lock for the same owner, or waits for it.
     pub(crate) fn open(owner: &Owner, name: &LockName) -> io::Result<Option<Self>> {
-        let listener = match platform::bind(&address(owner, name)) {
+        Self::bind(&address(owner, name))
+    }
+
+    /// Lists the owner among the [`holders`] as long as the result exists. No process calls this socket.
+    pub(crate) fn mark_as_held(owner: &Owner, name: &LockName) -> io::Result<Option<Self>> {
+        Self::bind(&(address(owner, name) + HELD))
+    }
+
+    fn bind(address: &str) -> io::Result<Option<Self>> {
+        let listener = match platform::bind(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(None),
             listener => listener?,
         };
@@ -132,6 +144,12 @@ pub(crate) async fn release(owner: &Owner, name: &LockName) -> io::Result<Option
 pub(crate) fn owners(name: &LockName) -> Vec<Owner> {
     let prefix = prefix();
     owners_in(&platform::socket_names(&prefix), &prefix, &suffix(name))
+}
+
+/// The owners for which processes of this user hold the lock.
+pub(crate) fn holders(name: &LockName) -> Vec<Owner> {
+    let prefix = prefix();
+    owners_in(&platform::socket_names(&prefix), &prefix, &(suffix(name) + HELD))
 }
 
 fn owners_in(addresses: &[String], prefix: &str, suffix: &str) -> Vec<Owner> {

@@ -1,13 +1,13 @@
 //! Decides which subshell of a script may release a lock, and which must wait for it.
 //!
-//! Each `lockctl acquire` makes a *request*, which waits for a lock or holds it. Its [`Owner`] is a shell, with the
-//! subshells that lead to the call. The innermost of these that still runs is the request's *user*. So when a subshell
-//! ends, the shell around it becomes the user, as after `token=$(lockctl acquire a)`.
+//! Each `lockctl acquire` makes a *request*, which waits for a lock or holds it. Its [`Owner`] identifies it: a shell,
+//! with the subshells that lead to the call. The innermost of these that still runs is the request's *user*. So when a
+//! subshell ends, the shell around it becomes the user, as after `token=$(lockctl acquire a)`.
 //!
-//! | caller | `acquire` | `release` |
+//! | caller | `acquire` while the request holds the lock | `release` |
 //! |---|---|---|
-//! | the user, or a subshell inside it | fails, because it would wait for itself | releases the lock |
-//! | a shell around the user | waits | releases the lock, if only one of its subshells has a request |
+//! | the user, or a subshell inside it | fails, because it would wait for itself | ends the request |
+//! | a shell around the user | waits | ends the request, if only one of its subshells has one |
 //! | any other subshell | waits | fails |
 
 use lock_client::LockName;
@@ -18,59 +18,46 @@ use crate::acquire::release_socket;
 use crate::platform::RunningProcesses;
 use crate::platform::processes::Processes;
 
-/// A wait for a lock, or a hold of it, by a background process.
-#[derive(Debug)]
-pub(crate) struct Request {
-    pub(crate) owner: Owner,
-    pub(crate) user: Pid,
-}
-
-impl Request {
-    fn new(owner: Owner, all: &impl Processes) -> Self {
-        let mut user = owner.pid();
-        for pair in owner.processes().windows(2) {
-            let (shell, subshell) = (pair[0], pair[1]);
-            if still_runs(subshell, shell, all) {
-                user = subshell;
-            }
+/// The innermost process of a request that still runs.
+pub(crate) fn user(request: &Owner, all: &impl Processes) -> Pid {
+    for pair in request.processes().windows(2).rev() {
+        let (shell, subshell) = (pair[0], pair[1]);
+        let process = all.process(subshell);
+        // A process with another parent has only reused the number, unless the shell has ended.
+        if process.is_running && (process.parent == Some(shell) || !all.process(shell).is_running) {
+            return subshell;
         }
-        Request { owner, user }
     }
+    request.pid()
+}
 
-    /// Whether `caller` is the user, or a subshell inside it.
-    fn is_used_by(&self, caller: &Owner) -> bool {
-        self.owner.contains(caller.pid()) && caller.contains(self.user)
+/// Finds the request whose user is `caller` or the nearest shell around it.
+fn used_by<'a>(caller: &Owner, requests: &'a [Owner], all: &impl Processes) -> Option<&'a Owner> {
+    for &process in caller.processes().iter().rev() {
+        // Only these requests need a look at their processes. A script can have hundreds of others.
+        let mut candidates = requests.iter().filter(|it| it.contains(caller.pid()) && it.contains(process));
+        if let Some(request) = candidates.find(|it| user(it, all) == process) {
+            return Some(request);
+        }
     }
+    None
 }
 
-fn still_runs(subshell: Pid, shell: Pid, all: &impl Processes) -> bool {
-    let process = all.process(subshell);
-    // A process with another parent has only reused the number, unless the shell has ended.
-    process.is_running && (process.parent == Some(shell) || !all.process(shell).is_running)
-}
-
-/// All requests of this Unix user for the lock.
-pub(crate) fn requests(name: &LockName) -> Vec<Request> {
-    release_socket::owners(name).into_iter().map(|owner| Request::new(owner, &RunningProcesses)).collect()
-}
-
-/// Finds another request that `caller` uses, and for which it would therefore wait for ever.
-pub(crate) fn other_request_of(caller: &Owner, name: &LockName) -> Option<Request> {
-    let request = requests(name).into_iter().find(|it| it.owner != *caller && it.is_used_by(caller))?;
-    // A sibling can release its lock and end after the requests were listed. That looks like an end without a release.
-    let still_exists = release_socket::owners(name).contains(&request.owner);
-    still_exists.then_some(request)
+/// The process of `caller` that holds the lock already, and for which `caller` would therefore wait for ever.
+pub(crate) fn own_holder(caller: &Owner, name: &LockName) -> Option<Pid> {
+    let holders = release_socket::holders(name);
+    let request = used_by(caller, &holders, &RunningProcesses)?;
+    // A sibling can release its lock and end after the holders were listed. That looks like an end without a release.
+    let still_holds = release_socket::holders(name).contains(request);
+    still_holds.then(|| user(request, &RunningProcesses))
 }
 
 /// Selects the request that a `release` by `caller` ends.
-pub(crate) fn released_by<'a>(caller: &Owner, requests: &'a [Request]) -> Option<&'a Request> {
-    // A subshell can hold the lock while its shell waits for it, so the innermost process comes first.
-    for process in caller.processes().iter().rev() {
-        if let Some(own) = requests.iter().find(|it| it.user == *process && it.is_used_by(caller)) {
-            return Some(own);
-        }
+pub(crate) fn released_by<'a>(caller: &Owner, requests: &'a [Owner], all: &impl Processes) -> Option<&'a Owner> {
+    if let Some(own) = used_by(caller, requests, all) {
+        return Some(own);
     }
-    let of_subshells: Vec<&Request> = requests.iter().filter(|it| it.owner.contains(caller.innermost())).collect();
+    let of_subshells: Vec<&Owner> = requests.iter().filter(|it| it.contains(caller.innermost())).collect();
     match of_subshells[..] {
         [only] => Some(only),
         _ => None,
@@ -104,7 +91,7 @@ mod tests {
 
     #[test]
     fn the_user_of_a_request_is_the_innermost_subshell_that_still_runs() {
-        let user = |running| Request::new(owner("10,11,12"), &Running(running)).user.as_raw_pid();
+        let user = |running| user(&owner("10,11,12"), &Running(running)).as_raw_pid();
         assert_eq!(user(&[(10, 1), (11, 10), (12, 11)]), 12);
         assert_eq!(user(&[(10, 1), (11, 10)]), 11);
         assert_eq!(user(&[(10, 1)]), 10);
@@ -127,8 +114,8 @@ mod tests {
             // `--pid` has named the subshell, so the release must name it, too.
             (&["11"], "10,11", None),
         ] {
-            let requests: Vec<Request> = owners.iter().map(|text| Request::new(owner(text), &running)).collect();
-            let released = released_by(&owner(caller), &requests).map(|it| it.owner.to_string());
+            let requests: Vec<Owner> = owners.iter().map(|text| owner(text)).collect();
+            let released = released_by(&owner(caller), &requests, &running).map(Owner::to_string);
             assert_eq!(released.as_deref(), expected, "{caller} among {owners:?}");
         }
     }

@@ -72,8 +72,9 @@ fn a_script_can_wait_for_the_lock_of_its_subshell_or_release_it() {
 (lockctl acquire $L > token; touch held; await_waiter; lockctl release $L) &
 await held; lockctl acquire $L > token; echo acquire $?; lockctl release $L; wait
 (lockctl acquire $L > token; touch again; await end; true) &
-await again; lockctl release $L; echo release $?; is_free; echo free $?; touch end; wait";
-    check(script, "acquire 0\nrelease 0\nfree 0");
+await again; lockctl release $L 2> said; echo release $?; is_free; echo free $?; touch end; wait
+grep -c 'which still runs' said";
+    check(script, "acquire 0\nrelease 0\nfree 0\n1");
 }
 
 #[test]
@@ -98,4 +99,24 @@ nest 7; nest 20; is_free; echo free $?";
 fn a_lock_for_the_process_of_lockctl_itself_causes_a_warning() {
     let script = r#"bash -c 't=$(lockctl acquire --pid $BASHPID $L); true' 2>&1 | grep -c 'free again at once'"#;
     check(script, "1");
+}
+
+#[test]
+fn a_subshell_keeps_waiting_while_its_script_only_waits_too() {
+    let script = "
+(lockctl acquire $L > token; touch held; await end; lockctl release $L) &
+await held
+(await_waiter; lockctl acquire --wait 2s $L; echo subshell $?; touch end) &
+lockctl acquire $L > token; echo script $?; lockctl release $L; wait";
+    check(script, "subshell 75\nscript 0");
+}
+
+#[test]
+fn subshells_release_their_locks_if_proc_shows_only_processes() {
+    let hide = "unshare --mount sh -c 'mount -t proc -o subset=pid proc /proc && exec \"$@\"' sh";
+    if !Command::new("sh").args(["-c", &format!("{hide} true")]).status().expect("a shell").success() {
+        return test_size::skip("this test needs root");
+    }
+    let rounds = "for n in 1 2; do (t=$(lockctl acquire $L; true); sleep 0; lockctl release $L; echo $?); done";
+    check(&format!("{hide} sh -c '{rounds}; sleep 0'"), "0\n0");
 }

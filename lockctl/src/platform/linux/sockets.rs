@@ -18,7 +18,8 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
 
 /// The names of all sockets that begin with `prefix`.
 pub(crate) fn socket_names(prefix: &str) -> Vec<String> {
-    names_in(&std::fs::read_to_string("/proc/net/unix").unwrap_or_default(), prefix)
+    // The option `subset=pid` of `/proc`, which systemd's `ProcSubset` sets, hides `/proc/net`.
+    names_in(&std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default(), prefix)
 }
 
 /// Each line ends with a socket's address. The address of a socket without a file begins with an at
