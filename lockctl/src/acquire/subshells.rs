@@ -31,11 +31,17 @@ pub(crate) fn user(request: &Owner, all: &impl Processes) -> Pid {
     request.pid()
 }
 
+/// Whether the script of `caller` has made the request in `process`, or in a subshell inside it. A request whose
+/// `--pid` has named a subshell does not count as one of the script.
+fn comes_through(request: &Owner, caller: &Owner, process: Pid) -> bool {
+    request.contains(caller.pid()) && request.contains(process)
+}
+
 /// Finds the request whose user is `caller` or the nearest shell around it.
 fn used_by<'a>(caller: &Owner, requests: &'a [Owner], all: &impl Processes) -> Option<&'a Owner> {
     for &process in caller.processes().iter().rev() {
         // Only these requests need a look at their processes. A script can have hundreds of others.
-        let mut candidates = requests.iter().filter(|it| it.contains(caller.pid()) && it.contains(process));
+        let mut candidates = requests.iter().filter(|it| comes_through(it, caller, process));
         if let Some(request) = candidates.find(|it| user(it, all) == process) {
             return Some(request);
         }
@@ -57,7 +63,8 @@ pub(crate) fn released_by<'a>(caller: &Owner, requests: &'a [Owner], all: &impl 
     if let Some(own) = used_by(caller, requests, all) {
         return Some(own);
     }
-    let of_subshells: Vec<&Owner> = requests.iter().filter(|it| it.contains(caller.innermost())).collect();
+    let of_subshells: Vec<&Owner> =
+        requests.iter().filter(|it| comes_through(it, caller, caller.innermost())).collect();
     match of_subshells[..] {
         [only] => Some(only),
         _ => None,
