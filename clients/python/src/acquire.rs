@@ -16,9 +16,9 @@ use crate::confirm;
 use crate::context_mark::ContextMark;
 use crate::errors::{Closed, Deadlock, about, exception, warn};
 use crate::held::Held;
-use crate::holds::{Caller, Hold, Kind};
+use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
-use crate::owner::Owner;
+use crate::owner::{Caller, Owner};
 use crate::request::Request;
 use crate::site::{Site, Stack, references};
 

@@ -11,8 +11,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{exception, invalid};
 use crate::events::{Events, Observed};
-use crate::holds::{Caller, Hold, Holds};
+use crate::holds::{Hold, Holds};
 use crate::operation::Operation;
+use crate::owner::Caller;
 use crate::revocation::Revocations;
 use crate::site::Stack;
 use crate::watch::{Watch, lock_row};

@@ -6,8 +6,9 @@ use lock_binding::v2::Error;
 use pyo3::prelude::*;
 
 use crate::confirm::begin;
-use crate::holds::{Caller, Hold};
+use crate::holds::Hold;
 use crate::operation::Operation;
+use crate::owner::Caller;
 use crate::release::{self, Released};
 use crate::request::Request;
 

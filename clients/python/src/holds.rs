@@ -9,11 +9,8 @@ use pyo3::prelude::*;
 
 use crate::context_mark::ContextMark;
 use crate::held::Held;
-use crate::owner::Owner;
+use crate::owner::{Caller, Owner};
 use crate::site::{Site, Stack};
-
-/// Id of a thread, greenlet or asyncio task.
-pub(crate) type Caller = u64;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {

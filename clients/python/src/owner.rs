@@ -10,7 +10,8 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyWeakrefReference};
 
-use crate::holds::Caller;
+/// Id of a thread, greenlet or asyncio task.
+pub(crate) type Caller = u64;
 
 static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
 

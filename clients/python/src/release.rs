@@ -13,8 +13,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{LockLost, NotHeld, about, exception};
 use crate::held::Held;
-use crate::holds::{Caller, Hold, Kind};
+use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
+use crate::owner::Caller;
 use crate::request::Request;
 
 /// What is left of a release: the wait until it has left the process (C2), and its error.

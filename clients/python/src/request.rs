@@ -11,7 +11,8 @@ use pyo3::prelude::*;
 
 use crate::client::Client;
 use crate::errors::exception;
-use crate::holds::{Caller, Hold, Holds, Kind};
+use crate::holds::{Hold, Holds, Kind};
+use crate::owner::Caller;
 
 #[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
 pub(crate) struct Request {
