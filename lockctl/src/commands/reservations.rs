@@ -134,7 +134,15 @@ fn ends_with(take: &User, freed: &Reservation) -> bool {
 
 /// No call ends such a take. Even after `end-session`, its caller would open a new session and wait again.
 fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Failure {
-    let callers: Vec<_> = takes.iter().map(|take| process(&take.client, &take.host, take.pid)).collect();
+    let mut callers = Vec::new();
+    for take in takes {
+        if take.client == *holder {
+            // The session's process is the service, which other callers still need.
+            callers.push(format!("a request to the HTTP service on {}", one_line(&take.host)));
+        } else {
+            callers.push(process(&take.client, &take.host, take.pid));
+        }
+    }
     let line = format!(
         "{} can still get {}, because it has {}: {}; stop each such 'lockctl reserve' or HTTP request, and repeat \
          this command",
