@@ -97,10 +97,10 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let watched = owner.watch()?;
     let name = &options.name;
     let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
-        return Err(acquired_already(owner.innermost(), name));
+        return Err(acquired_already(owner.innermost(), owner, name));
     };
     if let Some(holder) = own_holder(owner, name) {
-        return Err(acquired_already(holder, name));
+        return Err(acquired_already(holder, owner, name));
     }
     let names = [name.clone()];
     let interrupted = async || {
@@ -108,7 +108,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
             _ = front.confirmed() => {}
             () = watched.ended() => {}
             failure = signals.interruption() => return failure,
-            holder = later_own_holder(owner, name) => return acquired_already(holder, name),
+            holder = later_own_holder(owner, name) => return acquired_already(holder, owner, name),
             call = socket.next() => {
                 call.answer(Released::Confirmed).await;
                 return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
@@ -178,9 +178,13 @@ async fn later_own_holder(owner: &Owner, name: &LockName) -> Pid {
     }
 }
 
-fn acquired_already(process: Pid, name: &LockName) -> Failure {
+fn acquired_already(holder: Pid, owner: &Owner, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
-    Failure::usage(format!("process {process} has acquired '{name}' already: 'lockctl release {argument}' first"))
+    let mut line = format!("process {holder} has acquired '{name}' already: 'lockctl release {argument}' first");
+    if holder != owner.innermost() {
+        line += "; for a lock that ends with its subshell, pass --pid $BASHPID";
+    }
+    Failure::usage(line)
 }
 
 /// Reports the lock to `acquire`. Returns false if `acquire` has ended.

@@ -142,10 +142,13 @@ fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Owner]) -> String
     let argument = shell_argument(name.as_str());
     // Several subshells can have a request. The message is about the one that holds the lock.
     let holders = release_socket::holders(name);
-    let Some(other) = holders.first().or(others.first()) else {
+    let Some(request) = holders.first().or(others.first()) else {
         return format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder");
     };
-    let other = subshells::user(other, &RunningProcesses);
+    let other = subshells::user(request, &RunningProcesses);
+    if other != request.pid() && named.is_none() {
+        return format!("{owner} has not acquired '{name}', but the subshell {other} has, and still runs");
+    }
     format!(
         "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
     )

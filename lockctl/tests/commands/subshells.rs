@@ -50,9 +50,9 @@ fn a_refused_subshell_cannot_release_the_lock_of_its_sibling() {
 await held
 (lockctl acquire --try $L; echo acquire $?; lockctl release $L); echo last command $?
 (lockctl acquire --try $L; timeout 20 lockctl release $L); echo wrapped $?
-(lockctl release $L; echo release $?)
+(lockctl release $L 2> said; echo release $?); grep -c 'the subshell .* still runs' said
 touch end; wait";
-    check(script, "acquire 75\nlast command 1\nwrapped 1\nrelease 1\nholder 0");
+    check(script, "acquire 75\nlast command 1\nwrapped 1\nrelease 1\n1\nholder 0");
 }
 
 #[test]
@@ -61,9 +61,9 @@ fn a_waiting_subshell_fails_when_its_sibling_ends_without_a_release() {
 (lockctl acquire $L > token; touch held; await_waiter; true) &
 await held
 (lockctl acquire $L; echo waiting $?)
-(lockctl acquire $L; echo later $?)
+(lockctl acquire $L 2> said; echo later $?); grep -c BASHPID said
 lockctl release $L; echo release $?; is_free; echo free $?";
-    check(script, "waiting 2\nlater 2\nrelease 0\nfree 0");
+    check(script, "waiting 2\nlater 2\n1\nrelease 0\nfree 0");
 }
 
 #[test]
