@@ -182,7 +182,7 @@ fn acquired_already(holder: Pid, owner: &Owner, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
     let mut line = format!("process {holder} has acquired '{name}' already: 'lockctl release {argument}' first");
     if holder != owner.innermost() {
-        line += "; for a lock that ends with its subshell, pass --pid $BASHPID";
+        line += "; if the subshells are meant to take turns, pass --pid $BASHPID to each acquire and release";
     }
     Failure::usage(line)
 }

@@ -118,8 +118,9 @@ async fn release_for(
 ) -> std::io::Result<Option<Released>> {
     if let Some(request) = subshells::released_by(caller, requests, &RunningProcesses) {
         let user = subshells::user(request, &RunningProcesses);
+        let is_held_by_subshell = !caller.contains(user) && release_socket::holders(name).contains(request);
         let released = release_socket::release(request, name).await?;
-        if released.is_some() && !caller.contains(user) && !is_named {
+        if released.is_some() && is_held_by_subshell && !is_named {
             say(&format!(
                 "released '{name}' for the subshell {user}, which still runs; to confirm this, pass --pid {}",
                 caller.innermost()
@@ -146,8 +147,12 @@ fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Owner]) -> String
         return format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder");
     };
     let other = subshells::user(request, &RunningProcesses);
-    if other != request.pid() && named.is_none() {
-        return format!("{owner} has not acquired '{name}', but the subshell {other} has, and still runs");
+    if other != request.pid() {
+        let verb = if holders.is_empty() { "waits for" } else { "holds" };
+        return format!(
+            "{owner} has not acquired '{name}'; the subshell {other} {verb} it, and still runs: only to end that, \
+             pass --pid {other}"
+        );
     }
     format!(
         "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
