@@ -225,7 +225,9 @@ fn p4_a_daemon_survives_each_status_but_that_of_a_timeout_or_signal() {
         let daemon = run.started();
         assert_eq!((run.exit(), runs(daemon)), (Some(status), survives));
         run.end_work();
-        assert_eq!(run.stderr.next().is_some_and(|line| line.contains(&daemon.to_string())), status != 0);
+        // The daemon's shell can report its terminated child before `lockctl` has written its own line.
+        let said: Vec<String> = std::iter::from_fn(|| run.stderr.next()).collect();
+        assert_eq!(said.iter().any(|line| line.contains(&daemon.to_string())), status != 0, "{status}: {said:?}");
     }
 }
 
