@@ -109,7 +109,7 @@ pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) 
     }
 }
 
-/// Ends the one of the `requests` that `caller` may release. Returns `None` if there is none.
+/// Ends the request that `caller` may release. Returns `None` if `caller` has no such request.
 async fn release_for(
     caller: &Owner,
     requests: &[Owner],

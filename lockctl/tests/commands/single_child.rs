@@ -10,7 +10,8 @@ use crate::fake::Cluster;
 use crate::http::caller::Process;
 use crate::program::{Lines, endpoints, exit_of, lockctl, pid_in, runs, signal};
 
-/// Reports SIGHUP and SIGTERM, and waits for its worker. The worker ends by each signal, and when the file `end` exists.
+/// Reports SIGHUP and SIGTERM, and waits for its worker.
+/// The worker ends after any signal, or when the file `end` exists.
 const SERVER: &str = r#"trap 'echo reloaded' HUP; trap 'echo stopping' TERM
 sh -c 'echo $$ > worker; until [ -e end ]; do sleep 0.02; done; echo finished' &
 while kill -0 $! 2> /dev/null; do wait $!; done; exit 0"#;

@@ -91,7 +91,7 @@ fn started_test(line: &str) -> Option<&str> {
     (!is_ignored).then_some(name)
 }
 
-/// Adds up the lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` if there is none.
+/// Adds up the lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` without one.
 fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
     let results: Vec<&str> = log.lines().filter(|line| line.starts_with("test result: ")).collect();
     if results.is_empty() {

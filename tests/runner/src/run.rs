@@ -188,7 +188,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// One job for each test program, or for each of its filters, because the harness of tests/libraries takes only one.
+    /// One job for each test program, or for each of its filters.
+    /// The harness of tests/libraries takes only one filter.
     fn program_jobs(&self, suite: &Suite, programs: &[TestProgram]) -> Vec<Job> {
         for name in suite.filters.keys() {
             if programs.iter().all(|program| program.name != *name) {
