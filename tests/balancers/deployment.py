@@ -7,7 +7,6 @@ import contextlib
 import json
 import os
 import select
-import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -34,8 +33,8 @@ NETWORK = f"""
 
 
 class Deployment:
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.folder, self.stack = folder, stack
+    def __init__(self, folder: Path, stack: contextlib.ExitStack, file_limit: int | None) -> None:
+        self.folder, self.stack, self.file_limit = folder, stack, file_limit
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         cluster = ",".join(f"{member}=10.0.0.{member}:7101" for member in MEMBERS)
         self.run("lock-server", "setup", "locks", f"--cluster={cluster}", f"--address={FRONT}:7121", "--client=me")
@@ -55,11 +54,16 @@ class Deployment:
     def log(self, name: str) -> str:
         return (self.folder / f"{name}.log").read_text()
 
+    def print_logs(self) -> None:
+        for name, process in self.servers.items():
+            print(f"-- {name}, exit status {process.poll()}\n{self.log(name)[-1500:]}")
+
     def start_member(self, member: int) -> subprocess.Popen[bytes]:
         own = self.folder / f"locks/member-{member}"
         (own / "own.toml").write_text((own / "plumeria.toml").read_text().replace("/etc/plumeria", str(own)))
         flags = [f"--config={own}/own.toml", f"--data-dir={own}/data", "--allow-volatile", "--log-mib=16"]
-        return self.start(own.name, "ip", "netns", "exec", own.name, "lock-server", *flags)
+        limit = ["prlimit", f"--nofile={self.file_limit}"] if self.file_limit else []
+        return self.start(own.name, "ip", "netns", "exec", own.name, *limit, "lock-server", *flags)
 
     def operate(self, *words: str) -> str:
         return self.run("lockctl", "--config=locks/operator/lockctl.toml", *words)
@@ -100,17 +104,7 @@ def ask(client: subprocess.Popen[str], line: str = "", seconds: float = PATIENCE
 
 
 @contextlib.contextmanager
-def deploy() -> Iterator[Deployment]:
+def deploy(file_limit: int | None = None) -> Iterator[Deployment]:
     """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot end a lease."""
-    assert os.getpid() == 1, "only tests/balancers/run creates the namespaces"
-    # The first process of a namespace gets only the signals that it handles.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    subprocess.run(["sh", "-ec", NETWORK], check=True)
     with tempfile.TemporaryDirectory(dir="/run") as folder, contextlib.ExitStack() as stack:
-        deployment = Deployment(Path(folder), stack)
-        try:
-            yield deployment
-        except BaseException:
-            for name, process in deployment.servers.items():
-                print(f"-- {name}, exit status {process.poll()}\n{deployment.log(name)[-1500:]}")
-            raise
+        yield Deployment(Path(folder), stack, file_limit)

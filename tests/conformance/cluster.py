@@ -19,11 +19,6 @@ DEADLINE = 30.0
 PORT = 9101
 
 
-def program(name: str) -> str:
-    folder = os.environ.get("LOCK_BIN")
-    return str(Path(folder, name).absolute()) if folder else name
-
-
 def environment() -> dict[str, str]:
     """The variables of this process, without those that configure a client or a member."""
     return {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
@@ -54,7 +49,7 @@ class Cluster(Members):
             flags = ["--log-mib=4", f"--name={name}"]
             if member == self.witness:
                 flags.append(f"--forward-listen={self.address}")
-            self.launch(member, program("lock-server"), variables, *flags)
+            self.launch(member, "lock-server", variables, *flags)
         wait_until("the member serves", lambda: self._run("locks").returncode == 0)
         return self
 
@@ -114,7 +109,7 @@ class Cluster(Members):
 
     def _run(self, *words: str) -> subprocess.CompletedProcess[str]:
         flags = [f"--endpoints={self.address}", "--config=/dev/null"]
-        command = [program("lockctl"), *words, *flags]
+        command = ["lockctl", *words, *flags]
         return subprocess.run(
             command, capture_output=True, text=True, env=environment(), check=False
         )

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from builds import DRIVERS, LANGUAGES
 from cluster import Cluster
 from driver import Driver
 from relay import Relay
@@ -16,7 +17,6 @@ from relay import Relay
 LONG_LEASE_MS = 120_000
 # For scenarios that wait for the end of a lease.
 SHORT_LEASE_MS = 3_000
-LANGUAGES = ["rust", "python", "node", "go", "java"]
 
 
 class Stage:
@@ -39,8 +39,8 @@ class Stage:
         return relay
 
     def all_drivers(self) -> list[str]:
-        """The driver under test, and those of the other libraries in its folder."""
-        others = [Path(self._driver).absolute().with_name(name) for name in LANGUAGES]
+        """The driver under test, and those of the five libraries."""
+        others = [DRIVERS / language for language in LANGUAGES]
         return sorted({self._driver, *(str(it) for it in others if it.is_file())})
 
     def client(

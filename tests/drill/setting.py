@@ -17,7 +17,6 @@ from typing import Any
 import launcher
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = Path(os.environ.get("LOCK_BIN", ROOT / "target/debug")).resolve()
 MEMBERS = (1, 2, 3)
 TEAM = "spiffe://example.org/team"
 # Names of the certificates' files.
@@ -74,10 +73,10 @@ class Setting:
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.folder, self.stack = folder, stack
-        self.endpoints = {member: self.reserve() for member in MEMBERS}
+        self.members = launcher.Members(folder, launcher.free_ports(len(MEMBERS)))
+        stack.callback(self.members.kill)
         self.instances = {member: self.reserve() for member in MEMBERS}
         self.prometheus, self.web = self.reserve(), self.reserve()
-        self.members: dict[int, subprocess.Popen[bytes]] = {}
         self.certs(f"tls --member 1 --member 2 --member 3 --client operator --client {TEAM}")
         self.set_rules(rules())
         library = ["cc", "-shared", "-fPIC", "-o", "host.so", f"{ROOT}/tests/src/lab/host.c", "-ldl"]
@@ -99,7 +98,7 @@ class Setting:
         return f"127.0.0.1:{holder.getsockname()[1]}"
 
     def certs(self, line: str) -> None:
-        assert self.spawn("certs", [f"{PROGRAMS}/lock-server", "certs", *line.split()]).wait() == 0
+        assert self.spawn("certs", ["lock-server", "certs", *line.split()]).wait() == 0
 
     def spawn(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
         process = self.stack.enter_context(launcher.spawn(command, self.folder / f"{name}.log"))
@@ -107,12 +106,11 @@ class Setting:
         return process
 
     def start_member(self, member: int) -> None:
-        cluster = ",".join(f"{other}={address}" for other, address in self.endpoints.items())
-        flags = f"""--id {member} --cluster {cluster} --data-dir data-{member} --metrics-listen {self.instances[member]}
+        flags = f"""--metrics-listen {self.instances[member]}
             --tls-cert tls/member-{member}.crt --tls-key tls/member-{member}.key --tls-ca ca-{member}.crt
             --access-rules rules-{member}.toml --backup-file saved.backup"""
-        host = ["env", f"LD_PRELOAD={self.folder}/host.so", f"PLUMERIA_HOST=host-{member}"]
-        self.members[member] = self.spawn(f"member-{member}", [*host, f"{PROGRAMS}/lock-server", *flags.split()])
+        host = {"LD_PRELOAD": f"{self.folder}/host.so", "PLUMERIA_HOST": f"host-{member}"}
+        self.members.launch(member, "lock-server", os.environ | host, *flags.split())
 
     def set_clock(self, member: int, ahead_s: int) -> None:
         """Steps the time of day of one member. The file has the format of tests/src/lab/host.c."""
@@ -148,12 +146,7 @@ class Setting:
 
     def command(self, client: str, line: str) -> list[str]:
         flags = f"--tls-cert tls/{client}.crt --tls-key tls/{client}.key --tls-ca tls/ca.crt"
-        return [
-            f"{PROGRAMS}/lockctl",
-            "--endpoints",
-            ",".join(self.endpoints.values()),
-            *shlex.split(f"{flags} {line}"),
-        ]
+        return ["lockctl", "--endpoints", self.members.endpoints, *shlex.split(f"{flags} {line}")]
 
     def lockctl(self, client: str, line: str, status: int | None = 0) -> str:
         """Returns stdout and stderr. Checks the exit status unless `status` is None."""

@@ -10,25 +10,20 @@ With --careless, an operator instead empties all data directories, puts back old
 copies, rolls back the version, and restores from one surviving directory, again and
 again. Each time, the next token must be above all fences, and each worker must resume
 without a change to the fence table. No job that the survivor knew may run again.
-
-Exit status: 0 if all that holds, 1 for a violation, 2 for any other failure.
 """
 
 from __future__ import annotations
 
-import argparse
 import collections
 import itertools
 import json
 import queue
 import random
-import shlex
 import signal
 import subprocess
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -329,74 +324,19 @@ class Bank:
 
 def run(
     minutes: float, is_fenced: bool, earlier: Path | None = None, seed: int = 1
-) -> int:
+) -> bool:
+    """Returns whether the bank has kept all its rules."""
     with servers.postgresql() as url, servers.lock_cluster(3) as locks:
         bank = Bank(url, locks, is_fenced, seed)
         try:
             bank.run(minutes * 60, earlier)
         except Violation as violation:
             bank.say(f"VIOLATED: {violation}")
-            return 1
+            return False
         else:
             bank.say("no violation found")
-            return 0
+            return True
         finally:
             for worker in bank.workers:
                 worker.kill()
             bank.say(bank.summary())
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        prog="tests/scripts/campaign bank",
-        description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    parser.add_argument(
-        "--minutes", type=float, default=1, help="duration; open pauses add to it"
-    )
-    parser.add_argument(
-        "--seed",
-        type=int,
-        default=random.randrange(10**9),
-        help="chooses the faults and the transfers; random by default",
-    )
-    variants = parser.add_mutually_exclusive_group()
-    variants.add_argument(
-        "--careless",
-        type=lambda folder: Path(folder).resolve(),
-        metavar="FOLDER",
-        help="add a careless operator, who rolls back to the lock-server in FOLDER",
-    )
-    variants.add_argument(
-        "--no-fence", action="store_true", help="use only the locks, which must fail"
-    )
-    arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    print(f"bank: seed {arguments.seed}", flush=True)
-    try:
-        is_fenced = not arguments.no_fence
-        status = run(arguments.minutes, is_fenced, arguments.careless, arguments.seed)
-    except servers.Missing as missing:
-        print(f"SKIPPED: the workload with PostgreSQL ({missing})")
-        return 0
-    except (Exception, KeyboardInterrupt):
-        traceback.print_exc()
-        status = 2
-    if status:
-        print(f"repeat it with: {repeat_command(arguments)}")
-    return status
-
-
-def repeat_command(arguments: argparse.Namespace) -> str:
-    words = ["tests/fencing/run", "bank", f"--seed={arguments.seed}"]
-    words.append(f"--minutes={arguments.minutes:g}")
-    if arguments.careless:
-        words.append(f"--careless={arguments.careless}")
-    if arguments.no_fence:
-        words.append("--no-fence")
-    return shlex.join(words)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,3 +1,13 @@
+"""The recipes of the guide and the fences of all libraries, against real servers.
+
+The tests use the servers that they find in PATH: postgres (also in
+/usr/lib/postgresql), pgbouncer, mysqld, mariadbd, valkey-server or redis-server, weed.
+
+test_calls.py uses each adapter on one server, and the scenarios use one adapter of each
+language. FENCING_ADAPTERS=all adds the other adapters and servers, their oldest
+versions, PgBouncer, the web applications, and the alert in Prometheus.
+"""
+
 import contextlib
 import os
 import signal
@@ -11,16 +21,28 @@ import stores
 from adapters import wants_all
 from holders import Holder
 
-collect_ignore = [] if wants_all() else ["test_alert.py", "test_applications.py"]
+# These files run only with their variables, or if the command line names them.
+collect_ignore = ["test_soak.py"]
+collect_ignore += [] if wants_all() else ["test_alert.py", "test_applications.py"]
 collect_ignore += [] if "OUTAGES" in os.environ else ["test_outages.py"]
 
 
-def pytest_configure():
-    for variable in list(os.environ):
-        if variable.startswith(("PG", "AWS_")) or variable == "LOCK_ENDPOINTS":
-            del os.environ[variable]
-    # pytest then runs the ends of the fixtures, which stop the servers.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+def pytest_addoption(parser):
+    soak = parser.getgroup("test_soak.py")
+    soak.addoption("--minutes", type=float, default=1, help="open pauses add to it")
+    soak.addoption(
+        "--seed",
+        type=int,
+        help="chooses the faults and the transfers; random by default",
+    )
+    soak.addoption(
+        "--careless",
+        metavar="FOLDER",
+        help="add a careless operator, who rolls back to the lock-server in FOLDER",
+    )
+    soak.addoption(
+        "--no-fence", action="store_true", help="use only the locks, which must fail"
+    )
 
 
 @pytest.fixture(scope="session")

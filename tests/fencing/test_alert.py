@@ -16,11 +16,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from launcher import free_ports
 
 import servers
 from adapters import languages
 from holders import ROOT
+from launcher import free_ports
 
 # A test may have to build its program.
 pytestmark = pytest.mark.timeout(1800)

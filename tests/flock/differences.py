@@ -6,6 +6,13 @@ from dataclasses import replace
 from trial import Case, Observed
 
 
+def references(case: Case) -> list[Case]:
+    """The cases whose results under flock `expected` needs."""
+    if case.ending == "SIGTERM to the process":
+        return [case, replace(case, ending="SIGTERM to the group")]
+    return [case]
+
+
 def expected(case: Case, under_flock: Callable[[Case], Observed]) -> Observed:
     """What the script must do under lockctl."""
     script, it = case.script, under_flock(case)

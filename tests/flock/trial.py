@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from launcher import until
-
 from scripts import Script
 
 PR_SET_CHILD_SUBREAPER = 36

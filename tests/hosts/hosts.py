@@ -1,4 +1,4 @@
-"""Debian hosts that boot with systemd. They need the namespaces and the cgroup that the script `run` creates."""
+"""Debian hosts that boot with systemd. They need the namespaces and the cgroup that the script `isolate` creates."""
 
 import functools
 import itertools
@@ -10,10 +10,14 @@ import time
 import unittest
 from collections.abc import Callable
 from pathlib import Path
-from typing import NoReturn
 
-CHECKOUT = Path(__file__).resolve().parents[2]
-CACHE, WORK, PACKAGES = (Path(os.environ[name]) for name in ("CACHE", "WORK", "PACKAGES"))
+from builds import CHECKOUT, PROGRAMS, TARGET
+
+# The script `download` fills this folder.
+CACHE = TARGET / "hosts"
+# The script `isolate` creates this folder for each worker.
+WORK = Path(os.environ.get("HOSTS_WORK", CACHE))
+PACKAGES = Path(os.environ.get("PACKAGES", PROGRAMS / "packages")).absolute()
 ROOT = CACHE / "host"
 DEADLINE_SECONDS = 300
 # The exit status of systemd-nspawn when its host wants to boot again.
@@ -225,19 +229,13 @@ class Host:
 
 
 class Case(unittest.TestCase):
-    """A test with hosts. If it fails, it prints the end of their journals."""
+    """A test with hosts. It prints the end of their journals, which pytest shows after a failure."""
 
     def setUp(self) -> None:
         if refusal := prepare():
-            self.skip(refusal)
+            self.skipTest(refusal)
         self.hosts: dict[int, Host] = {}
         self.addCleanup(self.remove_hosts)
-
-    def skip(self, reason: str) -> NoReturn:
-        print(f"\nSKIPPED: {self._testMethodName} ({reason})", flush=True)
-        if os.environ.get("CI") == "true":
-            self.fail(reason)
-        raise unittest.SkipTest(reason)
 
     def add_hosts(self, *numbers: int, flags: tuple[str, ...] = ()) -> list[Host]:
         added = {number: Host(number, *flags) for number in numbers}
@@ -249,15 +247,8 @@ class Case(unittest.TestCase):
             host.run(FIRST_BOOT)
         return list(added.values())
 
-    def errors(self) -> list[str]:
-        # unittest has no public way to ask for the result during a clean-up.
-        result = vars(self)["_outcome"].result
-        return [text for test, text in result.errors + result.failures if test is self]
-
     def remove_hosts(self) -> None:
-        print(*self.errors(), end="", flush=True)
         for host in self.hosts.values():
-            if self.errors():
-                journal = host.attempt("journalctl --lines 25 --no-hostname | cut -c 8-400")[1]
-                print(f"\n== {host.name}\n{journal}", flush=True)
+            journal = host.attempt("journalctl --lines 25 --no-hostname | cut -c 8-400")[1]
+            print(f"\n== {host.name}\n{journal}", flush=True)
             host.remove()

@@ -31,7 +31,7 @@ class Chart(Case):
     def setUp(self) -> None:
         super().setUp()
         if isinstance(host := node.shared(), str):
-            self.skip(host)
+            self.skipTest(host)
         self.node, self.sh = host, host.run
         self.sh("ln -sfT /checkout/contrib contrib")
         host.write("values.json", json.dumps(VALUES))
@@ -41,9 +41,8 @@ class Chart(Case):
         node.add_volumes(host, namespace, 8)
 
     def tearDown(self) -> None:
-        if self.errors():
-            script = "set +e; kubectl get pods,pvc -o wide; kubectl events | tail; tail -n 12 /var/log/pods/*/*/*.log"
-            print(self.node.attempt(script)[1])
+        script = "set +e; kubectl get pods,pvc -o wide; kubectl events | tail; tail -n 12 /var/log/pods/*/*/*.log"
+        print(self.node.attempt(script)[1])
         self.sh("""
             touch finish
             rm -rf tls

@@ -14,7 +14,7 @@ class Containers(Case):
         super().setUp()
         (self.host,) = self.add_hosts(1, flags=images.FLAGS)
         if refusal := images.set_up_podman(self.host):
-            self.skip(refusal)
+            self.skipTest(refusal)
 
     def test_compose_starts_a_cluster_and_a_member_keeps_its_data_in_a_volume(self) -> None:
         host = self.host

@@ -18,7 +18,7 @@ class Yfs(Deployment):
     def test_files_outlive_a_reboot_and_a_shutdown_of_all_hosts(self) -> None:
         first, second, third = hosts = self.deploy()
         if first.attempt(": <> /dev/fuse")[0]:
-            self.skip("no FUSE")
+            self.skipTest("no FUSE")
         self.operate(sample("yfs", "lock-server certs"))
         for host in hosts:
             host.install("new/yfs_*.deb")

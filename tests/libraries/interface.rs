@@ -15,7 +15,7 @@ pub(crate) fn trials() -> impl Iterator<Item = Trial> {
 }
 
 fn run(test: impl AsyncFnOnce(Option<String>) -> Result<(), Failed>) -> Result<(), Failed> {
-    let server = std::env::split_paths(&*crate::PATH).next().expect("the folder of the programs").join("lock-server");
+    let server = crate::PROGRAMS.join("lock-server");
     let cluster = Cluster::start_with(server, 1)?;
     tokio::runtime::Builder::new_current_thread().build()?.block_on(test(Some(cluster.endpoints().join(","))))
 }

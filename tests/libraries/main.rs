@@ -1,10 +1,9 @@
-//! Runs the tests of the libraries for Python, Node, Go and Java, the conformance suite, and the samples
-//! of the docs. They use the native modules that Cargo has just built. `tests/run node` selects one language.
+//! Runs the tests of the libraries for Python, Node, Go and Java, and the samples of the docs.
+//! They use the native modules that Cargo has just built. `tests/run node` selects one language.
 //!
 //! Under the names `lock-server` and `lockctl`, this program is those programs. All suites share
 //! it, because it takes long to link.
 
-use std::env::consts::{DLL_PREFIX, DLL_SUFFIX};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -13,14 +12,11 @@ use std::{env, fs, io};
 
 use libtest_mimic::{Arguments, Completion, Failed};
 
-mod conformance;
 mod go;
 mod interface;
 mod java;
 mod node;
 mod python;
-#[path = "../../clients/rust/examples/driver.rs"]
-mod rust_driver;
 mod samples;
 mod tutorial;
 
@@ -28,33 +24,34 @@ const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.
 const SUITES_AT_ONCE: usize = 4;
 
-/// The variable `PATH`, with this program as `lock-server` and `lockctl`.
-static PATH: LazyLock<OsString> = LazyLock::new(|| {
-    let bin = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
-    fs::create_dir_all(&bin).expect("a folder for the programs");
+/// A folder with the native modules, and with this program as `lock-server` and `lockctl`.
+static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
+    fs::create_dir_all(&folder).expect("a folder for the programs");
     for name in ["lock-server", "lockctl"] {
-        // Another run of this program may use the link, so it must never be missing.
-        let new = bin.join(format!("{name}.{}", std::process::id()));
-        fs::hard_link(this_program(), &new)
-            .and_then(|()| fs::rename(&new, bin.join(name)))
-            .expect("a link to this program");
-        // A rename does nothing if both names are links to one file.
-        drop(fs::remove_file(new));
+        replace_link(&this_program(), &folder.join(name));
     }
+    for name in ["libplumeria_native.so", "libplumeria_node.so"] {
+        replace_link(&this_program().with_file_name(name), &folder.join(name));
+    }
+    folder
+});
+
+/// The variable `PATH`, which begins with `PROGRAMS`.
+static PATH: LazyLock<OsString> = LazyLock::new(|| {
     let inherited = env::var_os("PATH").unwrap_or_default();
-    env::join_paths([bin].into_iter().chain(env::split_paths(&inherited))).expect("no folder has a colon")
+    env::join_paths([PROGRAMS.clone()].into_iter().chain(env::split_paths(&inherited))).expect("no folder has a colon")
 });
 
 fn main() -> ExitCode {
     match this_program().file_name().and_then(|name| name.to_str()) {
         Some("lock-server") => lock_server::command_line(),
         Some("lockctl") => lockctl::main(env::args_os()),
-        Some(conformance::RUST_DRIVER) => rust_driver::main(),
         _ => {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
             // The longest suites start first.
-            let trials = [java::trial(), go::trial()].into_iter().chain(conformance::trials());
+            let trials = [java::trial(), go::trial()].into_iter();
             let trials = trials.chain(interface::trials()).chain(python::trials()).chain(node::trials());
             let trials = trials.chain(samples::trials()).chain([tutorial::trial()]);
             libtest_mimic::run(&arguments, trials.collect()).exit_code()
@@ -66,8 +63,12 @@ fn this_program() -> PathBuf {
     env::current_exe().expect("the path of this program")
 }
 
-fn native_module(name: &str) -> PathBuf {
-    this_program().with_file_name(format!("{DLL_PREFIX}{name}{DLL_SUFFIX}"))
+/// Another run of this program may use the link, so it must never be missing.
+fn replace_link(file: &Path, link: &Path) {
+    let new = link.with_added_extension(std::process::id().to_string());
+    fs::hard_link(file, &new).and_then(|()| fs::rename(&new, link)).expect("a link in the target directory");
+    // A rename does nothing if both names are links to one file.
+    drop(fs::remove_file(new));
 }
 
 /// The result of a suite whose tools are missing. CI must have them.
@@ -105,16 +106,4 @@ fn run(command: &mut Command) -> Result<String, String> {
 fn empty_folder(folder: &Path) -> io::Result<()> {
     drop(fs::remove_dir_all(folder));
     fs::create_dir_all(folder)
-}
-
-/// Replaces the folder `to` by the files of `from`, without its subfolders.
-fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    empty_folder(to)?;
-    for file in fs::read_dir(from)? {
-        let file = file?;
-        if file.file_type()?.is_file() {
-            fs::copy(file.path(), to.join(file.file_name()))?;
-        }
-    }
-    Ok(())
 }

@@ -1,19 +1,19 @@
 //! Runs the tests of the Node library with Node's own test runner. `NODE` selects the program.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
-use std::{env, fs, io};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use crate::{CHECKOUT, PATH, completed, copy_files, native_module, run, skipped, suites};
+use crate::{CHECKOUT, PATH, PROGRAMS, completed, run, skipped, suites};
 
 /// A copy of the package with its native module and its tests, or why Node cannot run them.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
     let is_recent = "if (!require('events').addAbortListener || !''.isWellFormed) throw 'the library needs Node 20.5'";
     run(node().args(["-e", is_recent]))?;
-    Ok(install().expect("the package is copied"))
+    Ok(install())
 });
 
 pub(crate) fn trials() -> impl Iterator<Item = Trial> {
@@ -44,11 +44,11 @@ fn test(suite: &str) -> Result<Completion, Failed> {
     completed(output.lines().filter_map(|line| line.trim_start().strip_prefix('﹣')))
 }
 
-fn install() -> io::Result<PathBuf> {
+fn install() -> PathBuf {
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node");
-    for folder in ["", "lib", "tests"] {
-        copy_files(&Path::new(CHECKOUT).join("clients/node").join(folder), &place.join(folder))?;
-    }
-    fs::copy(native_module("plumeria_node"), place.join("plumeria.node"))?;
-    Ok(place)
+    let mut copy_package = Command::new(Path::new(CHECKOUT).join("tests/scripts/copy-package"));
+    run(copy_package.arg("node").arg(&*PROGRAMS).arg(&place)).expect("the package is copied");
+    run(Command::new("cp").arg("-r").arg(Path::new(CHECKOUT).join("clients/node/tests")).arg(&place))
+        .expect("the tests are copied");
+    place
 }

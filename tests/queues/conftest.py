@@ -1,5 +1,6 @@
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,13 +8,14 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 import pytest
-import servers
 from redis import Redis
 
-from harness import Processes, until
+import builds
+import servers
+from harness import HERE, Processes, until
 from plumeria import Client
 from plumeria.sql import create_table
-from plumeria.testing import Cluster
+from servers import LockCluster
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -21,19 +23,29 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    for variable in [name for name in os.environ if name.startswith("LOCK_")]:
-        monkeypatch.delenv(variable)
-    with Cluster(3) as cluster:
-        monkeypatch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[LockCluster]:
+    with servers.lock_cluster(3) as cluster:
+        monkeypatch.setenv("LOCK_ENDPOINTS", cluster.endpoints)
         monkeypatch.setenv("LOCK_CONFIG", os.devnull)
         yield cluster
 
 
 @pytest.fixture
-def client(cluster: Cluster) -> Iterator[Client]:
-    with Client(cluster.endpoints, lease=600) as client:
+def client(cluster: LockCluster) -> Iterator[Client]:
+    with Client(cluster.endpoints.split(","), lease=600) as client:
         yield client
+
+
+@pytest.fixture(scope="session")
+def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns the folder with the libraries of package.json."""
+    # Node also looks in the parent of each test's folder.
+    builds.copy_node_package(tmp_path_factory.getbasetemp() / "node_modules/plumeria")
+    folder = builds.cache("queues")
+    shutil.copy(HERE / "package.json", folder)
+    install = ["npm", "install", "--silent", "--ignore-scripts", "--no-audit"]
+    subprocess.run(install, cwd=folder, check=True)
+    return folder / "node_modules"
 
 
 @pytest.fixture
@@ -47,8 +59,12 @@ def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[psycopg.Connection]:
 
 
 @pytest.fixture
-def processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Processes]:
+def processes(
+    tmp_path: Path, node_modules: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Processes]:
+    (tmp_path / "node_modules").symlink_to(node_modules)
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(HERE), prepend=os.pathsep)
     monkeypatch.setenv("C_FORCE_ROOT", "1")
     processes = Processes()
     yield processes

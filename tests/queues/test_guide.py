@@ -23,7 +23,7 @@ from harness import (
     until,
 )
 from plumeria import Client
-from plumeria.testing import Cluster
+from servers import LockCluster
 
 LEASE_SECONDS = 5
 # Longer than the lease, and than the default search for a primary.
@@ -74,7 +74,7 @@ def count(kind: str, order: int) -> int:
 @pytest.mark.parametrize("queue", ["celery", "bullmq", *RETRYING])
 def test_each_order_is_done_once_or_its_job_has_failed(
     queue: str,
-    cluster: Cluster,
+    cluster: LockCluster,
     client: Client,
     processes: Processes,
     broker: Redis,
@@ -121,13 +121,13 @@ def test_each_order_is_done_once_or_its_job_has_failed(
     processes.signal("worker", signal.SIGSTOP)
     request(IN_OUTAGE)
     for member in (1, 2):
-        cluster.stop_member(member)
+        cluster.kill(member)
     processes.signal("worker", signal.SIGCONT)
     time.sleep(LEASE_SECONDS)
     Path(f"slow-{INTERRUPTED}").unlink()
     time.sleep(OUTAGE_SECONDS - LEASE_SECONDS)
     for member in (1, 2):
-        cluster.start_member(member)
+        cluster.start(member)
 
     failed = set() if queue in RETRYING else {FAILING, INTERRUPTED}
     expected = dict.fromkeys(set(range(TWICE, REFUSED)) - failed, 1)

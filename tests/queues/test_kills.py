@@ -17,7 +17,7 @@ from redis import Redis
 
 from harness import PATIENCE_SECONDS, Processes, celery_worker, events, record, until
 from plumeria import Client
-from plumeria.testing import Cluster
+from servers import LockCluster
 
 # A worker that dies before it records its claim keeps the lock for most of its lease
 # of 60 s. So no rival may get a lock without a recorded claim before this time.
@@ -48,18 +48,18 @@ def has_claims(count: int) -> bool:
     return len(events("claimed")) >= count
 
 
-def kill_primary(cluster: Cluster) -> bool:
+def kill_primary(cluster: LockCluster) -> bool:
     status = json.loads(lockctl("status") or "{}")
     if not status:
         return False
-    cluster.stop_member(status["view"]["primary"])
-    cluster.start_member(status["view"]["primary"])
+    cluster.kill(status["view"]["primary"])
+    cluster.start(status["view"]["primary"])
     return True
 
 
 def test_locks_pass_under_kills_and_double_deliveries(
     pytestconfig: pytest.Config,
-    cluster: Cluster,
+    cluster: LockCluster,
     client: Client,
     processes: Processes,
     broker: Redis,

@@ -10,7 +10,7 @@ import pytest
 from redis import Redis
 
 from harness import Processes, events, sample, until
-from plumeria.testing import Cluster
+from servers import LockCluster
 
 PYTHON = """
 import os, socket, sys, time
@@ -103,7 +103,7 @@ def python_sample() -> str:
 
 @pytest.mark.parametrize("library", ["redis-py", "node-redlock"])
 def test_old_and_new_workers_never_overlap(
-    library: str, cluster: Cluster, processes: Processes, broker: Redis
+    library: str, cluster: LockCluster, processes: Processes, broker: Redis
 ) -> None:
     if library == "redis-py":
         new = python_sample()
@@ -119,7 +119,7 @@ def test_old_and_new_workers_never_overlap(
 
 
 def test_the_opposite_order_lets_two_workers_in(
-    cluster: Cluster, processes: Processes, broker: Redis
+    cluster: LockCluster, processes: Processes, broker: Redis
 ) -> None:
     wrong = python_sample().replace(f"{PLUMERIA}, {REDIS}", f"{REDIS}, {PLUMERIA}")
     old = wrong.replace(f", {PLUMERIA}", "")

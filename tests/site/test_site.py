@@ -28,7 +28,8 @@ expect.set_options(timeout=PATIENCE_MS)
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     assert (SITE / "index.html").exists(), "run contrib/site/build first"
-    assert (chromium := shutil.which("chromium")), "install chromium"
+    if not (chromium := shutil.which("chromium")):
+        pytest.skip("no chromium")
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=chromium)
 

@@ -1,4 +1,4 @@
-"""Starts and stops real members for the suites in Python. Their `run` scripts put this module on the path."""
+"""Starts and stops real members for the suites in Python."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def free_ports(count: int) -> list[int]:
         return [listener.getsockname()[1] for listener in bound]
 
 
-def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:  # noqa: ANN401
+def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:
     """Starts a process in the folder of `log`, and appends its output to that file."""
     with log.open("ab") as out:
         return subprocess.Popen(command, cwd=log.parent, stdin=subprocess.DEVNULL, stdout=out, stderr=out, **options)

@@ -8,7 +8,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from launcher import PATIENCE, until
-
 from members import Cluster, Version
 
 # Exit statuses of lockctl.

@@ -68,7 +68,7 @@ class Cluster(Members):
         assert result.returncode == 0, result
         return result.stdout
 
-    def status(self) -> Any:  # noqa: ANN401
+    def status(self) -> Any:
         """Returns the status of the cluster, or `None` if it does not serve."""
         result = self.lockctl("--connect-timeout=1s", "status", "--json")
         if result.returncode != 0:

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- An application as a user would write it. check.py builds it outside the checkout. -->
+<!-- An application as a user would write it. The test in tests/spring builds it outside the checkout. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <parent>

@@ -7,6 +7,12 @@ from support import Script
 import plumeria
 from plumeria.testing import Cluster
 
+# These files need large packages, or run the tests of other projects. They run only if
+# the command line names them.
+collect_ignore = [
+    f"test_{it}.py" for it in ("cpython", "frameworks", "servers", "tooz")
+]
+
 
 @pytest.fixture(scope="session", autouse=True)
 def cluster():

@@ -1,12 +1,12 @@
 """The adapters of Go's `Database.Fenced`."""
 
 import functools
-import os
 import re
 import shutil
 import subprocess
 from pathlib import Path
 
+from builds import cache
 from holders import ROOT
 from servers import find
 
@@ -26,12 +26,11 @@ EXPORTERS = ("prometheus", "otlp")
 
 @functools.cache
 def build(name: str, is_oldest: bool = False) -> str:
-    program = f"{os.environ['FENCING_FILES']}/go-{name}{'-oldest' * is_oldest}"
+    program = f"{cache('fencing')}/go-{name}{'-oldest' * is_oldest}"
     flags = ["-mod=mod", f"-modfile={oldest_module(program)}"] if is_oldest else []
     subprocess.run(
         [find("go"), "build", "-buildvcs=false", *flags, "-o", program],
         cwd=ROOT / "clients/go/sqltest" / name,
-        env=os.environ | {"CGO_CFLAGS": "-O0"},
         check=True,
     )
     return program

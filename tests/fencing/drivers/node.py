@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from adapters import wants_all
+from builds import cache, copy_node_package
 from holders import ROOT
 from servers import find
 
@@ -33,13 +34,11 @@ EXPORTERS = ("prometheus", "otlp")
 
 @functools.cache
 def copy_library() -> Path:
-    package = Path(os.environ["FENCING_FILES"]) / "node"
-    unused = shutil.ignore_patterns("examples", "node_modules")
-    shutil.copytree(ROOT / "clients/node", package, ignore=unused, dirs_exist_ok=True)
-    native = Path(os.environ["LOCK_BIN"]) / "libplumeria_node.so"
-    # A write to the old file can crash the drivers of another run, which map it.
-    (package / "plumeria.node").unlink(missing_ok=True)
-    shutil.copy(native, package / "plumeria.node")
+    package = cache("fencing") / "node"
+    copy_node_package(package)
+    tests = ROOT / "clients/node/sqltest"
+    unused = shutil.ignore_patterns("node_modules")
+    shutil.copytree(tests, package / "sqltest", ignore=unused, dirs_exist_ok=True)
     return package
 
 

@@ -1,13 +1,13 @@
 """The adapters of `plumeria.sql.fenced`."""
 
 import functools
-import importlib.util
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+from builds import cache
 from servers import Missing
 
 ALL = ("postgresql", "mysql", "sqlite")
@@ -31,10 +31,16 @@ EXPORTERS = ("prometheus", "otlp")
 
 
 def command(adapter: str) -> list[str]:
-    if adapter == "mysqlclient" and not importlib.util.find_spec("MySQLdb"):
-        raise Missing("no mysqlclient")
     program = Path(__file__).parents[1] / "python_driver.py"
-    return [sys.executable, str(program), adapter]
+    start = with_mysqlclient() if adapter == "mysqlclient" else []
+    return [*start, sys.executable, str(program), adapter]
+
+
+def with_mysqlclient() -> list[str]:
+    try:
+        return with_packages("mysqlclient")
+    except subprocess.CalledProcessError:
+        raise Missing("pip cannot build mysqlclient") from None
 
 
 def application(name: str) -> list[str]:
@@ -46,7 +52,7 @@ def application(name: str) -> list[str]:
 def with_packages(kind: str) -> list[str]:
     """Returns the start of a command that prefers those of requirements-KIND.txt."""
     wanted = Path(__file__).parents[1] / f"requirements-{kind}.txt"
-    folder = Path(os.environ["FENCING_FILES"]) / f"python-{kind}"
+    folder = cache("fencing") / f"python-{kind}"
     installed = folder / "requirements.txt"
     if not installed.exists() or installed.read_text() != wanted.read_text():
         shutil.rmtree(folder, ignore_errors=True)

@@ -9,13 +9,13 @@ own. The job succeeds at the end of its input. After a loss, its exit status is 
 from __future__ import annotations
 
 import functools
-import os
 import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+from builds import cache
 from drivers import java, node, rust
 from holders import ROOT
 from servers import find
@@ -28,7 +28,7 @@ DAY = 86_400
 @functools.cache
 def command(language: str) -> list[str]:
     """Builds the program, and returns its command."""
-    files = Path(os.environ["FENCING_FILES"])
+    files = cache("fencing")
     match language:
         case "lockctl":
             # No period may end during the test.

@@ -16,7 +16,7 @@ Builds and runs the tests. tests/suites.toml describes the suites.
   tests/run --tier TIER     runs the suites of a tier
   tests/run --all           runs the tier 'all': the short form of all tests that Cargo starts
   tests/run 'ARGUMENTS'...  passes each string to `cargo test`, such as '--test lab primary'
-  tests/run hosts TEST...   runs some tests of that suite; see tests/hosts/run
+  tests/run hosts TEST...   runs these modules, classes or tests of that suite
 
   --list         names all tiers, groups and suites
   --plan         prints the commands of the selected suites, and runs nothing

@@ -35,7 +35,8 @@ impl Outcome {
             End::Interrupted => Some("interrupted".to_owned()),
         };
 
-        let mut counts = harness_counts(log, &skips).unwrap_or_else(|| match job.kind {
+        let reported = harness_counts(log, &skips).or_else(|| pytest_counts(log));
+        let mut counts = reported.unwrap_or_else(|| match job.kind {
             Kind::Script if failure.is_none() && skips.is_empty() => Counts { passed: 1, ..Counts::default() },
             Kind::Script if failure.is_none() => Counts { skipped: 1, ..Counts::default() },
             _ => Counts::default(),
@@ -67,8 +68,8 @@ fn refusal(skips: &BTreeSet<String>) -> Option<String> {
 }
 
 fn names_a_skip(line: &str) -> bool {
-    // contrib/release and Python's unittest have their own words.
-    line.contains("SKIPPED") || line.starts_with("skipped: ") || line.contains(" ... skipped")
+    // contrib/release has its own word.
+    line.contains("SKIPPED") || line.starts_with("skipped: ")
 }
 
 /// Rust's harness succeeds if a filter selects nothing, which would hide a renamed test.
@@ -111,6 +112,15 @@ fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
         skipped: skipped_as_passed + skipped_as_ignored,
         ignored: total(" ignored;").saturating_sub(skipped_as_ignored),
     })
+}
+
+/// Reads pytest's last line, such as `=== 1 failed, 3 passed, 2 skipped in 0.52s ===`. Returns `None` without one.
+fn pytest_counts(log: &str) -> Option<Counts> {
+    let line = log.lines().next_back().filter(|line| line.starts_with('=') && line.contains(" in "))?;
+    let count = |word: &str| number_before(word, line).unwrap_or(0);
+    // An error is a failure in a fixture.
+    let failed = count(" failed") + count(" error");
+    Some(Counts { passed: count(" passed"), failed, skipped: count(" skipped"), ignored: 0 })
 }
 
 fn number_before(word: &str, line: &str) -> Option<usize> {

@@ -1,0 +1,110 @@
+"""No holder behind a load balancer loses its lock when a member hangs, dies or is cut off from the other members.
+
+All balancers share the cluster of a test. The holders have TLS and the default lease.
+"""
+
+import argparse
+import contextlib
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import balancers
+from balancers import METHODS, PORTS
+from deployment import FRONT, Deployment, ask, deploy
+from launcher import PATIENCE, until
+
+FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
+# It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
+FAULT_S = 18
+# Each client renews in this time, and so learns how large the cluster's crowd is.
+RENEWAL_S = 3
+
+
+@contextlib.contextmanager
+def failed(deployment: Deployment, member: int, kind: str) -> Iterator[None]:
+    process = deployment.members[member]
+    if kind == "hangs":
+        process.send_signal(signal.SIGSTOP)
+        yield
+        process.send_signal(signal.SIGCONT)
+    elif kind == "dies":
+        process.kill()
+        yield
+        deployment.members[member] = deployment.start_member(member)
+    else:
+        deployment.set_cut(member, True)
+        yield
+        assert "3 of 3 members in sync" not in deployment.operate("status"), "the cut has no effect"
+        deployment.set_cut(member, False)
+
+
+class Holders:
+    """The clients behind one balancer."""
+
+    def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
+        self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
+        self.crowd = deployment.client(name, self.variables, f"{deployment.folder}/holders", name, str(options.holders))
+        assert ask(self.crowd) == "0\n", f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
+        self.runs = [self.run(str(number)) for number in range(options.runs)]
+        assert all(map(ask, self.runs)), "a run has failed before the fault"
+
+    def run(self, suffix: str) -> subprocess.Popen[str]:
+        lock = f"{self.name}-{suffix}"
+        return self.deployment.client(lock, self.variables, "lockctl", "run", lock, "--", "cat")
+
+    def end(self) -> tuple[int, int, int]:
+        """Returns the lost locks in Go, those of `lockctl`, and the exit status of a new run."""
+        lost, new = int(ask(self.crowd)), self.run("new")
+        for process in [*self.runs, new, self.crowd]:
+            process.communicate(timeout=PATIENCE)
+        return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
+
+
+@pytest.fixture
+def deployment(pytestconfig: pytest.Config) -> Iterator[Deployment]:
+    with deploy() as deployment:
+        build = ["go", "build", "-o", f"{deployment.folder}/holders", str(Path(__file__).with_name("holders.go"))]
+        subprocess.run(build, cwd=pytestconfig.option.go_client, check=True)
+        for name in PORTS:
+            balancers.start(deployment, name)
+        deployment.operate(through_haproxy_without_a_ready_member(deployment), "init", "locks/bootstrap-code")
+        yield deployment
+        deployment.print_logs()
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_no_holder_loses_its_lock(deployment: Deployment, fault: str, pytestconfig: pytest.Config) -> None:
+    options = pytestconfig.option
+    deployment.primary()
+    checked = set(options.balancers) - {"nginx"}
+    until(lambda: all(set(balancers.states(deployment, it)) == {"UP"} for it in checked), "all members are in use")
+    groups = {name: Holders(deployment, f"{fault}-{name}", PORTS[name], options) for name in options.balancers}
+    time.sleep(RENEWAL_S)
+    (role, kind), primary = fault.split("-"), deployment.primary()
+    with failed(deployment, primary if role == "primary" else primary % 3 + 1, kind):
+        time.sleep(FAULT_S)
+        results = {name: group.end() for name, group in groups.items()}
+    for name, (in_go, in_lockctl, status) in results.items():
+        lost = f"{in_go} of {options.holders} in Go, {in_lockctl} of {options.runs} in lockctl"
+        print(f"{fault:14} {name:11} lost {lost}; a new run exits with {status}", flush=True)
+    assert not any(map(any, results.values()))
+
+
+def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
+    until(lambda: balancers.states(deployment, METHODS[-1])[:3] == ["DOWN"] * 3, "no member is ready")
+    return f"--endpoints={FRONT}:{PORTS[METHODS[-1]]}"
+
+
+def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deployment) -> None:
+    deployment.primary()
+    for member in (1, 2):
+        deployment.members[member].kill()
+    address = through_haproxy_without_a_ready_member(deployment)
+    status = deployment.client("status", deployment.variables(0), "lockctl", address, "status")
+    said = status.communicate(timeout=PATIENCE)[0] + deployment.log("status")
+    assert "member 3 reaches no primary" in said, said

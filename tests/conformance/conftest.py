@@ -1,0 +1,51 @@
+"""Runs each scenario with each driver, on a cluster of its own."""
+
+from pathlib import Path
+
+import pytest
+
+import builds
+import stage as stages
+import workers
+from cluster import Cluster
+
+# It is a measurement, which runs only if the command line names its file.
+collect_ignore = ["test_kills.py"]
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--driver",
+        action="append",
+        help="a language, or the path of another driver; by default all five languages",
+    )
+    parser.addoption(
+        "--one-address",
+        action="store_true",
+        help="each client goes through a member that forwards",
+    )
+
+
+def pytest_sessionstart(session):
+    Cluster.has_one_address = session.config.option.one_address
+    if workers.starts_tests(session.config):
+        builds.build_drivers()
+
+
+def pytest_generate_tests(metafunc):
+    drivers = metafunc.config.option.driver or builds.LANGUAGES
+    metafunc.parametrize("stage", drivers, indirect=True)
+
+
+@pytest.fixture
+def stage(request):
+    if request.param in builds.LANGUAGES:
+        driver = builds.DRIVERS / request.param
+        if not driver.exists():
+            pytest.skip(f"the tool for {request.param} is missing")
+    else:
+        driver = Path(request.param).absolute()
+    with stages.stage(str(driver)) as made:
+        yield made
+        # pytest shows this only for a test that has failed.
+        print(made.client_logs())

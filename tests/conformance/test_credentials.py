@@ -1,0 +1,40 @@
+"""The variable LOCK_CREDENTIALS."""
+
+from __future__ import annotations
+
+import subprocess
+
+from cluster import environment, wait_until
+from stage import Stage
+
+
+def test_calls_one_variable_gives_the_address_and_tls(stage: Stage) -> None:
+    folder, cluster = stage.folder / "locks", stage.new_cluster()
+    setup = ["lock-server", "setup", str(folder), "--name=shop", "--client=me"]
+    setup += [f"--cluster={cluster.list}", f"--address={cluster.address}"]
+    subprocess.run(setup, check=True, capture_output=True)
+    line = (folder / "me/credentials").read_text()
+    for member in cluster.addresses:
+        own = folder / f"member-{member}/tls"
+        flags = ["--log-mib=4", "--name=shop", f"--tls-ca={own}/ca.crt"]
+        flags += [f"--tls-cert={own}/member-{member}.crt"]
+        flags += [f"--tls-key={own}/member-{member}.key"]
+        if member == cluster.witness:
+            flags.append(f"--forward-listen={cluster.address}")
+        cluster.launch(member, "lock-server", environment(), *flags)
+    probe = ["lockctl", "locks", "--config=/dev/null", f"--credentials={line}"]
+    wait_until(
+        "it serves",
+        lambda: subprocess.run(probe, capture_output=True, check=False).returncode == 0,
+    )
+    variables = {"LOCK_CREDENTIALS": f' "{line.strip()}"\r\n'}
+    stage.client(endpoints="-", variables=variables).acquire("a")
+
+    for wrong, cause in [
+        ({"LOCK_CREDENTIALS": line[:1024]}, "cut off"),
+        ({"LOCK_TLS_CERT": f"{folder}/operator/tls/operator.crt"}, "LOCK_TLS_KEY"),
+        ({"LOCK_ENDPOINTS": "no-port"}, "no-port"),
+    ]:
+        client = stage.client(endpoints="-", variables=variables | wrong)
+        said = " ".join(client.expect(0, "invalid"))
+        assert cause in said and line[10:30] not in said, said

@@ -1,0 +1,141 @@
+"""Scenarios with a member that hangs. Only the client's own checks can end them in time."""
+
+from __future__ import annotations
+
+import re
+import signal
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from http.client import HTTPConnection
+
+from cluster import DEADLINE, PORT, environment, wait_until
+from driver import Driver
+from launcher import Members
+from stage import Stage
+
+# Its renewals are further apart than the deadline of an answer.
+LEASE_MS = 600_000
+# These are added to the id of a member.
+OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + 20
+
+
+@contextmanager
+def three_members(stage: Stage) -> Iterator[Members]:
+    members = Members(stage.folder, [OWN_PORTS + member for member in (1, 2, 3)])
+    try:
+        for member in members.addresses:
+            flags = [
+                "--log-mib=4",
+                f"--metrics-listen={members.host}:{METRICS_PORTS + member}",
+                f"--forward-listen={members.host}:{FORWARDING_PORTS + member}",
+            ]
+            members.launch(member, "lock-server", environment(), *flags)
+        for member in members.addresses:
+            wait_until("it is ready", lambda it=member: page(members, it, "/readyz"))
+        yield members
+    finally:
+        members.kill()
+
+
+def page(members: Members, member: int, path: str) -> str:
+    """Empty unless the member answers with 200."""
+    connection = HTTPConnection(members.host, METRICS_PORTS + member, DEADLINE)
+    with suppress(OSError):
+        connection.request("GET", path)
+        with connection.getresponse() as answer:
+            return answer.read().decode() if answer.status == 200 else ""
+    return ""
+
+
+def metric(members: Members, name: str) -> dict[int, float]:
+    """The value of each member. The name is a regular expression."""
+    pages = {member: page(members, member, "/metrics") for member in members.running}
+    found = {m: re.findall(f"(?m)^{name} (.*)", text) for m, text in pages.items()}
+    return {member: float(values[0]) for member, values in found.items()}
+
+
+def test_c7_only_a_client_that_waits_or_caches_probes_the_primary(stage: Stage) -> None:
+    def calls() -> float:
+        return sum(metric(members, 'plumeria_requests_total.*"status".').values())
+
+    def is_quiet() -> bool:
+        before = calls()
+        time.sleep(1)
+        return calls() == before
+
+    def expect_probes() -> None:
+        before = calls()
+        wait_until("six probes", lambda: calls() >= before + 6)
+
+    with three_members(stage) as members:
+        holder = stage.client(endpoints=members.endpoints, lease_ms=LEASE_MS)
+        other = stage.client(endpoints=members.endpoints, cache="true")
+        key, _ = holder.acquire("a")
+        wait = other.send("acquire", "a", "exclusive", -1)
+        expect_probes()
+        holder.release(key)
+        other.expect(wait, "granted")
+        other.release(wait)
+        expect_probes()
+        holder.acquire("a")
+        wait_until("no probes", is_quiet)
+
+
+def test_c1_a_cached_lock_and_a_waiter_move_on_after_a_hang(stage: Stage) -> None:
+    def client(cache: str) -> Driver:
+        return stage.client(endpoints=members.endpoints, lease_ms=LEASE_MS, cache=cache)
+
+    with three_members(stage) as members:
+        idle, other = client("true"), client("false")
+        idle.use("a", 1)
+        other.use("b", 1)
+        waiter, (held, _) = client("false"), other.acquire("c")
+        waiter.use("d", 1)
+        wait = waiter.send("acquire", "c", "exclusive", -1)
+        # The first renewal must have its answer.
+        time.sleep(1.5)
+        roles = metric(members, 'plumeria_role.*"primary".')
+        members.running[max(roles, key=roles.__getitem__)].send_signal(signal.SIGSTOP)
+        other.acquire("a")
+        other.release(held)
+        waiter.expect(wait, "granted")
+
+
+def test_c4_the_dials_of_one_address_overlap(stage: Stage) -> None:
+    def copy(source: socket.socket, sink: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                sink.sendall(data)
+
+    def accept() -> socket.socket:
+        return stack.enter_context(balancer.accept()[0])
+
+    def lead_to_member(caller: socket.socket) -> None:
+        member = socket.create_connection((members.host, FORWARDING_PORTS + 1))
+        for ends in ((caller, stack.enter_context(member)), (member, caller)):
+            threading.Thread(target=copy, args=ends, daemon=True).start()
+
+    with three_members(stage) as members, ExitStack() as stack:
+        balancer = stack.enter_context(socket.create_server((members.host, PORT)))
+        balancer.settimeout(DEADLINE)
+        client = stage.client(endpoints=f"{members.host}:{PORT}")
+        key = client.send("acquire", "a", "exclusive", -1)
+        lead_to_member(current := accept())
+        client.expect(key, "granted")
+        # A later dial passes those at a member that hangs, and the first one keeps its
+        # place at a member that is slow.
+        for answered in (3, 0):
+            balancer.close()
+            balancer = stack.enter_context(socket.create_server((members.host, PORT)))
+            balancer.settimeout(DEADLINE)
+            current.shutdown(socket.SHUT_RDWR)
+            dials = [accept() for _ in range(4)]
+            # Only the first dial stays open.
+            while answered == 0 and dials[1].recv(1 << 16):
+                pass
+            lead_to_member(current := dials[answered])
+            client.use("b", 1)
+        assert client.is_valid(key)

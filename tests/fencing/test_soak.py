@@ -1,0 +1,31 @@
+"""Runs the workload of bank.py for the time that the command line gives."""
+
+import random
+import shlex
+from pathlib import Path
+
+import pytest
+
+import bank
+import servers
+
+
+@pytest.mark.timeout(0)
+def test_each_balance_matches_its_transfers(pytestconfig):
+    options = pytestconfig.option
+    seed = random.randrange(10**9) if options.seed is None else options.seed
+    earlier = Path(options.careless).resolve() if options.careless else None
+    assert not (earlier and options.no_fence), "--careless needs the fence"
+
+    words = ["tests/scripts/campaign", "bank", f"--seed={seed}"]
+    words.append(f"--minutes={options.minutes:g}")
+    if earlier:
+        words.append(f"--careless={earlier}")
+    if options.no_fence:
+        words.append("--no-fence")
+    print(f"repeat it with: {shlex.join(words)}")
+
+    try:
+        assert bank.run(options.minutes, not options.no_fence, earlier, seed)
+    except servers.Missing as missing:
+        pytest.skip(f"the workload with PostgreSQL: {missing}")

@@ -1,0 +1,39 @@
+"""Lets a suite run in worker processes of pytest-xdist, if necessary in namespaces of their own.
+
+The main process then runs no test. It keeps the machine's network, so it builds and downloads what the workers need.
+"""
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+# A network without a way out, private mounts, and processes that end with the worker. This needs no root.
+UNSHARE = ["unshare", "--map-root-user", "--mount-proc", "--net", "--pid", "--fork", "--kill-child"]
+
+
+def starts_tests(config: pytest.Config) -> bool:
+    """Whether this is the main process, and its command line does more than list tests or options."""
+    is_worker = "PYTEST_XDIST_WORKER" in os.environ
+    return not (is_worker or config.option.collectonly or config.option.help)
+
+
+def use_workers(config: pytest.Config, count: int, wrapper: list[str]) -> None:
+    """Starts each worker through the command `wrapper`. Call it in `pytest_configure`."""
+    config.option.tx = [f"popen//python={shlex.join([*wrapper, sys.executable])}"] * count
+    config.option.dist = "loadfile"
+
+
+def use_namespaces(config: pytest.Config) -> None:
+    """Runs all tests in one worker with namespaces, if the machine allows that. Call it in `pytest_configure`."""
+    if starts_tests(config) and shutil.which("unshare") and subprocess.run([*UNSHARE, "true"]).returncode == 0:
+        use_workers(config, 1, UNSHARE)
+
+
+def need_namespaces() -> None:
+    """Skips a test that is not in such a worker, because it would change the machine's network or mounts."""
+    if os.getpid() != 1 or "PYTEST_XDIST_WORKER" not in os.environ:
+        pytest.skip("no unshare, or no right to create namespaces")
