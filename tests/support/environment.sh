@@ -12,6 +12,8 @@ export PATH=$tools/mysql:$PATH:$tools/bin:$tools/usr/bin:$tools/servers/bin:$too
 
 # Without optimisation, SQLite compiles much faster. Go would compile most packages again for each other value.
 export CGO_CFLAGS=-O0
+# The native module needs no interpreter for its build. PyO3 would look for one, and build again after each change of PATH.
+export PYO3_NO_PYTHON=1
 # Without its cache of bytecode, Python would compile its imports at each start.
 unset PYTHONDONTWRITEBYTECODE
 
