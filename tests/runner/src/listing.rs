@@ -6,6 +6,7 @@ use humantime::format_duration;
 
 use crate::arguments::Arguments;
 use crate::table::{Suite, Table};
+use crate::test_programs::command_of_selection;
 
 pub(crate) fn all_suites(table: &Table) -> String {
     let mut lines = vec!["Suites, with their tiers:".to_owned()];
@@ -27,7 +28,7 @@ pub(crate) fn all_suites(table: &Table) -> String {
 pub(crate) fn plan(table: &Table, arguments: &Arguments<'_>) -> String {
     let mut lines = vec![format!("seed={}\n{}", arguments.seed, table.variables.trim())];
     for selection in &arguments.cargo_selections {
-        lines.push(format!("\ncargo test $workspace --no-fail-fast {selection}"));
+        lines.push(format!("\n{} {selection}", command_of_selection(selection)));
     }
 
     let mut built = Vec::new();

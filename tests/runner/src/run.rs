@@ -124,7 +124,7 @@ impl<'a> Run<'a> {
         Job {
             name: selection.to_owned(),
             kind: Kind::Selection { filters: test_programs::filters_of_selection(selection) },
-            script: format!("{RUST_DEFAULTS}\nexec cargo test $workspace --no-fail-fast \"$@\""),
+            script: format!("{RUST_DEFAULTS}\nexec {} \"$@\"", test_programs::command_of_selection(selection)),
             arguments: selection.split_whitespace().map(str::to_owned).collect(),
             limit: self.table.selection_limit,
             nice: 0,

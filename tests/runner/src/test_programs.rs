@@ -111,3 +111,14 @@ impl StartedTests {
         Some(arguments)
     }
 }
+
+/// The command for a string of arguments for `cargo test`, without these arguments.
+pub(crate) fn command_of_selection(selection: &str) -> &'static str {
+    let names_a_package = selection.split_whitespace().any(|word| word == "-p" || word.starts_with("--package"));
+    if names_a_package {
+        // With the whole workspace, Cargo would also build each crate that depends on that package.
+        "cargo test $features_of_workspace --no-fail-fast"
+    } else {
+        "cargo test $workspace --no-fail-fast"
+    }
+}

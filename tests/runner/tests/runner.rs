@@ -11,7 +11,7 @@ use tempfile::TempDir;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 const TABLE_HEAD: &str = r#"
-variables = "workspace=--workspace"
+variables = "workspace=--workspace features_of_workspace="
 settings = ["CI", "PLUMERIA_SEED"]
 computing_programs = []
 build_limit = "10m"
@@ -143,6 +143,17 @@ fn each_kind_of_skip_is_named_and_fails_only_under_ci() {
     for name in ["tool", "part", "standard", "libraries"] {
         run.expect(1, &format!("failed: {name} (CI must not skip a test)"));
     }
+}
+
+#[test]
+fn a_selection_with_a_package_builds_no_other_package() {
+    let checkout = Checkout::new(&[script("unused", "true")]);
+    checkout.write_crate(TWO_TESTS);
+    checkout.write("Cargo.toml", "[package]\nname = 'tiny'\nedition = '2024'\n[workspace]\nmembers = ['other']\n");
+    checkout.write("other/Cargo.toml", "[package]\nname = 'other'\nedition = '2024'\n");
+    checkout.write("other/src/lib.rs", r#"compile_error!("the other package");"#);
+    checkout.run(&["-p tiny --lib first"]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+    checkout.run(&["--lib first"]).expect(1, "the other package");
 }
 
 #[test]
