@@ -1,7 +1,7 @@
 """Runs the operator's manual on Debian hosts with systemd, Podman and a kubelet. It needs root.
 
-The hosts are containers in a network without a way out. PACKAGES can name a folder that the script `packages` has
-filled.
+The hosts are containers in a network without a way out. PROGRAMS can name a folder with lock-server, lockctl and yfs
+that are already built, and PACKAGES one that the script `packages` has filled.
 """
 
 import os
@@ -32,16 +32,23 @@ def obstacle() -> str | None:
     return None
 
 
+def programs_with_yfs() -> Path:
+    if "PROGRAMS" in os.environ:
+        return Path(os.environ["PROGRAMS"]).absolute()
+    subprocess.run([builds.CHECKOUT / "tests/run", "yfs-build"], check=True)
+    return builds.TARGET / "debug"
+
+
 def pytest_configure(config):
     if not workers.starts_tests(config) or obstacle():
         return
     subprocess.run([HERE / "download"], check=True)
     if "PACKAGES" not in os.environ:
-        subprocess.run([HERE / "packages", builds.PROGRAMS, PACKAGES], check=True)
+        subprocess.run([HERE / "packages", programs_with_yfs(), PACKAGES], check=True)
     workers.use_workers(config, WORKERS, [str(HERE / "isolate")])
 
 
 @pytest.fixture(scope="session", autouse=True)
 def isolated():
-    if "HOSTS_WORK" not in os.environ:
+    if not workers.has_namespaces():
         pytest.skip(obstacle())

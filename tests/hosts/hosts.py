@@ -6,12 +6,12 @@ import os
 import shlex
 import subprocess
 import threading
-import time
 import unittest
 from collections.abc import Callable
 from pathlib import Path
 
 from builds import CHECKOUT, PROGRAMS, TARGET
+from launcher import until
 
 # The script `download` fills this folder.
 CACHE = TARGET / "hosts"
@@ -84,10 +84,7 @@ def mount_copy(folder: Path) -> None:
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"not in time: {what}"
-        time.sleep(0.5)
+    until(condition, what, 0.5, DEADLINE_SECONDS)
 
 
 class Host:

@@ -33,7 +33,11 @@ def use_namespaces(config: pytest.Config) -> None:
         use_workers(config, 1, UNSHARE)
 
 
+def has_namespaces() -> bool:
+    """Whether this is a worker with namespaces. Only there may a test change the network or the mounts."""
+    return os.getpid() == 1 and "PYTEST_XDIST_WORKER" in os.environ
+
+
 def need_namespaces() -> None:
-    """Skips a test that is not in such a worker, because it would change the machine's network or mounts."""
-    if os.getpid() != 1 or "PYTEST_XDIST_WORKER" not in os.environ:
+    if not has_namespaces():
         pytest.skip("no unshare, or no right to create namespaces")
