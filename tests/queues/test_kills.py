@@ -57,6 +57,8 @@ def kill_primary(cluster: LockCluster) -> bool:
     return True
 
 
+# Its duration grows with --locks, and each of its waits has a deadline.
+@pytest.mark.timeout(0)
 def test_locks_pass_under_kills_and_double_deliveries(
     pytestconfig: pytest.Config,
     cluster: LockCluster,
