@@ -1,7 +1,6 @@
 """Tests clients behind real load balancers with the manual's configurations, in network namespaces."""
 
 import resource
-import shutil
 import subprocess
 
 import pytest
@@ -9,7 +8,7 @@ import pytest
 import builds
 import workers
 from balancers import PORTS
-from deployment import NETWORK
+from deployment import NETWORK, need_programs
 
 
 def pytest_addoption(parser):
@@ -29,9 +28,14 @@ def pytest_configure(config):
 @pytest.fixture(scope="session", autouse=True)
 def network():
     workers.need_namespaces()
-    for tool in ("ip", "haproxy", "nginx", "helm", "go", "openssl"):
-        if not shutil.which(tool):
-            pytest.skip(f"no {tool}")
+    need_programs("ip", "haproxy")
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     subprocess.run(["sh", "-ec", NETWORK], check=True)
+
+
+@pytest.fixture(autouse=True)
+def logs(deployment):
+    """pytest shows this output only for a test that has failed."""
+    yield
+    deployment.print_logs()

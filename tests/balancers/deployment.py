@@ -7,10 +7,13 @@ import contextlib
 import json
 import os
 import select
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from launcher import PATIENCE, spawn
 
@@ -95,6 +98,12 @@ class Deployment:
         return process
 
 
+def need_programs(*names: str) -> None:
+    for name in names:
+        if not shutil.which(name):
+            pytest.skip(f"no {name}")
+
+
 def ask(client: subprocess.Popen[str], line: str = "", seconds: float = PATIENCE) -> str:
     """Returns the client's answer to a line, or "" if it has ended or does not answer in time."""
     assert client.stdin and client.stdout
@@ -107,4 +116,9 @@ def ask(client: subprocess.Popen[str], line: str = "", seconds: float = PATIENCE
 def deploy(file_limit: int | None = None) -> Iterator[Deployment]:
     """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot end a lease."""
     with tempfile.TemporaryDirectory(dir="/run") as folder, contextlib.ExitStack() as stack:
-        yield Deployment(Path(folder), stack, file_limit)
+        deployment = Deployment(Path(folder), stack, file_limit)
+        try:
+            yield deployment
+        except BaseException:
+            deployment.print_logs()
+            raise

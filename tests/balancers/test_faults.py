@@ -1,6 +1,6 @@
 """No holder behind a load balancer loses its lock when a member hangs, dies or is cut off from the other members.
 
-All balancers share the cluster of a test. The holders have TLS and the default lease.
+All balancers share one cluster and each fault. The holders have TLS and the default lease.
 """
 
 import argparse
@@ -15,7 +15,7 @@ import pytest
 
 import balancers
 from balancers import METHODS, PORTS
-from deployment import FRONT, Deployment, ask, deploy
+from deployment import FRONT, Deployment, ask, deploy, need_programs
 from launcher import PATIENCE, until
 
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
@@ -27,24 +27,31 @@ RENEWAL_S = 3
 
 @contextlib.contextmanager
 def failed(deployment: Deployment, member: int, kind: str) -> Iterator[None]:
+    """The fault also ends after a failed test, because the next test uses the same cluster."""
     process = deployment.members[member]
     if kind == "hangs":
         process.send_signal(signal.SIGSTOP)
-        yield
-        process.send_signal(signal.SIGCONT)
+        try:
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
     elif kind == "dies":
         process.kill()
-        yield
-        deployment.members[member] = deployment.start_member(member)
+        try:
+            yield
+        finally:
+            deployment.members[member] = deployment.start_member(member)
     else:
         deployment.set_cut(member, True)
-        yield
-        assert "3 of 3 members in sync" not in deployment.operate("status"), "the cut has no effect"
-        deployment.set_cut(member, False)
+        try:
+            yield
+            assert "3 of 3 members in sync" not in deployment.operate("status"), "the cut has no effect"
+        finally:
+            deployment.set_cut(member, False)
 
 
 class Holders:
-    """The clients behind one balancer."""
+    """The clients behind one balancer. Each fault has new ones, because the old ones have left a member."""
 
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
@@ -65,8 +72,9 @@ class Holders:
         return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def deployment(pytestconfig: pytest.Config) -> Iterator[Deployment]:
+    need_programs("nginx", "helm", "go")
     with deploy() as deployment:
         build = ["go", "build", "-o", f"{deployment.folder}/holders", str(Path(__file__).with_name("holders.go"))]
         subprocess.run(build, cwd=pytestconfig.option.go_client, check=True)
@@ -74,7 +82,6 @@ def deployment(pytestconfig: pytest.Config) -> Iterator[Deployment]:
             balancers.start(deployment, name)
         deployment.operate(through_haproxy_without_a_ready_member(deployment), "init", "locks/bootstrap-code")
         yield deployment
-        deployment.print_logs()
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -100,6 +107,7 @@ def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
     return f"--endpoints={FRONT}:{PORTS[METHODS[-1]]}"
 
 
+# This test is the last, because it leaves two members dead.
 def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deployment) -> None:
     deployment.primary()
     for member in (1, 2):

@@ -14,7 +14,7 @@ import pytest
 
 import builds
 from balancers import start_haproxy, states
-from deployment import FRONT, VARIABLES, Deployment, ask, deploy
+from deployment import FRONT, VARIABLES, Deployment, ask, deploy, need_programs
 from launcher import PATIENCE, until
 
 # The options of HAProxy's `bind`, those of its `server`, and a part of the client's error. Port 7300 belongs to a
@@ -91,11 +91,11 @@ def assert_says(said: str, *parts: str) -> None:
 
 @pytest.fixture
 def deployment() -> Iterator[Deployment]:
+    need_programs("openssl")
     # With this limit, a member forwards about 300 connections.
     with deploy(file_limit=1024) as deployment:
         deployment.operate("init", "locks/bootstrap-code")
         yield deployment
-        deployment.print_logs()
 
 
 @pytest.fixture(autouse=True)
