@@ -8,7 +8,7 @@ use std::process::Command;
 use libtest_mimic::{Completion, Failed, Trial};
 use test_size::short_or_long;
 
-use crate::{CHECKOUT, PROGRAMS, completed, run, suites};
+use crate::{CHECKOUT, PROGRAMS, completed, run, skipped, suites};
 
 /// Suites that run the tests of other projects, or need large packages.
 const LONG_SUITES: [&str; 3] = ["tooz", "cpython", "servers"];
@@ -36,7 +36,13 @@ fn wants_frameworks() -> bool {
 fn pytest(suite: &str) -> Result<Completion, Failed> {
     let mut command = Command::new(Path::new(CHECKOUT).join("tests/pytest"));
     command.arg(format!("clients/python/tests/test_{suite}.py")).args(["--quiet", "--timeout=180"]);
-    let output = run(command.current_dir(CHECKOUT).env("LOCK_BIN", &*PROGRAMS))?;
+    let output = match run(command.current_dir(CHECKOUT).env("LOCK_BIN", &*PROGRAMS)) {
+        // The README's test command needs only Rust, so it must also pass without access to PyPI.
+        Err(output) if output.contains("tests/pytest: pip cannot install") => {
+            return skipped("pip cannot install its packages");
+        }
+        result => result?,
+    };
 
     // A test of another project that does not apply to this library is excluded on each machine.
     let skips = output.lines().filter_map(|line| line.strip_prefix("SKIPPED")).map(|it| it.trim_start_matches(':'));
