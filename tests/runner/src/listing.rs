@@ -45,8 +45,7 @@ pub(crate) fn plan(table: &Table, arguments: &Arguments<'_>) -> String {
             lines.push(script.trim().to_owned());
         }
         if let Some(cargo) = &suite.cargo {
-            lines
-                .push(format!("cargo test {cargo} -- {}", suite.harness.join(" ")).trim_end_matches(" -- ").to_owned());
+            lines.push(format!("cargo test {cargo}"));
         }
         for (program, filters) in &suite.filters {
             lines.push(format!("# of {program}, only: {}", filters.join(" ")));

@@ -217,7 +217,6 @@ impl<'a> Run<'a> {
         let selection = self.started_tests.lock().expect("no thread panics").start(program, suite, filter)?;
         let mut arguments = vec![program.folder.display().to_string(), program.executable.display().to_string()];
         arguments.extend(selection);
-        arguments.extend(suite.harness.clone());
 
         let label = label(program, filter);
         let is_computing = self.table.computing_programs.contains(&program.name);

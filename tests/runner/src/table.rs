@@ -80,9 +80,6 @@ pub(crate) struct Suite {
     /// Names of the test programs that the suite leaves out.
     #[serde(default)]
     pub(crate) except: Vec<String>,
-    /// Further arguments of each test program.
-    #[serde(default)]
-    pub(crate) harness: Vec<String>,
 
     #[serde(default = "alone")]
     pub(crate) lane: String,
