@@ -4,9 +4,10 @@ use std::env;
 use std::num::NonZeroUsize;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::table::{Suite, Table};
+use crate::test_programs::OPTIONS_WITH_VALUE;
 
 pub(crate) const USAGE: &str = "\
 Builds and runs the tests. tests/suites.toml describes the suites.
@@ -24,6 +25,7 @@ Builds and runs the tests. tests/suites.toml describes the suites.
   --seed NUMBER  the seed of the soak suites; by default, it follows from the files of the last commit
   --verbose      also prints the output of the suites that pass
 
+A word that names no suite is such a string: it selects the tests in Rust that have it in their name.
 A filter that selects no test is a failure. So is a skipped test, if the variable CI is set.
 SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by default.";
 
@@ -80,6 +82,9 @@ impl<'a> Arguments<'a> {
                         suite_arguments.extend(words.by_ref());
                     }
                     names.push(word);
+                }
+                option if OPTIONS_WITH_VALUE.contains(&option) => {
+                    bail!("the arguments for Cargo must be one string, as in: tests/run '-p paxos --lib NAME'")
                 }
                 _ => cargo_selections.push(word),
             }

@@ -43,6 +43,9 @@ fn act() -> anyhow::Result<ExitCode> {
         Action::List => print(&listing::all_suites(&table)),
         Action::Plan => print(&listing::plan(&table, &arguments)),
         Action::Run => {
+            for word in arguments.cargo_selections.iter().filter(|it| !it.contains([' ', '-', ':'])) {
+                print(&format!("'{word}' is no suite, so it selects tests in Rust by name. --list names the suites."));
+            }
             let run = Run::new(&table, &arguments)?;
             schedule::run_suites(&run, &arguments);
             return Ok(run.finish());

@@ -9,6 +9,21 @@ use serde::Deserialize;
 
 use crate::table::Suite;
 
+/// The options of `cargo test` and of its harness whose value is the next word.
+pub(crate) const OPTIONS_WITH_VALUE: [&str; 11] = [
+    "--test",
+    "--bin",
+    "--example",
+    "--features",
+    "--profile",
+    "--skip",
+    "--test-threads",
+    "--exclude",
+    "--package",
+    "-p",
+    "-j",
+];
+
 pub(crate) struct TestProgram {
     /// The name of Cargo's target, such as `lab` or `lock_server`.
     pub(crate) name: String,
@@ -61,19 +76,6 @@ impl TestProgram {
 
 /// The filters in a string of arguments for `cargo test`.
 pub(crate) fn filters_of_selection(selection: &str) -> Vec<String> {
-    const OPTIONS_WITH_VALUE: [&str; 11] = [
-        "--test",
-        "--bin",
-        "--example",
-        "--features",
-        "--profile",
-        "--skip",
-        "--test-threads",
-        "--exclude",
-        "--package",
-        "-p",
-        "-j",
-    ];
     let mut filters = Vec::new();
     let mut words = selection.split_whitespace();
     while let Some(word) = words.next() {

@@ -157,6 +157,14 @@ fn a_selection_with_a_package_builds_no_other_package() {
 }
 
 #[test]
+fn missing_quotes_are_refused_and_an_unknown_name_is_announced_as_a_filter() {
+    let checkout = Checkout::new(&[script("unused", "true")]);
+    checkout.write_crate(TWO_TESTS);
+    checkout.run(&["-p", "tiny", "--lib", "first"]).expect(2, "must be one string");
+    checkout.run(&["first"]).expect(0, "'first' is no suite");
+}
+
+#[test]
 fn a_filter_without_a_match_fails() {
     let checkout = Checkout::new(&[
         suite("renamed-test", "cargo = '--lib'\nfilters.tiny = ['first', 'third']"),
