@@ -47,7 +47,10 @@ fn pytest(suite: &str) -> Result<Completion, Failed> {
     // A test of another project that does not apply to this library is excluded on each machine.
     let skips = output.lines().filter_map(|line| line.strip_prefix("SKIPPED")).map(|it| it.trim_start_matches(':'));
     let (excluded, skips): (Vec<_>, Vec<_>) = skips.partition(|line| line.contains(": excluded: "));
-    let totals = output.lines().filter(|line| line.contains(" passed"));
+    let totals = output.lines().rfind(|line| line.contains(" passed"));
+    if totals.is_none() && excluded.is_empty() && skips.is_empty() {
+        return Err(format!("pytest has exited before it printed its results:\n{output}").into());
+    }
     for line in excluded.into_iter().chain(totals) {
         println!("python_{suite}: {}", line.trim());
     }

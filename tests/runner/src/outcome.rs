@@ -29,7 +29,9 @@ impl Outcome {
     pub(crate) fn of_job(job: &Job, end: &End, log: &str) -> Outcome {
         let skips: BTreeSet<String> = log.lines().filter(|line| names_a_skip(line)).map(str::to_owned).collect();
         let failure = match end {
-            End::Exited(status) if status.success() => unmatched_filter(&job.kind, log).or_else(|| refusal(&skips)),
+            End::Exited(status) if status.success() => {
+                missing_results(log).or_else(|| unmatched_filter(&job.kind, log)).or_else(|| refusal(&skips))
+            }
             End::Exited(status) => Some(status.to_string()),
             End::TimedOut => Some(format!("it exceeded its limit of {}", humantime::format_duration(job.limit))),
             End::Interrupted => Some("interrupted".to_owned()),
@@ -70,6 +72,15 @@ fn refusal(skips: &BTreeSet<String>) -> Option<String> {
 fn names_a_skip(line: &str) -> bool {
     // contrib/release has its own word.
     line.contains("SKIPPED") || line.starts_with("skipped: ")
+}
+
+/// A test that exits its process with status 0 would hide all failures and all later tests.
+fn missing_results(log: &str) -> Option<String> {
+    let has_begun_rust = log.lines().any(|line| line.starts_with("running ") && line.contains(" test"));
+    let has_begun_pytest = log.contains("= test session starts =");
+    let has_ended_early =
+        (has_begun_rust && !log.contains("test result: ")) || (has_begun_pytest && pytest_counts(log).is_none());
+    has_ended_early.then(|| "it has exited before it printed its results".to_owned())
 }
 
 /// Rust's harness succeeds if a filter selects nothing, which would hide a renamed test.
@@ -116,7 +127,7 @@ fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
 
 /// Reads pytest's last line, such as `=== 1 failed, 3 passed, 2 skipped in 0.52s ===`. Returns `None` without one.
 fn pytest_counts(log: &str) -> Option<Counts> {
-    let line = log.lines().next_back().filter(|line| line.starts_with('=') && line.contains(" in "))?;
+    let line = log.lines().rfind(|line| line.starts_with('=') && line.ends_with('=') && line.contains(" in "))?;
     let count = |word: &str| number_before(word, line).unwrap_or(0);
     // An error is a failure in a fixture.
     let failed = count(" failed") + count(" error");

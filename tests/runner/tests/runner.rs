@@ -99,6 +99,18 @@ fn a_crashed_test_program_counts_as_a_failed_test() {
 }
 
 #[test]
+fn a_test_that_exits_with_success_fails_its_program() {
+    let checkout = Checkout::new(&[
+        suite("unit", "cargo = '--lib'"),
+        script("python", "echo '=== test session starts ==='; echo 'test_a.py F'"),
+    ]);
+    checkout.write_crate("#[test] fn exits() { std::process::exit(0) }");
+    let run = checkout.run(&[]);
+    run.expect(1, "failed: unit: --lib (it has exited before it printed its results)");
+    run.expect(1, "failed: python (it has exited before it printed its results)");
+}
+
+#[test]
 fn a_failed_build_of_tests_shows_the_message_of_the_compiler() {
     let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("later", "true")]);
     checkout.write_crate(r#"compile_error!("the cause");"#);
