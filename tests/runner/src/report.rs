@@ -117,7 +117,10 @@ impl Report {
         if ignored > 0 {
             print(&format!("Tests that are left to longer runs: {ignored}"));
         }
-        print(&format!("tests: {passed} passed, {failed} failed, {skipped} skipped"));
+        // A run of builds has no tests.
+        if passed + failed + skipped > 0 {
+            print(&format!("tests: {passed} passed, {failed} failed, {skipped} skipped"));
+        }
         failures.is_empty()
     }
 
