@@ -95,7 +95,7 @@
 //!   lease would have ended, unless the operator skips the wait. (`lock-server/src/core/machine/force.rs`)
 //! - **L24, restore.** A restored cluster grants only greater fencing tokens, and it opens no
 //!   session until every lease of the old cluster has ended.
-//!   (`lock-server/src/shell/program/restore.rs`)
+//!   (`lock-server/src/core/restore/mod.rs`)
 //! - **L25, recovery.** At any op at most one session has the right to recover a dead one, and the
 //!   dead session's exclusive locks are retained until that is done.
 //!   (`lock-server/src/core/machine/recovery.rs`)

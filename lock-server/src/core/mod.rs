@@ -5,6 +5,6 @@ pub(crate) mod joining;
 pub mod machine;
 pub(crate) mod prefixes;
 pub mod primary;
-pub(crate) mod restored_members;
+pub(crate) mod restore;
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,7 @@
 //! Keeps the members of a cluster from serving beside the cluster that was restored from it.
 //!
-//! After a restore with `--add-members`, the wait stands still while the old cluster or a second restore can have a
-//! majority. [`crate::core::restored_members`] has the rule.
-//! No member can be added while the wait stands still, because new voters would not take a host from the old cluster.
-//!
-//! A removed member can still have its data. So **a member with a store does not start while a member of another
-//! cluster serves at a configured address**, unless its own cluster serves, too. This check stores nothing and never
-//! stops a running member, because a mistaken restore must not end a healthy cluster. A partition defeats it.
-//! It ignores a cluster of another name outside the stored view, because a removed member's host can get a new use.
+//! This file applies rules 3 and 4 of [`crate::core::restore`]. It ignores a cluster of another name outside the stored
+//! view, because a removed member's host can get a new use.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use rsm::{ClusterId, MemberId, NodeSettings, Status};
 use wire::Endpoint;
 
-use crate::core::restored_members;
+use crate::core::restore::members;
 use crate::shell::application::Pulse;
 use crate::shell::probe::probe;
 
@@ -31,7 +25,7 @@ pub(crate) struct OldMembers(Vec<MemberId>);
 impl OldMembers {
     /// Returns `None` if the cluster does not wait, or if its wait counts down.
     pub(crate) fn awaited(pulse: &Pulse, status: &Status) -> Option<OldMembers> {
-        let old = restored_members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
+        let old = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
         (!old.is_empty()).then_some(OldMembers(old))
     }
 }

@@ -5,7 +5,7 @@
 //! source is unknown. The new cluster has to guarantee:
 //!
 //! - *Its fencing tokens are above all tokens of the old cluster.* Tokens are op numbers, and the
-//!   caller chooses the op number of this state; see `restore.rs`.
+//!   caller chooses the op number of this state; see `core/restore/tokens.rs`.
 //! - *No lock is granted while a client of the old cluster can rely on a grant.* Such a client has
 //!   at most the longest lease of the old cluster, and renewed it last before that cluster stopped.
 //!   So the new cluster opens no session until service time has advanced by that lease, and by the

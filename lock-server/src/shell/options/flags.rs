@@ -9,8 +9,9 @@ use clap::{Args, Parser, Subcommand};
 use rsm_service::{CertsFlags, ServeFlags, path};
 
 use crate::shell::options::added::{AddedFlags, Tokens};
-use crate::shell::program::restore::{RestoreFlags, ShowFlags};
+use crate::shell::program::restore::RestoreFlags;
 use crate::shell::program::setup::SetupFlags;
+use crate::shell::program::show::ShowFlags;
 
 const HELP: &str = "\
 Without a command, lock-server runs one member until SIGTERM or SIGINT.

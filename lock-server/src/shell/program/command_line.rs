@@ -14,7 +14,7 @@ use crate::shell::old_members::other_cluster;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
-use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, writable};
+use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, show, writable};
 use crate::shell::server;
 
 /// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
@@ -38,7 +38,7 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
             Some(Command::Certs(certs)) => PROGRAM.create_certificates(&certs),
             Some(Command::CheckConfig { file }) => check_config(flags.serve, file),
             Some(Command::Restore(flags)) => restore::restore(*flags),
-            Some(Command::Show(flags)) => restore::show(&flags),
+            Some(Command::Show(flags)) => show::show(&flags),
             Some(Command::Completions { shell }) => help_files::completions(shell),
             Some(Command::Man { dir }) => help_files::man_pages(&dir),
             None => serve(flags.serve, flags.added, flags.config).await,

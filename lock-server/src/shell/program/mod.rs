@@ -5,9 +5,8 @@ pub(crate) mod dev;
 pub(crate) mod help_files;
 pub(crate) mod open_port;
 pub(crate) mod restore;
-mod restore_sources;
-mod restore_tokens;
 pub(crate) mod setup;
+pub(crate) mod show;
 pub(crate) mod web_page;
 mod writable;
 

@@ -23,7 +23,7 @@ const AGE_MIN_US: u64 = 3_600_000_000;
 
 /// The greatest token of a source.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KnownToken {
+pub(crate) struct KnownToken {
     pub(super) token: u64,
     /// Time at which it was the cluster's greatest token, in µs since 1970, if that is known.
     pub(super) at_us: Option<u64>,

@@ -15,26 +15,25 @@
 //! - *Each source counts for the tokens and the wait*, because these can only grow.
 
 use std::cmp::Reverse;
-use std::path::Path;
 use std::time::Duration;
 
-use rsm::{ClusterId, Entry, Kind, Payload, Slot, StateMachine, Viewstamp};
+use lock_protocol::BackupHeader;
+use rsm::{ClusterId, Entry, Kind, OldStore, Payload, Slot, StateMachine, View, Viewstamp};
 
 use crate::core::machine::{Machine, Reply};
-use crate::shell::backup;
-use crate::shell::program::restore_tokens::KnownToken;
+use crate::core::restore::tokens::KnownToken;
 
 /// A backup or a data directory of the old cluster.
-pub(super) struct Source {
+pub(crate) struct Source {
     /// Its path, for messages.
-    pub(super) name: String,
+    pub(crate) name: String,
     cluster: Option<ClusterId>,
     state: Option<State>,
     /// Number and members of its last view, if it shows them.
     members: Option<(u64, Vec<Slot>)>,
     /// Entries that do not follow from its own state.
     loose_entries: Vec<Entry>,
-    pub(super) token: KnownToken,
+    pub(crate) token: KnownToken,
     /// What it lacks, for a warning.
     problem: Option<String>,
     is_diverged: bool,
@@ -53,28 +52,33 @@ struct State {
 }
 
 /// What the new cluster takes from all sources.
-pub(super) struct Inheritance {
-    pub(super) machine: Machine,
+pub(crate) struct Inheritance {
+    pub(crate) machine: Machine,
     /// Index of the source with the newest state. `None` if no source has a state.
-    pub(super) newest: Option<usize>,
+    pub(crate) newest: Option<usize>,
     /// Longest time for which a client that a source knows can rely on a lock.
-    pub(super) longest_lease: Duration,
+    pub(crate) longest_lease: Duration,
     /// Members of the latest view that a source of the cluster shows. Empty if none does.
-    pub(super) members: Vec<Slot>,
+    pub(crate) members: Vec<Slot>,
     /// Whether that view is at least as late as the newest state.
-    pub(super) knows_members: bool,
+    pub(crate) knows_members: bool,
     /// Whether only a backup shows that view.
-    pub(super) has_members_of_backup: bool,
+    pub(crate) has_members_of_backup: bool,
     /// Members of the latest view of each other cluster among the sources.
-    pub(super) foreign_members: Vec<Vec<Slot>>,
+    pub(crate) foreign_members: Vec<Vec<Slot>>,
     /// One line for each source that has a state of the cluster.
-    pub(super) report: String,
-    pub(super) warnings: Vec<String>,
+    pub(crate) report: String,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Source {
-    pub(super) fn backup(name: String, bytes: &[u8]) -> Result<Source, String> {
-        let (header, view, snapshot) = backup::read_file(bytes).map_err(|error| format!("{name}: {error}"))?;
+    /// From the parts of a backup file.
+    pub(crate) fn backup(
+        name: String,
+        header: &BackupHeader,
+        view: Option<View>,
+        snapshot: &[u8],
+    ) -> Result<Source, String> {
         let last = Viewstamp { view: header.view, op: header.op };
         let state = State::of(snapshot, last).map_err(|problem| format!("{name}: {problem}"))?;
         let at_us = Some(header.taken_us).filter(|taken_us| *taken_us > 0);
@@ -93,13 +97,9 @@ impl Source {
         })
     }
 
-    /// Reads a directory without changing it. `None` if it has no store.
-    pub(super) fn directory(dir: &Path, memory_dir: &Path) -> Result<Option<Source>, String> {
-        let name = dir.display().to_string();
+    /// From the store in a data directory.
+    pub(crate) fn directory(name: String, old: OldStore) -> Result<Source, String> {
         let named = |problem: String| format!("{name}: {problem}");
-        let Some(old) = rsm::read_old_store(dir, memory_dir).map_err(|error| error.to_string())? else {
-            return Ok(None);
-        };
         // A witness's snapshot is empty.
         let mut state = match old.stored.snapshot.as_ref().filter(|image| image.size_bytes() > 0) {
             Some(image) => State::of(&image.joined(), image.viewstamp).map_err(named)?,
@@ -130,7 +130,7 @@ impl Source {
         loose_entries.retain(|entry| entry.viewstamp > state.last);
         let token = KnownToken { token: old.highest_op.saturating_add(offset), at_us: None };
         let state = (state.last.op > 0).then_some(state);
-        Ok(Some(Source {
+        Ok(Source {
             name,
             cluster: old.cluster,
             state,
@@ -140,27 +140,27 @@ impl Source {
             problem,
             is_diverged: old.is_diverged,
             is_backup: false,
-        }))
+        })
     }
 
     /// Drops all but the list of members.
-    pub(super) fn only_members(self) -> Source {
+    pub(crate) fn only_members(self) -> Source {
         Source { state: None, token: KnownToken { token: 0, at_us: None }, ..self }
     }
 
-    pub(super) fn has_state(&self) -> bool {
+    pub(crate) fn has_state(&self) -> bool {
         self.state.is_some()
     }
 
     /// Whether this is of the cluster that the other sources name.
-    pub(super) fn fits(&self, others: &[Source]) -> bool {
+    pub(crate) fn fits(&self, others: &[Source]) -> bool {
         let first = others.iter().find(|source| source.has_state());
         let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some() && !source.is_backup));
         first.is_some_and(|first| first.cluster == self.cluster)
     }
 
     /// Refuses to replace this directory by a cluster that does not continue it.
-    pub(super) fn check_replacement(&self, all: &[Source]) -> Result<(), String> {
+    pub(crate) fn check_replacement(&self, all: &[Source]) -> Result<(), String> {
         let name = &self.name;
         match all.iter().find(|source| source.state.is_some()) {
             None => Err(format!(
@@ -218,7 +218,7 @@ impl State {
 }
 
 /// Chooses the newest state, and takes it out of its source.
-pub(super) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
+pub(crate) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     let first = sources.iter().find(|source| source.state.is_some());
     let first = first.map(|first| (first.cluster, first.name.clone()));
     let is_own = |source: &Source| first.as_ref().is_some_and(|(cluster, _)| *cluster == source.cluster);

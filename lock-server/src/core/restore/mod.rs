@@ -1,0 +1,32 @@
+//! Decides how a new cluster is created from what remains of the old one.
+//!
+//! `plan.rs` turns the sources and the configuration into a plan or a refusal. `sources.rs` chooses the state,
+//! `tokens.rs` the first fencing token, and `members.rs` the members. `shell/program/restore` reads the sources,
+//! carries the plan out and describes it.
+//!
+//! # The rules against two clusters
+//!
+//! A restore ends all sessions, so each unreserved lock is free. No lock may get a second holder through that.
+//!
+//! 1. **A restore creates one member, under a new cluster id.** So no old member can join it with its data.
+//! 2. **The new cluster waits for the longest lease of the old one before it opens a session.** A client relies on its
+//!    locks until its lease ends by its own clock. The wait counts service time, which never runs faster than real
+//!    time. A later restore from the new cluster's data keeps the rest of the wait (`machine/restored.rs`).
+//! 3. **With `--add-members`, the wait stands still while the old cluster or a second restore can have a majority**
+//!    (`members.rs`). No member can be added meanwhile, because a new voter takes no host from the old cluster.
+//! 4. **A member with a store does not start while another cluster serves at a configured address**, unless its own
+//!    cluster serves, too. A running member never stops for that reason, because the restore can be the mistake.
+//!
+//! # Limits
+//!
+//! - Rule 3 does not cover old members that the operator has removed or replaced, or that have other addresses than
+//!   the new cluster. Only rule 4 keeps those out, and a partition defeats it.
+//! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore needs a token floor
+//!   again, or a source.
+//! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover this data before you
+//!   use the new cluster.
+
+pub(crate) mod members;
+pub(crate) mod plan;
+pub(crate) mod sources;
+mod tokens;

@@ -1,0 +1,204 @@
+//! Turns the sources and the operator's request into the first state and view of a new cluster, or into a refusal.
+
+use std::time::Duration;
+
+use rsm::{MemberId, Slot, StateMachine};
+
+use crate::core::machine::{AddedOp, Machine};
+use crate::core::restore::members::{conflict, first_slots, shares_address};
+use crate::core::restore::sources::{Inheritance, Source, inherit};
+use crate::core::restore::tokens::{TokenChoice, last_op_before};
+
+/// Shortest wait of a cluster that needs other members. Without a wait, nothing would hold back its sessions.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+/// Most parked locks that the warning names, so that it stays one readable line.
+const PARKED_NAMES_MAX: usize = 10;
+
+/// What the operator asks for, in flags and settings.
+pub(crate) struct Request {
+    /// The members of `--cluster`, from [`Slot::before_restore`].
+    pub(crate) configured: Vec<Slot>,
+    pub(crate) adds_members: bool,
+    pub(crate) max_lease: Duration,
+    /// 0 without `--token-floor`.
+    pub(crate) token_floor: u64,
+    pub(crate) small_tokens: bool,
+    pub(crate) wants_clock_tokens: bool,
+    /// Time of this host, in µs since 1970.
+    pub(crate) now_us: u64,
+}
+
+/// The new cluster, and what the operator must know about it.
+pub(crate) struct Plan {
+    /// The first state, with the wait of rule 2.
+    pub(crate) machine: Machine,
+    /// Last op of that state. All fencing tokens are greater.
+    pub(crate) op: u64,
+    /// The members of view 1 for which rule 3 waits, and this member. Empty without `--add-members`.
+    pub(crate) members: Vec<Slot>,
+    /// Whether a majority of these members can be too few, because each list needs its own majority.
+    pub(crate) lists_differ: bool,
+    /// Name of the source with the newest state, or words for the lack of one.
+    pub(crate) origin: String,
+    /// One line for each source that has a state of the cluster.
+    pub(crate) source_lines: String,
+    /// The old cluster's members. Empty if no source shows them.
+    pub(crate) stored_members: Vec<Slot>,
+    pub(crate) warnings: Vec<Warning>,
+}
+
+/// Why nothing is restored.
+pub(crate) enum Refusal {
+    /// The state or the tokens cannot be continued. The line has the cause and the remedy.
+    Unusable(String),
+    /// Two clusters among the sources have these versions of one member, so rule 3 cannot tell which host to wait for.
+    Conflict([Slot; 2]),
+}
+
+/// A risk that the operator must check.
+pub(crate) enum Warning {
+    /// A line about a source that is incomplete or left out.
+    Source(String),
+    /// The number of parked locks that are dropped, and the first names.
+    ParkedLocks { count: usize, names: Vec<String> },
+    /// A line about tokens that are greater than the operator may expect.
+    TokenJump(String),
+    /// A source lists this member, and the configuration lacks its address.
+    NotConfigured {
+        old: Slot,
+        /// Whether the new cluster has a member at that address.
+        is_added: bool,
+        /// Whether the source is of another cluster, which shares no address with the new one.
+        is_unrelated: bool,
+    },
+    /// The configuration lists this member, and the old cluster lacks it.
+    NotStored(MemberId),
+    /// A source of another cluster has these members.
+    ForeignMembers(Vec<Slot>),
+    /// No source shows the last members, so rule 3 relies on the configuration alone.
+    UnknownMembers,
+    /// Only a backup file shows the members, and they can have changed since.
+    MembersOfBackup,
+    /// The old cluster had other members, and rule 3 does not apply.
+    ServesAlone,
+}
+
+/// Decides what the restore creates.
+pub(crate) fn plan(mut sources: Vec<Source>, request: &Request) -> Result<Plan, Refusal> {
+    let old = inherit(&mut sources).map_err(Refusal::Unusable)?;
+    let origin = old.newest.map_or("an empty state", |index| &sources[index].name).to_owned();
+    let (last_old_op, token_jump) = choose_tokens(&sources, &old, request)?;
+    let members = choose_members(&old, request)?;
+
+    let mut warnings: Vec<_> = old.warnings.iter().cloned().map(Warning::Source).collect();
+    warnings.extend(parked_locks(&old.machine));
+    warnings.extend(token_jump.map(Warning::TokenJump));
+    warnings.extend(member_warnings(&old, request, &members));
+    let lists_differ = lists_differ(&old, &request.configured, &members);
+
+    let mut wait = request.max_lease.max(old.longest_lease);
+    if members.len() > 1 {
+        wait = wait.max(WAIT_MIN);
+    }
+    let restored = old.machine.into_restored(last_old_op, wait);
+    let mut machine = restored.map_err(|problem| Refusal::Unusable(format!("{origin}: {problem}")))?;
+    // Like any new cluster, it has all features, even while a member is down.
+    let op = machine.applied() + 1;
+    let floor = if request.has_counter_tokens() { None } else { Some(0) };
+    machine.apply(op, &AddedOp::EnableLevel10 { floor }.encode());
+
+    Ok(Plan {
+        machine,
+        op,
+        members,
+        lists_differ,
+        origin,
+        source_lines: old.report,
+        stored_members: old.members,
+        warnings,
+    })
+}
+
+impl Request {
+    fn has_counter_tokens(&self) -> bool {
+        self.small_tokens || !self.wants_clock_tokens
+    }
+}
+
+/// Returns the op after which the new cluster begins, and perhaps a warning.
+fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Result<(u64, Option<String>), Refusal> {
+    let known: Vec<_> = sources.iter().map(|source| source.token).collect();
+    let had_counter_tokens = old.newest.is_some() && !old.machine.has_clock_tokens();
+    let choice = TokenChoice {
+        floor: request.token_floor,
+        is_small: request.small_tokens,
+        is_counter: request.has_counter_tokens() || had_counter_tokens,
+    };
+    last_op_before(&known, choice, request.now_us).map_err(Refusal::Unusable)
+}
+
+/// Returns [`Plan::members`].
+fn choose_members(old: &Inheritance, request: &Request) -> Result<Vec<Slot>, Refusal> {
+    if !request.adds_members {
+        return Ok(Vec::new());
+    }
+    if let Some(pair) = conflict(&request.configured, &old.members, &old.foreign_members) {
+        return Err(Refusal::Conflict(pair.map(Slot::clone)));
+    }
+    Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
+}
+
+/// Whether the new cluster has more members than one of the lists that count.
+fn lists_differ(old: &Inheritance, configured: &[Slot], members: &[Slot]) -> bool {
+    let lists = old.foreign_members.iter().chain([&old.members]);
+    let mut counted = lists.filter(|list| shares_address(configured, list));
+    counted.any(|list| members.len() > configured.len().min(list.len()))
+}
+
+/// No client has a session for a parked lock, so only the operator can notice its loss in time.
+fn parked_locks(machine: &Machine) -> Option<Warning> {
+    let page = machine.parked("", None);
+    let names: Vec<_> = page.entries.iter().take(PARKED_NAMES_MAX).map(|lock| lock.name.as_str().to_owned()).collect();
+    if names.is_empty() { None } else { Some(Warning::ParkedLocks { count: machine.parked_count(), names }) }
+}
+
+/// The ways in which old members can escape rule 3.
+fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Vec<Warning> {
+    let configured = &request.configured;
+    let mut warnings = Vec::new();
+    if request.adds_members {
+        if !old.members.is_empty() {
+            warnings.extend(not_configured(&old.members, configured, members, false));
+            let is_stored = |new: &Slot| old.members.iter().any(|slot| slot.member == new.member);
+            warnings.extend(configured.iter().filter(|new| !is_stored(new)).map(|new| Warning::NotStored(new.member)));
+        }
+        for list in &old.foreign_members {
+            warnings.push(Warning::ForeignMembers(list.clone()));
+            warnings.extend(not_configured(list, configured, members, !shares_address(configured, list)));
+        }
+    }
+    if old.knows_members {
+        if old.has_members_of_backup {
+            warnings.push(Warning::MembersOfBackup);
+        }
+    } else if request.adds_members || old.newest.is_some() {
+        warnings.push(Warning::UnknownMembers);
+    }
+    if !request.adds_members && had_several_members(old, configured) {
+        warnings.push(Warning::ServesAlone);
+    }
+    warnings
+}
+
+fn had_several_members(old: &Inheritance, configured: &[Slot]) -> bool {
+    old.members.len() > 1 || first_slots(configured, &old.members, &old.foreign_members).len() > 1
+}
+
+/// A warning for each member of a source's `list` whose address is not configured.
+fn not_configured(list: &[Slot], configured: &[Slot], members: &[Slot], is_unrelated: bool) -> Vec<Warning> {
+    let has_address = |slots: &[Slot], old: &Slot| slots.iter().any(|slot| slot.address == old.address);
+    let lacking = list.iter().filter(|old| !has_address(configured, old));
+    lacking
+        .map(|old| Warning::NotConfigured { old: old.clone(), is_added: has_address(members, old), is_unrelated })
+        .collect()
+}

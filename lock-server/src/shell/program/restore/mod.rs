@@ -1,0 +1,136 @@
+//! `lock-server restore`: creates the first member of a new cluster from what remains of the old one.
+//!
+//! [`crate::core::restore`] has the rules, and makes the plan. `reading.rs` reads its sources, and `report.rs`
+//! describes it.
+
+pub(super) mod reading;
+mod report;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use rsm::{Slot, StateMachine};
+use rsm_service::{ServeFlags, make_new_files_private, path};
+
+use self::reading::read_sources;
+use self::report::Report;
+use crate::core::restore::plan::{Request, plan};
+use crate::shell::backup::now_us;
+use crate::shell::options::added::AddedFlags;
+use crate::shell::options::settings;
+use crate::shell::program::PROGRAM;
+
+/// `lock-server restore`.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreFlags {
+    /// Backup from 'lockctl snapshot save'; '-' is standard input. Without it and without
+    /// --old-data-dir, the new cluster is empty.
+    #[arg(value_parser = path())]
+    file: Option<PathBuf>,
+    /// Configuration file of the new member (TOML) [env: LOCK_SERVER_CONFIG].
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    config: Option<PathBuf>,
+    /// Surviving data directory of the old cluster. Repeat this flag for each one. The new cluster gets
+    /// the newest state of these, the backup, and the same cluster's --backup-file. If it is the member's
+    /// own data directory, its files move into a subdirectory.
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    old_data_dir: Vec<PathBuf>,
+    /// Add the other members of --cluster and of the newest list of each source cluster. They join with
+    /// empty data directories. The wait for --max-lease begins when more than half of each list have joined, or
+    /// the others are removed. A list that shares no address with --cluster is ignored.
+    #[arg(long)]
+    add_members: bool,
+    /// Lower bound for fencing tokens: all tokens of the new cluster are greater.
+    #[arg(long, value_name = "TOKEN")]
+    token_floor: Option<u64>,
+    /// Continue at --token-floor instead of the time of day, which has 16 digits. The floor must be above
+    /// every token that the old cluster has granted.
+    #[arg(long, requires = "token_floor")]
+    small_tokens: bool,
+    /// Longest lease of a client of the old cluster, plus its lock delay, such as 30s or 5m. The new cluster
+    /// opens no session before it has served for this time. It does not wait for parked locks, which a
+    /// restore drops.
+    #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
+    max_lease: Duration,
+    #[command(flatten)]
+    serve: ServeFlags,
+    #[command(flatten)]
+    added: AddedFlags,
+}
+
+/// Parses the longest lease.
+fn lease(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        // `M` means months to the parser.
+        Ok(lease) if !text.contains('M') => Ok(lease),
+        _ => Err("write a number with its unit: 30s, 5m or 1h".into()),
+    }
+}
+
+/// Creates the data directory of the new cluster's first member.
+pub(crate) fn restore(flags: RestoreFlags) -> ExitCode {
+    match restored(flags) {
+        Ok(text) => PROGRAM.print(&text),
+        Err(line) => PROGRAM.complain(&line),
+    }
+}
+
+fn restored(flags: RestoreFlags) -> Result<String, String> {
+    let (settings, admission) = settings::resolve(flags.serve, flags.added, flags.config)?;
+    let node = &settings.node;
+    make_new_files_private();
+    let timer_file = admission.added.backup_file.as_deref();
+    let (sources, replaces_store) = read_sources(flags.file.as_deref(), &flags.old_data_dir, timer_file, node)?;
+
+    let request = Request {
+        configured: node
+            .members
+            .iter()
+            .map(|(id, at, kind)| Slot::before_restore(*id, at.to_string(), *kind))
+            .collect(),
+        adds_members: flags.add_members,
+        max_lease: flags.max_lease,
+        token_floor: flags.token_floor.unwrap_or_default(),
+        small_tokens: flags.small_tokens,
+        wants_clock_tokens: admission.added.wants_clock_tokens(),
+        now_us: now_us(),
+    };
+    let plan = plan(sources, &request).map_err(|refusal| report::refusal(&refusal))?;
+
+    let state = plan.machine.snapshot();
+    let made = rsm::make_restored_store_with_learners(node, plan.op, &state, replaces_store, &plan.members);
+    let (cluster, aside) = made.map_err(|error| error.to_string())?;
+
+    let report = Report { node, request: &request, plan: &plan, cluster, aside };
+    for warning in &plan.warnings {
+        warn(&report.warning(warning));
+    }
+    Ok(report.summary())
+}
+
+fn warn(line: &str) {
+    rsm_service::say(&format!("warning: {line}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_protocol::LEASE_MAX;
+
+    use super::*;
+
+    #[test]
+    fn a_lease_has_a_unit_that_cannot_be_mistaken() {
+        assert_eq!(lease("30s"), Ok(Duration::from_secs(30)));
+        assert_eq!(lease("1m"), Ok(Duration::from_secs(60)));
+        for text in ["1M", "30", ""] {
+            assert!(lease(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_default_of_the_longest_lease_is_the_highest_possible_lease() {
+        assert_eq!(humantime::parse_duration("1h").expect("a duration"), LEASE_MAX);
+    }
+}

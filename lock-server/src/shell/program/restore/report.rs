@@ -1,0 +1,165 @@
+//! The messages of `lock-server restore`.
+
+use std::path::PathBuf;
+use std::slice;
+
+use rsm::{ClusterId, Kind, NodeSettings};
+
+use crate::core::machine::Machine;
+use crate::core::restore::plan::{Plan, Refusal, Request, Warning};
+use crate::shell::program::show::{list_text, printable};
+
+/// Most reservations that the report lists, so that its next steps stay on the screen.
+const RESERVATIONS_SHOWN_MAX: usize = 20;
+
+/// A plan that was carried out.
+pub(super) struct Report<'a> {
+    pub(super) node: &'a NodeSettings,
+    pub(super) request: &'a Request,
+    pub(super) plan: &'a Plan,
+    /// Id of the new cluster.
+    pub(super) cluster: ClusterId,
+    /// The subdirectory with the earlier files of the data directory, if it had a store.
+    pub(super) aside: Option<PathBuf>,
+}
+
+impl Report<'_> {
+    /// The text for standard output.
+    pub(super) fn summary(&self) -> String {
+        let Report { node, plan, cluster, .. } = self;
+        let (dir, member) = (node.data_dir.display(), node.member);
+        let mut text = format!(
+            "{dir} is the store of member {member}, the first member of the new cluster {} ({cluster}), restored from {}\n",
+            node.cluster, plan.origin
+        );
+        text += &plan.source_lines;
+        if let Some(aside) = &self.aside {
+            text += &format!("the old files are now in {}\n", aside.display());
+        }
+        let stored = if plan.stored_members.is_empty() { "unknown".into() } else { list_text(&plan.stored_members) };
+        text += &format!("configured members: {}\nstored members: {stored}\n", list_text(&self.request.configured));
+        let marks = plan.machine.mark_count();
+        text += &format!("marks restored: {marks}; a job that was marked after this state can run again\n");
+        text += &reservations(&plan.machine);
+        let wait = humantime::format_duration(plan.machine.waits_after_restore().unwrap_or_default());
+        text += &format!(
+            "fencing tokens begin above {}; clients can connect after the member has served for {wait}\n\
+             do not restore on other hosts: each restore creates a cluster of its own\n\
+             next: start member {member} with the same --cluster and --name, and the others with empty data directories; \
+             their --cluster must list this member\n",
+            plan.op
+        );
+        text + &if plan.members.len() > 1 { self.begin_of_wait() } else { self.commands_to_add() }
+    }
+
+    fn begin_of_wait(&self) -> String {
+        let members = &self.plan.members;
+        let mut text = format!(
+            "the wait begins when {} of the {} members run in the new cluster",
+            members.len() / 2 + 1,
+            members.len()
+        );
+        if self.plan.lists_differ {
+            text += ", with more than half of each list";
+        }
+        if members.iter().any(|slot| slot.kind == Kind::Witness) {
+            text += ", and a witness counts only beside two replicas";
+        }
+        text + "; if that is impossible, 'lockctl status' names the next step\n"
+    }
+
+    fn commands_to_add(&self) -> String {
+        let mut text = String::new();
+        for slot in self.request.configured.iter().filter(|slot| slot.member != self.node.member) {
+            let witness = if slot.kind == Kind::Witness { " --witness" } else { "" };
+            text += &format!("then: lockctl members add {} {}{witness}\n", slot.member, slot.address);
+        }
+        text
+    }
+
+    /// One line, without its prefix.
+    pub(super) fn warning(&self, warning: &Warning) -> String {
+        match warning {
+            Warning::Source(line) => line.clone(),
+            Warning::ParkedLocks { count, names } => parked_locks(*count, names),
+            Warning::TokenJump(line) => format!("{line}; {}", self.steps_to_repeat()),
+            Warning::NotConfigured { old, is_added, is_unrelated } => {
+                let condition = if *is_unrelated { "if the new cluster replaces that one: " } else { "" };
+                let result = if *is_added {
+                    "so the restore adds it; update 'cluster' in each configuration"
+                } else {
+                    "so that member's old data must never start again"
+                };
+                format!("{condition}the member list lacks member {} at {}, {result}", old.member, old.address)
+            }
+            Warning::NotStored(member) => {
+                format!("the old cluster has no member {member}, but the new one has: start that member, or remove it")
+            }
+            Warning::ForeignMembers(list) => format!("a source of another cluster has the members {}", list_text(list)),
+            Warning::UnknownMembers if self.request.adds_members => format!(
+                "no source shows the last members of the old cluster: if they differ from the configured members, the wait \
+                 can end while the old cluster serves; in that case, correct --cluster and restore again; {}",
+                self.steps_to_repeat()
+            ),
+            Warning::UnknownMembers => {
+                "no source shows the last members of the old cluster: if any of them serve with \
+                 their old data, two clusters can grant the same lock"
+                    .into()
+            }
+            Warning::MembersOfBackup => {
+                "the stored members are those at the time of the backup: --cluster must list each later one".into()
+            }
+            Warning::ServesAlone => {
+                "without --add-members, this member serves alone: if the others start with their old \
+                 data, two clusters can grant the same lock"
+                    .into()
+            }
+        }
+    }
+
+    /// The new store must not be a source of the next attempt, because it has the new tokens.
+    fn steps_to_repeat(&self) -> String {
+        let mut text = format!(
+            "if clients have used the new cluster, restore from its own directory; otherwise stop all members, and \
+             remove the files in {}, but keep its subdirectories",
+            self.node.data_dir.display()
+        );
+        if let Some(aside) = &self.aside {
+            text += &format!("; then add --old-data-dir {}", aside.display());
+        }
+        text
+    }
+}
+
+/// One line with the cause and the remedy.
+pub(super) fn refusal(refusal: &Refusal) -> String {
+    match refusal {
+        Refusal::Unusable(line) => line.clone(),
+        Refusal::Conflict([one, other]) => format!(
+            "the sources disagree on a member: one cluster has {}, and another has {}; list the one that ran \
+             last in --cluster or in the setting 'cluster', and repeat the command",
+            list_text(slice::from_ref(one)),
+            list_text(slice::from_ref(other))
+        ),
+    }
+}
+
+fn parked_locks(count: usize, names: &[String]) -> String {
+    let locks = if count == 1 { "lock" } else { "locks" };
+    let more = if count > names.len() { ", ..." } else { "" };
+    format!(
+        "the restore drops {count} parked {locks} ({}{more}): any client can acquire such a lock after the wait, \
+         and a claim with its ticket fails",
+        printable(&names.join(", ")).trim_end()
+    )
+}
+
+fn reservations(machine: &Machine) -> String {
+    let (count, page) = (machine.reservation_count(), machine.reservations("", false, None));
+    let head = format!("reservations restored: {count}; those made after this state are lost, and freed ones return\n");
+    let lines = page.entries.iter().take(RESERVATIONS_SHOWN_MAX).map(|it| {
+        printable(&format!("  {} {}, reserved by {}", it.permit.map_or("lock", |_| "permit of"), it.name, it.holder))
+    });
+    let more = (count > RESERVATIONS_SHOWN_MAX).then(|| "  'lockctl reservations' will list all\n".to_owned());
+    [head].into_iter().chain(lines).chain(more).collect()
+}
