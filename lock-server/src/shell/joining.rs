@@ -9,8 +9,7 @@ use rsm::{Durability, NodeSettings, StartError};
 use wire::Endpoint;
 
 use crate::core::joining::may_join;
-use crate::shell::old_members::PROBE_MAX;
-use crate::shell::probe::probe;
+use crate::shell::probe::{PROBE_MAX, probe};
 
 /// Returns an error if this member belongs to no cluster yet, and must not join with its mode.
 pub(crate) async fn check_durability(node: &NodeSettings, previous: Option<Durability>) -> Result<(), StartError> {

@@ -1,75 +1,106 @@
-//! Keeps the members of a cluster from serving beside the cluster that was restored from it.
-//!
-//! This file applies rules 3 and 4 of [`crate::core::restore`]. It ignores a cluster of another name outside the stored
-//! view, because a removed member's host can get a new use.
+//! The old members for which a restored cluster waits (rules 3 and 6 of [`crate::core::restore`]).
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use rsm::{ClusterId, MemberId, NodeSettings, Status};
-use wire::Endpoint;
+use parking_lot::Mutex;
+use rsm::{Handle, MemberId, Status};
+use tokio::sync::watch;
+use wire::Tls;
 
 use crate::core::restore::members;
+use crate::core::restore::other_clusters::{Answer, STANDS_STILL, against_removal};
 use crate::shell::application::Pulse;
-use crate::shell::probe::probe;
+use crate::shell::probe::ask_all;
 
-/// Longest wait for the answers of the other members at a start.
-pub(crate) const PROBE_MAX: Duration = Duration::from_secs(1);
+/// Pause between two questions to the awaited members.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The members of the old cluster for which the wait after a restore stands still. Its display says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct OldMembers(Vec<MemberId>);
+pub(crate) struct OldMembers {
+    ids: Vec<MemberId>,
+    /// One of them that is known to run in another cluster.
+    pub(crate) running: Option<Answer>,
+}
 
 impl OldMembers {
     /// Returns `None` if the cluster does not wait, or if its wait counts down.
     pub(crate) fn awaited(pulse: &Pulse, status: &Status) -> Option<OldMembers> {
-        let old = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
-        (!old.is_empty()).then_some(OldMembers(old))
+        let ids = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
+        (!ids.is_empty()).then_some(OldMembers { ids, running: None })
     }
 }
 
 impl fmt::Display for OldMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ids: Vec<_> = self.0.iter().map(MemberId::to_string).collect();
+        let ids: Vec<_> = self.ids.iter().map(MemberId::to_string).collect();
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
-        write!(
-            f,
-            "restored from a backup, and waiting for {members} {}: start {them} without the old data and \
-             with a setting cluster that lists the running members, or run \
-             'lockctl members remove {}' if that data can never start again",
-            ids.join(", "),
-            ids.join(" "),
-        )
+        write!(f, "{STANDS_STILL} {members} {}: ", ids.join(", "))?;
+        match &self.running {
+            Some(other) if other.is_active() => write!(
+                f,
+                "another cluster serves at {}, so keep that one: stop the members of this restored cluster, and then \
+                 start them empty",
+                other.address
+            ),
+            Some(other) => write!(
+                f,
+                "the member at {} runs in another cluster; if a majority of that cluster still has its data, start that \
+                 majority; otherwise stop that member, and start it empty",
+                other.address
+            ),
+            None => write!(
+                f,
+                "start {them} without the old data and with a setting cluster that lists the running members, or run \
+                 'lockctl members remove {}' if that data can never start again",
+                ids.join(" "),
+            ),
+        }
     }
 }
 
-/// Returns one line for the operator if this member must not start because another cluster serves.
-pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
-    let own = &rsm::stored_view(&node.data_dir)?;
-    let others = node.members.iter().filter(|(member, ..)| *member != node.member);
-    let ask = |(_, endpoint, _): &(MemberId, Endpoint, _)| {
-        let (endpoint, tls) = (endpoint.clone(), node.tls.as_ref());
-        async move {
-            let (status, name) = probe(&endpoint, tls, PROBE_MAX).await?;
-            let is_in_view = own.slots.iter().any(|slot| slot.address == endpoint.to_string());
-            let is_related = is_in_view || name.is_none_or(|name| name == node.cluster);
-            (status.serving && is_related).then_some((ClusterId(status.cluster), endpoint))
-        }
-    };
-    let (mut answers, mut found) = (others.map(ask).collect::<FuturesUnordered<_>>(), None);
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Some((cluster, _)) if cluster == own.cluster => return None,
-            answer => found = found.or(answer),
+/// Asks the awaited members whether they run in another cluster, because the right advice depends on that.
+pub(crate) struct OldMemberWatch {
+    handle: Handle,
+    pulse: watch::Receiver<Pulse>,
+    tls: Option<Tls>,
+    /// The last value of [`OldMembers::running`].
+    running: Mutex<Option<Answer>>,
+}
+
+impl OldMemberWatch {
+    pub(crate) fn new(handle: Handle, pulse: watch::Receiver<Pulse>, tls: Option<Tls>) -> Arc<Self> {
+        Arc::new(OldMemberWatch { handle, pulse, tls, running: Mutex::default() })
+    }
+
+    /// Like [`OldMembers::awaited`], with the last answers.
+    pub(crate) fn last(&self) -> Option<OldMembers> {
+        let pulse = *self.pulse.borrow();
+        let awaited = OldMembers::awaited(&pulse, &self.handle.status())?;
+        Some(OldMembers { running: self.running.lock().clone(), ..awaited })
+    }
+
+    /// Like [`OldMembers::awaited`], with new answers.
+    pub(crate) async fn ask(&self) -> Option<OldMembers> {
+        let (pulse, status) = (*self.pulse.borrow(), self.handle.status());
+        let (awaited, view) = (OldMembers::awaited(&pulse, &status)?, status.view.clone()?);
+        let slots = view.slots.iter().filter(|slot| awaited.ids.contains(&slot.member));
+        let addresses: Vec<_> = slots.filter_map(|slot| slot.address.parse().ok()).collect();
+        let is_enough = |answer: &Answer| answer.cluster != view.cluster && answer.is_active();
+        let answers = ask_all(addresses, self.tls.as_ref(), is_enough).await;
+        let running = against_removal(view.cluster, &answers).cloned();
+        self.running.lock().clone_from(&running);
+        Some(OldMembers { running, ..awaited })
+    }
+
+    /// Keeps the last answers current while this member is the primary of a cluster that waits.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut pulse = self.pulse.clone();
+        while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.restore_wait.is_some()).await.is_ok() {
+            self.ask().await;
+            tokio::time::sleep(ASK_INTERVAL).await;
         }
     }
-    let (cluster, endpoint) = found?;
-    Some(format!(
-        "another cluster ({cluster}) serves at {endpoint}, and could grant the same locks as the one in {}: if a restore \
-         has replaced this member's cluster, stop this member and start it with an empty data directory; otherwise stop \
-         the member at that address, or correct the member list",
-        node.data_dir.display()
-    ))
 }

@@ -1,10 +1,50 @@
-//! Asks another member for its status, as a client does.
+//! Asks other members for their status, as a client does.
 
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use lock_protocol::{LockServiceClient, MemberStatus, PERMIT_REVISION};
+use rsm::ClusterId;
 use tarpc::context;
 use wire::{Endpoint, Expected, Hello, Role, Tls};
+
+use crate::core::restore::other_clusters::{Activity, Answer};
+
+/// Longest wait for the answer of one member. A start takes this long if a host is down.
+pub(crate) const PROBE_MAX: Duration = Duration::from_secs(1);
+
+/// Asks all addresses at the same time, until an answer `is_enough`. Leaves out the members without a cluster.
+pub(crate) async fn ask_all(
+    addresses: Vec<Endpoint>,
+    tls: Option<&Tls>,
+    is_enough: impl Fn(&Answer) -> bool,
+) -> Vec<Answer> {
+    let mut pending: FuturesUnordered<_> = addresses.into_iter().map(|address| ask(address, tls)).collect();
+    let mut answers = Vec::new();
+    while !answers.last().is_some_and(&is_enough)
+        && let Some(answer) = pending.next().await
+    {
+        answers.extend(answer);
+    }
+    answers
+}
+
+async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
+    let (status, name) = probe(&address, tls, PROBE_MAX).await.filter(|(status, _)| status.cluster != 0)?;
+    let activity = Activity::of(&status, primary_of(&status, tls).await.as_ref());
+    Some(Answer { address: address.to_string(), cluster: ClusterId(status.cluster), name, activity })
+}
+
+/// The status at the address of a serving member's primary. The configuration can lack that address.
+async fn primary_of(member: &MemberStatus, tls: Option<&Tls>) -> Option<MemberStatus> {
+    let view = member.view.as_ref().filter(|_| member.serving)?;
+    if view.primary == member.id {
+        return Some(member.clone());
+    }
+    let address = view.members.iter().find(|listed| listed.id == view.primary)?.address.parse().ok()?;
+    probe(&address, tls, PROBE_MAX).await.map(|(status, _)| status)
+}
 
 /// Returns the status of the member at this address, and the name of its cluster if its version reports that.
 pub(crate) async fn probe(

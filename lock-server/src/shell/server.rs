@@ -25,6 +25,7 @@ use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::hand_overs::hand_over_when_due;
 use crate::shell::history::History;
 use crate::shell::metrics::{BackupFile, Counters, LockFamilies, count_after_replay};
+use crate::shell::old_members::OldMemberWatch;
 use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
@@ -140,7 +141,10 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         member.spawn(backups.follow_age());
         member.spawn(sweep(handle.clone(), pulse.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));
+        let old_members = OldMemberWatch::new(handle.clone(), pulse.clone(), tls.clone());
+        member.spawn(Arc::clone(&old_members).run());
         Ok(Edge {
+            old_members,
             history,
             callbacks,
             about: About { cluster_name: cluster, version: env!("CARGO_PKG_VERSION").to_owned() },

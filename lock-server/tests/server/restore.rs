@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use lock_protocol::{
-    BackupAnswer, BackupHeader, BackupRequest, ClientIdentity, FencingToken, KeepAlive, Marked, Open, Period, Refusal,
-    RequestNumber, SessionId, SetMark,
+    BackupAnswer, BackupHeader, BackupRequest, ClientIdentity, FencingToken, KeepAlive, Marked, MemberChange, Open,
+    Period, Refusal, RequestNumber, SessionId, SetMark,
 };
 use rustix::process::Signal;
 
@@ -294,23 +294,91 @@ fn of_two_restores_only_the_one_that_the_third_member_joins_opens_sessions() {
 }
 
 #[test]
-fn old_members_do_not_start_until_the_restored_one_stops() {
+fn a_restore_beside_the_serving_cluster_is_refused_and_the_member_joins_empty() {
     run(async {
-        let mut cluster = restored_on(&[1]).await;
-        cluster.spawn(1);
-        until_serving(&cluster, 1).await;
-        let line = format!("serves at {}", cluster.endpoints[0]);
-        for id in [2, 3] {
-            let before = files(&cluster.data_dir(id));
-            cluster.spawn(id);
-            while !cluster.logged(id).contains(&line) {
-                assert!(cluster.status(id).await.is_none(), "member {id} has started");
-                tokio::time::sleep(POLL).await;
-            }
-            assert!(files(&cluster.data_dir(id)) == before, "the store has changed");
+        let (mut cluster, earlier) = (Cluster::start(3).await, Cluster::start(1).await);
+        job(&cluster, "a").await;
+        job(&earlier, "b").await;
+        let files = [backup(&cluster, 1).await.1, backup(&earlier, 1).await.1];
+        cluster.kill(3);
+        fs::remove_dir_all(cluster.data_dir(3)).expect("removed");
+        job(&cluster, "c").await;
+        for flags in [&[&files[0], "--add-members"][..], &[&files[0], "--name=other"], &[&files[1]], &[]] {
+            assert_says(&restore(&cluster, 3, flags).expect_err("it serves"), &["start this member empty"]);
+            assert!(!cluster.data_dir(3).exists(), "{flags:?} has created a store");
         }
-        cluster.kill(1);
+        cluster.spawn(3);
+        catch_up(&cluster, 3).await;
+    });
+}
+
+/// Waits until a member's status has this text, and returns all of it.
+async fn until_reported(cluster: &Cluster, id: usize, expected: &str) -> String {
+    loop {
+        match cluster.status(id).await.and_then(|status| status.waits_for) {
+            Some(line) if line.contains(expected) => return line,
+            _ => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+async fn change(cluster: &Cluster, id: usize, change: MemberChange) -> Result<u64, Refusal> {
+    let service = dial(&cluster.endpoints[id - 1]).await.expect("it listens");
+    call(service.change_members(context(), change)).await.expect("an answer")
+}
+
+/// Starts a member with its data, and returns whether another cluster keeps it out.
+async fn is_kept_out(cluster: &mut Cluster, id: usize) -> bool {
+    fs::write(cluster.log(id), "").expect("emptied");
+    cluster.spawn(id);
+    while cluster.status(id).await.is_none() {
+        if cluster.logged(id).contains("could grant the same locks") {
+            return true;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    false
+}
+
+#[test]
+fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() {
+    run(async {
+        let mut cluster = restored_on(&[3]).await;
+        cluster.spawn(3);
+        until_reported(&cluster, 3, "'lockctl members remove 1 2'").await;
+        for (id, advice) in [(1, "runs in another cluster"), (2, "keep that one")] {
+            assert!(!is_kept_out(&mut cluster, id).await, "member {id}");
+            let line = until_reported(&cluster, 3, advice).await;
+            assert!(!line.contains("remove"), "{line}");
+            let replace = MemberChange::Replace { member: 1, address: "unix:/nowhere".into() };
+            for refused in [MemberChange::Remove { member: 1 }, MemberChange::Remove { member: 2 }, replace] {
+                let refusal = change(&cluster, 3, refused).await.expect_err("an old member runs");
+                assert_says(&refusal.to_string(), &["no member can be removed"]);
+            }
+        }
+        cluster.kill(3);
+        start_empty(&mut cluster, 3);
         assert!(!job(&cluster, "a").await.1);
+        catch_up(&cluster, 3).await;
+    });
+}
+
+#[test]
+fn the_backup_of_a_restore_that_stands_still_keeps_no_member_out() {
+    run(async {
+        let mut cluster = Cluster::start(5).await;
+        job(&cluster, "a").await;
+        catch_up(&cluster, 1).await;
+        (1..=5).for_each(|id| cluster.kill(id));
+        restore(&cluster, 1, &[&old(&cluster, 1), "--add-members"]).expect("restored");
+        cluster.spawn(1);
+        start_empty(&mut cluster, 2);
+        until_serving(&cluster, 2).await;
+        (3..=5).for_each(|id| cluster.spawn(id));
+        for id in 3..=5 {
+            until_serving(&cluster, id).await;
+            assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
+        }
     });
 }
 

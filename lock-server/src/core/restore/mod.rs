@@ -1,8 +1,8 @@
 //! Decides how a new cluster is created from what remains of the old one.
 //!
-//! `plan.rs` turns the sources and the configuration into a plan or a refusal. `sources.rs` chooses the state,
-//! `tokens.rs` the first fencing token, and `members.rs` the members. `shell/program/restore` reads the sources,
-//! carries the plan out and describes it.
+//! `plan.rs` turns the sources, the configuration and the members' answers into a plan or a refusal. `sources.rs`
+//! chooses the state, `tokens.rs` the first fencing token, and `members.rs` the members. `other_clusters.rs` judges the
+//! answers. `shell/program/restore` reads the sources, carries the plan out and describes it.
 //!
 //! # The rules against two clusters
 //!
@@ -14,19 +14,28 @@
 //!    time. A later restore from the new cluster's data keeps the rest of the wait (`machine/restored.rs`).
 //! 3. **With `--add-members`, the wait stands still while the old cluster or a second restore can have a majority**
 //!    (`members.rs`). No member can be added meanwhile, because a new voter takes no host from the old cluster.
-//! 4. **A member with a store does not start while another cluster serves at a configured address**, unless its own
-//!    cluster serves, too. A running member never stops for that reason, because the restore can be the mistake.
+//!
+//! A cluster is *active* if it serves and its wait does not stand still. Only an active cluster can grant a lock before
+//! an operator acts. A restore that stands still can be a mistake, so it must not harm any other cluster.
+//!
+//! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
+//! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
+//!    cluster is active, too. A running member never stops for that reason.
+//! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
+//!    That would end rule 3 although the other cluster can have a majority. No message advises it.
 //!
 //! # Limits
 //!
 //! - Rule 3 does not cover old members that the operator has removed or replaced, or that have other addresses than
-//!   the new cluster. Only rule 4 keeps those out, and a partition defeats it.
+//!   the new cluster. The later rules need an answer within a second. So old members that never reach the new cluster
+//!   can still form the old one, and so can those that are just opening their stores during their removal.
 //! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore needs a token floor
 //!   again, or a source.
 //! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover this data before you
 //!   use the new cluster.
 
 pub(crate) mod members;
+pub(crate) mod other_clusters;
 pub(crate) mod plan;
 pub(crate) mod sources;
 mod tokens;

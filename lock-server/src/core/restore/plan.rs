@@ -1,4 +1,5 @@
-//! Turns the sources and the operator's request into the first state and view of a new cluster, or into a refusal.
+//! Turns the sources, the operator's request and the members' answers into the first state and view of a new cluster,
+//! or into a refusal.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use rsm::{MemberId, Slot, StateMachine};
 
 use crate::core::machine::{AddedOp, Machine};
 use crate::core::restore::members::{conflict, first_slots, shares_address};
+use crate::core::restore::other_clusters::{Answer, against_restore};
 use crate::core::restore::sources::{Inheritance, Source, inherit};
 use crate::core::restore::tokens::{TokenChoice, last_op_before};
 
@@ -16,6 +18,8 @@ const PARKED_NAMES_MAX: usize = 10;
 
 /// What the operator asks for, in flags and settings.
 pub(crate) struct Request {
+    /// Name of the new cluster.
+    pub(crate) name: String,
     /// The members of `--cluster`, from [`Slot::before_restore`].
     pub(crate) configured: Vec<Slot>,
     pub(crate) adds_members: bool,
@@ -49,6 +53,8 @@ pub(crate) struct Plan {
 
 /// Why nothing is restored.
 pub(crate) enum Refusal {
+    /// This member's cluster is active, and the restore would replace it (rule 4).
+    StillServes(Answer),
     /// The state or the tokens cannot be continued. The line has the cause and the remedy.
     Unusable(String),
     /// Two clusters among the sources have these versions of one member, so rule 3 cannot tell which host to wait for.
@@ -83,8 +89,12 @@ pub(crate) enum Warning {
     ServesAlone,
 }
 
-/// Decides what the restore creates.
-pub(crate) fn plan(mut sources: Vec<Source>, request: &Request) -> Result<Plan, Refusal> {
+/// Decides what the restore creates. `answers` come from the configured addresses.
+pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answer]) -> Result<Plan, Refusal> {
+    let clusters: Vec<_> = sources.iter().filter_map(|source| source.cluster).collect();
+    if let Some(answer) = against_restore(&request.name, &clusters, answers) {
+        return Err(Refusal::StillServes(answer.clone()));
+    }
     let old = inherit(&mut sources).map_err(Refusal::Unusable)?;
     let origin = old.newest.map_or("an empty state", |index| &sources[index].name).to_owned();
     let (last_old_op, token_jump) = choose_tokens(&sources, &old, request)?;

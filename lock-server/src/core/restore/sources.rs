@@ -27,7 +27,7 @@ use crate::core::restore::tokens::KnownToken;
 pub(crate) struct Source {
     /// Its path, for messages.
     pub(crate) name: String,
-    cluster: Option<ClusterId>,
+    pub(crate) cluster: Option<ClusterId>,
     state: Option<State>,
     /// Number and members of its last view, if it shows them.
     members: Option<(u64, Vec<Slot>)>,

@@ -49,6 +49,7 @@ use crate::shell::edge::service::Service;
 use crate::shell::history::History;
 use crate::shell::mailbox::Mailbox;
 use crate::shell::metrics::Counters;
+use crate::shell::old_members::OldMemberWatch;
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::outlet::Outlet;
 use crate::shell::tick::{KeepAlives, not_serving};
@@ -64,6 +65,7 @@ pub(crate) struct Edge {
     pub(crate) callbacks: Arc<Callbacks>,
     pub(crate) about: About,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) old_members: Arc<OldMemberWatch>,
     pub(crate) history: Arc<History>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) counters: Arc<Counters>,

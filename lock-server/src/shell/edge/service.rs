@@ -30,7 +30,6 @@ use crate::shell::admission::Obstacle;
 use crate::shell::edge::access::{Action, check_size};
 use crate::shell::hand_overs::DISK_FULL;
 use crate::shell::metrics::Request;
-use crate::shell::old_members::OldMembers;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
 /// Most sessions of a client that no access rule allows anything. It gets a few, because clients of earlier
@@ -154,7 +153,14 @@ impl LockService for Service {
     async fn status(self, _: Context) -> MemberStatus {
         self.edge.counters.request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
-        let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
+        let mut obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
+        // Other members take a serving primary without this reason for an active cluster. So it must be there even if a
+        // view change has begun since the status was read.
+        if status.role == lock_protocol::Role::Primary
+            && let Some(old) = self.edge.old_members.last()
+        {
+            obstacle = Some(Obstacle::OldMembers(old));
+        }
         let obstacle = obstacle.filter(|_| status.serving).map(|obstacle| obstacle.to_string());
         let disk = self.edge.handle.is_disk_full().then(|| format!("{DISK_FULL}: free space on its disk"));
         status.waits_for =
@@ -311,8 +317,14 @@ impl LockService for Service {
                     self.check_old_members().map_err(Refusal::Invalid)?;
                     Change::Add { member: MemberId(member), address, kind: kind(witness) }
                 }
-                MemberChange::Remove { member } => Change::Remove { member: MemberId(member) },
-                MemberChange::Replace { member, address } => Change::Replace { member: MemberId(member), address },
+                MemberChange::Remove { member } => {
+                    self.check_removal().await?;
+                    Change::Remove { member: MemberId(member) }
+                }
+                MemberChange::Replace { member, address } => {
+                    self.check_removal().await?;
+                    Change::Replace { member: MemberId(member), address }
+                }
                 MemberChange::Promote { member } => return handle.promote(MemberId(member)).await.map_err(refusal),
             };
             handle.change(change).await.map_err(refusal)
@@ -396,8 +408,16 @@ impl Service {
     /// Returns a line for the operator if this member is the primary of a cluster that waits for old members.
     pub(super) fn check_old_members(&self) -> Result<(), String> {
         let pulse = *self.edge.pulse.borrow();
-        let awaited = pulse.serving.and_then(|_| OldMembers::awaited(&pulse, &self.edge.handle.status()));
+        let awaited = pulse.serving.and_then(|_| self.edge.old_members.last());
         awaited.map_or(Ok(()), |old| Err(old.to_string()))
+    }
+
+    /// Refuses a removal that could let a restored cluster serve beside a member that runs in another cluster.
+    async fn check_removal(&self) -> Result<(), Refusal> {
+        match self.edge.old_members.ask().await {
+            Some(old) if old.running.is_some() => Err(Refusal::Invalid(format!("no member can be removed: {old}"))),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn check_owner(&self, session: SessionId) -> Result<(), Refusal> {

@@ -10,11 +10,11 @@ use rsm_service::{EXIT_FAULT, ServeFlags};
 
 use crate::shell::edge::access::Access;
 use crate::shell::joining::check_durability;
-use crate::shell::old_members::other_cluster;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
 use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, show, writable};
+use crate::shell::replaced::other_cluster;
 use crate::shell::server;
 
 /// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
@@ -37,7 +37,7 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
             Some(Command::Setup(flags)) => setup::setup(flags),
             Some(Command::Certs(certs)) => PROGRAM.create_certificates(&certs),
             Some(Command::CheckConfig { file }) => check_config(flags.serve, file),
-            Some(Command::Restore(flags)) => restore::restore(*flags),
+            Some(Command::Restore(flags)) => restore::restore(*flags).await,
             Some(Command::Show(flags)) => show::show(&flags),
             Some(Command::Completions { shell }) => help_files::completions(shell),
             Some(Command::Man { dir }) => help_files::man_pages(&dir),

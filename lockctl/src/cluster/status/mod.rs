@@ -272,7 +272,10 @@ impl Cluster {
     /// The verdict for an operator. A summary of two serving clusters would count the members of both.
     /// The web page recognizes that case by the word "unsafe".
     pub(crate) fn verdict_on_all(&self) -> Verdict {
-        self.two_clusters().map_or_else(|| self.verdict(), |line| Verdict { serves: false, lines: vec![line] })
+        let Some(summary) = self.two_clusters() else { return self.verdict() };
+        // The primary of a restored cluster says which of the two to keep.
+        let advice = statuses(&self.reports).filter(|status| waits_after_restore(status)).filter_map(wait_line);
+        Verdict { serves: false, lines: [summary].into_iter().chain(advice).collect() }
     }
 
     /// The verdict that a status shows. During the wait after a restore, the cluster commits but has no sessions.
@@ -298,9 +301,7 @@ impl Cluster {
         let primary = self.status.view.as_ref().map(|view| view.primary);
         let serving = statuses(&self.reports)
             .filter(|status| status.serving && (status.role != Role::Primary || Some(status.id) == primary));
-        let line =
-            |status: &MemberStatus| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?)));
-        serving.filter_map(line).collect::<BTreeSet<_>>().into_iter().collect()
+        serving.filter_map(wait_line).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// A line for each backup that is in contact with the primary although this program is not.
@@ -355,10 +356,12 @@ impl Cluster {
     }
 
     fn waits(&self) -> Vec<String> {
-        let waits = statuses(&self.reports)
-            .filter_map(|status| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?))));
-        waits.collect()
+        statuses(&self.reports).filter_map(wait_line).collect()
     }
+}
+
+fn wait_line(status: &MemberStatus) -> Option<String> {
+    Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?)))
 }
 
 fn merge(reports: &[Report]) -> ClusterStatus {

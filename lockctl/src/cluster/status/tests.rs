@@ -44,6 +44,15 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
 }
 
 #[test]
+fn the_verdict_on_two_clusters_has_the_advice_of_the_restored_one() {
+    let advice = "restored from a backup, and waiting for members 1, 2: keep that one";
+    let (address, restored) = report(3, Role::Primary, Some(view(1, 3)));
+    let restored = restored.map(|status| MemberStatus { cluster: 8, waits_for: Some(advice.into()), ..status });
+    let cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), (address, restored)]);
+    assert_eq!(cluster.verdict_on_all().lines[1..], [format!("member 3: {advice}")]);
+}
+
+#[test]
 fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
     let reports =
         vec![report(1, Role::Primary, Some(view(3, 1))), report(2, Role::Primary, Some(view(4, 2))), silent(3)];

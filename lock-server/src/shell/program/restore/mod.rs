@@ -20,6 +20,7 @@ use crate::core::restore::plan::{Request, plan};
 use crate::shell::backup::now_us;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
+use crate::shell::probe::ask_all;
 use crate::shell::program::PROGRAM;
 
 /// `lock-server restore`.
@@ -70,14 +71,14 @@ fn lease(text: &str) -> Result<Duration, String> {
 }
 
 /// Creates the data directory of the new cluster's first member.
-pub(crate) fn restore(flags: RestoreFlags) -> ExitCode {
-    match restored(flags) {
+pub(crate) async fn restore(flags: RestoreFlags) -> ExitCode {
+    match restored(flags).await {
         Ok(text) => PROGRAM.print(&text),
         Err(line) => PROGRAM.complain(&line),
     }
 }
 
-fn restored(flags: RestoreFlags) -> Result<String, String> {
+async fn restored(flags: RestoreFlags) -> Result<String, String> {
     let (settings, admission) = settings::resolve(flags.serve, flags.added, flags.config)?;
     let node = &settings.node;
     make_new_files_private();
@@ -85,6 +86,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let (sources, replaces_store) = read_sources(flags.file.as_deref(), &flags.old_data_dir, timer_file, node)?;
 
     let request = Request {
+        name: node.cluster.clone(),
         configured: node
             .members
             .iter()
@@ -97,7 +99,9 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         wants_clock_tokens: admission.added.wants_clock_tokens(),
         now_us: now_us(),
     };
-    let plan = plan(sources, &request).map_err(|refusal| report::refusal(&refusal))?;
+    let addresses = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
+    let answers = ask_all(addresses, node.tls.as_ref(), |_| false).await;
+    let plan = plan(sources, &request, &answers).map_err(|refusal| report::refusal(&refusal))?;
 
     let state = plan.machine.snapshot();
     let made = rsm::make_restored_store_with_learners(node, plan.op, &state, replaces_store, &plan.members);

@@ -6,6 +6,7 @@ use std::slice;
 use rsm::{ClusterId, Kind, NodeSettings};
 
 use crate::core::machine::Machine;
+use crate::core::restore::other_clusters::Answer;
 use crate::core::restore::plan::{Plan, Refusal, Request, Warning};
 use crate::shell::program::show::{list_text, printable};
 
@@ -134,6 +135,10 @@ impl Report<'_> {
 /// One line with the cause and the remedy.
 pub(super) fn refusal(refusal: &Refusal) -> String {
     match refusal {
+        Refusal::StillServes(Answer { cluster, address, .. }) => format!(
+            "the cluster ({cluster}) still serves at {address}, so nothing was restored: if this member has lost its \
+             data, start this member empty, and it copies the state; to replace the whole cluster, first stop all its members"
+        ),
         Refusal::Unusable(line) => line.clone(),
         Refusal::Conflict([one, other]) => format!(
             "the sources disagree on a member: one cluster has {}, and another has {}; list the one that ran \

@@ -1,0 +1,149 @@
+//! What the answers of other members mean for a restore, a start and a removal (rules 4 and later).
+
+use lock_protocol::{MemberStatus, Role};
+use rsm::{ClusterId, View};
+
+/// Begins the reason that a primary reports while its wait stands still. Only this text shows that state to other
+/// programs, also to those of other versions.
+pub(crate) const STANDS_STILL: &str = "restored from a backup, and waiting for";
+
+/// What a member that belongs to a cluster says about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    /// The address that was asked.
+    pub(crate) address: String,
+    pub(crate) cluster: ClusterId,
+    /// Name of the cluster. `None` if the member's version does not report it.
+    pub(crate) name: Option<String>,
+    pub(crate) activity: Activity,
+}
+
+/// Whether a cluster can grant a lock before an operator acts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Activity {
+    /// The member does not serve, or its primary's wait stands still.
+    Inactive,
+    /// The member follows a primary that has not answered. The cluster counts as active.
+    Presumed,
+    /// The primary serves, and its wait counts down or is over.
+    Confirmed,
+}
+
+impl Activity {
+    /// `primary` is the status at the address of the member's primary, which can be the member itself.
+    pub(crate) fn of(member: &MemberStatus, primary: Option<&MemberStatus>) -> Activity {
+        if !member.serving {
+            return Activity::Inactive;
+        }
+        let leads = |it: &&MemberStatus| it.cluster == member.cluster && it.role == Role::Primary && it.serving;
+        let Some(primary) = primary.filter(leads) else { return Activity::Presumed };
+        let stands_still = primary.waits_for.as_ref().is_some_and(|reason| reason.contains(STANDS_STILL));
+        if stands_still { Activity::Inactive } else { Activity::Confirmed }
+    }
+}
+
+impl Answer {
+    pub(crate) fn is_active(&self) -> bool {
+        self.activity != Activity::Inactive
+    }
+
+    fn may_be_named(&self, name: &str) -> bool {
+        self.name.as_ref().is_none_or(|reported| reported == name)
+    }
+}
+
+/// The answer that forbids a restore with this name from these clusters (rule 4).
+///
+/// The name counts, too, because an old backup file can be of a cluster that an earlier restore has replaced.
+pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'a [Answer]) -> Option<&'a Answer> {
+    let would_be_replaced = |answer: &Answer| sources.contains(&answer.cluster) || answer.may_be_named(name);
+    answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
+}
+
+/// The most certain answer that forbids the start of a member with this stored view and cluster name (rule 5).
+///
+/// A cluster of another name counts only at an address of the view, because a removed member's host can get a new use.
+pub(crate) fn against_start<'a>(own: &View, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
+    let active = || answers.iter().filter(|answer| answer.is_active());
+    if active().any(|answer| answer.cluster == own.cluster) {
+        return None;
+    }
+    let is_in_view = |answer: &Answer| own.slots.iter().any(|slot| slot.address == answer.address);
+    active().filter(|answer| is_in_view(answer) || answer.may_be_named(name)).max_by_key(|answer| answer.activity)
+}
+
+/// The most active of the awaited members that run in another cluster (rule 6).
+///
+/// An inactive one counts, too, because the start of one more old member can give it a majority.
+pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<&Answer> {
+    awaited.iter().filter(|answer| answer.cluster != own).max_by_key(|answer| answer.activity)
+}
+
+#[cfg(test)]
+mod tests {
+    use rsm::{Kind, MemberId, Slot};
+
+    use super::Activity::{Confirmed, Inactive, Presumed};
+    use super::*;
+
+    const OWN: ClusterId = ClusterId(1);
+    const OTHER: ClusterId = ClusterId(2);
+
+    fn status(role: Role, waits_for: Option<&str>) -> MemberStatus {
+        MemberStatus {
+            id: 1,
+            cluster: OTHER.0,
+            role,
+            serving: true,
+            waits_for: waits_for.map(str::to_owned),
+            view: None,
+            applied_op: 0,
+            commit_op: 0,
+            last_op: 0,
+            state_hash: String::new(),
+            durability: String::new(),
+            pid: 1,
+        }
+    }
+
+    fn answer(cluster: ClusterId, name: &str, activity: Activity) -> Answer {
+        Answer { address: "listed:1".into(), cluster, name: Some(name.into()), activity }
+    }
+
+    #[test]
+    fn only_the_primary_of_the_same_cluster_shows_whether_a_wait_stands_still() {
+        let backup = status(Role::Backup, None);
+        // As version 0.1.7 reports them.
+        let standing =
+            status(Role::Primary, Some("opens no sessions: restored from a backup, and waiting for member 2"));
+        let counting = status(Role::Primary, Some("opens no sessions for 9 s: restored from a backup, and leases"));
+        let foreign = MemberStatus { cluster: OWN.0, ..counting.clone() };
+        let electing = MemberStatus { serving: false, ..counting.clone() };
+        assert_eq!(Activity::of(&backup, Some(&standing)), Inactive);
+        assert_eq!(Activity::of(&backup, Some(&counting)), Confirmed);
+        for primary in [None, Some(&backup), Some(&foreign), Some(&electing)] {
+            assert_eq!(Activity::of(&backup, primary), Presumed, "{primary:?}");
+        }
+        assert_eq!(Activity::of(&electing, Some(&electing)), Inactive);
+    }
+
+    #[test]
+    fn a_restore_is_refused_by_an_active_cluster_of_a_source_or_of_its_name() {
+        let is_refused = |answer| against_restore("locks", &[OWN], &[answer]).is_some();
+        assert!(is_refused(answer(OWN, "renamed", Presumed)));
+        assert!(is_refused(answer(OTHER, "locks", Confirmed)));
+        assert!(!is_refused(answer(OWN, "locks", Inactive)));
+        assert!(!is_refused(answer(OTHER, "unrelated", Confirmed)));
+    }
+
+    #[test]
+    fn a_start_is_refused_by_another_active_cluster_unless_the_own_one_is_active() {
+        let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
+        let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
+        let found = |answers: &[Answer]| against_start(&own, "locks", answers).map(|answer| answer.activity);
+        let other = |activity| answer(OTHER, "locks", activity);
+        assert_eq!(found(&[other(Inactive)]), None);
+        assert_eq!(found(&[other(Confirmed), other(Presumed), answer(OWN, "locks", Inactive)]), Some(Confirmed));
+        assert_eq!(found(&[other(Confirmed), answer(OWN, "locks", Presumed)]), None);
+    }
+}
