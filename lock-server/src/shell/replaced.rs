@@ -1,25 +1,68 @@
 //! Keeps a member from starting beside the cluster that has replaced its own (rule 5 of [`crate::core::restore`]).
+//!
+//! The file `replaced` in the data directory is the record. Its existence counts, and its text is for the operator. So
+//! a crash or a full disk during the write cannot undo it.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
 
 use rsm::NodeSettings;
 
-use crate::core::restore::other_clusters::{Answer, against_start};
+use crate::core::restore::other_clusters::{Activity, Answer, against_start};
 use crate::shell::probe::ask_all;
+
+const FILE: &str = "replaced";
 
 /// Returns one line for the operator if this member must not start because of another cluster.
 pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
-    let own = rsm::stored_view(&node.data_dir)?;
+    let dir = &node.data_dir;
+    if let Some(line) = recorded(dir) {
+        return Some(line);
+    }
+    let own = rsm::stored_view(dir)?;
     let others = node.members.iter().filter(|(member, ..)| *member != node.member);
     let addresses = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
     // An ordinary restart does not wait for the answer of a host that is down.
     let is_enough = |answer: &Answer| answer.cluster == own.cluster && answer.is_active();
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
     let other = against_start(&own, &node.cluster, &answers)?;
+    let finding = format!("cluster {} serves at {}", other.cluster, other.address);
+    if other.activity == Activity::Confirmed
+        && let Err(error) = record(dir, &finding)
+    {
+        tracing::error!(%error, "the other cluster cannot be recorded: stop this member, or it can start later");
+    }
+    // Without a record, the other cluster can be a restore that stands still, which must not cost this member's data.
+    recorded(dir).or_else(|| {
+        Some(format!(
+            "another cluster could grant the same locks as the one in {} ({finding}): keep that directory, and check with \
+             'lockctl status' which cluster is the right one",
+            dir.display()
+        ))
+    })
+}
+
+fn record(dir: &Path, finding: &str) -> io::Result<()> {
+    let mut file = File::create(dir.join(FILE))?;
+    File::open(dir)?.sync_all()?;
+    writeln!(file, "{finding}")?;
+    file.sync_all()
+}
+
+/// The line for the operator if the directory has a record.
+fn recorded(dir: &Path) -> Option<String> {
+    let path = dir.join(FILE);
+    if !path.exists() {
+        return None;
+    }
+    let finding = fs::read_to_string(&path).unwrap_or_default();
     Some(format!(
-        "another cluster ({}) serves at {}, and could grant the same locks as the one in {}: if a restore \
-         has replaced this member's cluster, stop this member and start it with an empty data directory; otherwise stop \
-         the member at that address, or correct the member list",
-        other.cluster,
-        other.address,
-        node.data_dir.display()
+        "this member stays stopped, because it has seen another cluster that could grant the same locks ({}): if a \
+         restore has replaced this member's cluster, stop this member and start it with an empty data directory; if \
+         the other cluster is the mistake, stop all its members, wait until its leases have ended, and delete {}, \
+         which keeps this member's data",
+        finding.trim().replace('\n', " "),
+        path.display()
     ))
 }

@@ -383,6 +383,36 @@ fn the_backup_of_a_restore_that_stands_still_keeps_no_member_out() {
 }
 
 #[test]
+fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is_deleted() {
+    run(async {
+        let mut cluster = restored_on(&[3]).await;
+        cluster.spawn(3);
+        for member in [1, 2] {
+            until_reported(&cluster, 3, "lockctl members remove").await;
+            change(&cluster, 3, MemberChange::Remove { member }).await.expect("removed");
+        }
+        until_serving(&cluster, 3).await;
+        let record = |cluster: &Cluster, id| cluster.data_dir(id).join("replaced");
+        let before = files(&cluster.data_dir(1));
+        for id in [1, 2] {
+            assert!(is_kept_out(&mut cluster, id).await, "member {id}");
+        }
+        cluster.kill(3);
+        for id in [1, 2] {
+            cluster.kill(id);
+            assert!(is_kept_out(&mut cluster, id).await, "member {id} starts while its replacement is down");
+            let remedy = format!("delete {}", record(&cluster, id).display());
+            assert_says(&cluster.logged(id), &[&format!("serves at {}", cluster.endpoints[2]), &remedy]);
+        }
+        let mut after = files(&cluster.data_dir(1));
+        after.remove(Path::new("replaced"));
+        assert!(after == before, "the store has changed");
+        [1, 2].into_iter().for_each(|id| fs::remove_file(record(&cluster, id)).expect("removed"));
+        assert!(!job(&cluster, "a").await.1);
+    });
+}
+
+#[test]
 fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_view() {
     run(async {
         let mut cluster = Cluster::start(2).await;
@@ -404,6 +434,7 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
             }
             assert_eq!(!waits(), starts, "{name} at the address of member {at}");
             cluster.kill(1);
+            assert_eq!(fs::remove_file(cluster.data_dir(1).join("replaced")).is_err(), starts);
         }
     });
 }

@@ -20,7 +20,9 @@
 //!
 //! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
 //! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
-//!    cluster is active, too. A running member never stops for that reason.
+//!    cluster is active, too. If the other cluster's primary has confirmed that, the member records it and stays
+//!    stopped until an operator acts. Otherwise a restart of the new cluster would let the old one form. A running
+//!    member never stops for another cluster.
 //! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
 //!    That would end rule 3 although the other cluster can have a majority. No message advises it.
 //!
