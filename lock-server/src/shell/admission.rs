@@ -52,7 +52,9 @@ impl fmt::Display for Obstacle {
             Obstacle::OldMembers(old) => write!(f, "opens no sessions: {old}"),
             Obstacle::Restore(wait) => write!(
                 f,
-                "opens no sessions for {} s: restored from a backup, and leases of the old cluster may still run",
+                "opens no sessions for {} s: restored from a backup, and leases of the old cluster may still run; if \
+                 --max-lease was too long, stop all members, and restore again from the original sources, as in \
+                 'Shorten the wait' in docs/reference/restore.md",
                 wait.as_millis().div_ceil(1000)
             ),
             Obstacle::LogFull => f.write_str(

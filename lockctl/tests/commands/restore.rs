@@ -78,6 +78,41 @@ fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
 }
 
 #[test]
+fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
+    let mut server = Server::start_members(1);
+    server.text(&["run", "--lease=2s", "--once-per=365d", "a", "--", "true"]);
+    let dir = server.cluster.data_dir(1);
+    let restore = |server: &mut Server, lease: &str, source: &str| {
+        let flags = ["restore", "--add-members", "--max-lease", lease, "--old-data-dir", source].map(str::to_owned);
+        let mut command = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
+        let output = command.output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        server.cluster.spawn(1);
+        String::from_utf8(output.stdout).expect("text")
+    };
+    server.cluster.kill(1);
+    let said = restore(&mut server, "1h", &dir.display().to_string());
+    let original = said.lines().find_map(|line| line.strip_prefix("the old files are now in ")).expect("a line");
+    let advice = "restore again from the original sources";
+    until("the status names the way", || output(&server.endpoint, &["--json", "status"]).1.contains(advice));
+
+    server.cluster.kill(1);
+    let said = restore(&mut server, "2s", &dir.display().to_string());
+    assert!(said.contains("served for 59m") || said.contains("served for 1h"), "{said}");
+
+    server.cluster.kill(1);
+    for entry in std::fs::read_dir(&dir).expect("listed").flatten() {
+        if !entry.file_name().to_string_lossy().starts_with("before-restore-") {
+            std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path())).expect("removed");
+        }
+    }
+    assert!(restore(&mut server, "2s", original).contains("served for 2s"));
+    let job = ["run", "--connect-timeout=60s", "--once-per=365d", "a", "--", "echo", "ran"];
+    let (exit, stdout, stderr) = output(&server.endpoint, &job);
+    assert_eq!((exit, stdout.as_str()), (0, ""), "{stderr}");
+}
+
+#[test]
 fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
     let [mut grown, earlier] = [3, 1].map(Server::start_members);
     let [timer_file, named] = [&grown, &earlier].map(|server| {

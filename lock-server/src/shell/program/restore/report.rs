@@ -122,7 +122,7 @@ impl Report<'_> {
     fn steps_to_repeat(&self) -> String {
         let mut text = format!(
             "if clients have used the new cluster, restore from its own directory; otherwise stop all members, and \
-             remove the files in {}, but keep its subdirectories",
+             remove everything in {} except the subdirectories before-restore-*",
             self.node.data_dir.display()
         );
         if let Some(aside) = &self.aside {
