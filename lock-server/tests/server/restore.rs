@@ -496,6 +496,25 @@ fn the_state_of_another_cluster_is_left_out_with_a_warning() {
 }
 
 #[test]
+fn the_refusal_for_two_clusters_that_disagree_on_a_member_names_their_sources() {
+    run(async {
+        let [mut first, mut second] = [2, 2].map(Cluster::stopped);
+        second.endpoints[0] = first.endpoints[0].clone();
+        for cluster in [&mut first, &mut second] {
+            (1..=2).for_each(|id| cluster.spawn(id));
+            job(cluster, "a").await;
+            catch_up(cluster, 2).await;
+            (1..=2).for_each(|id| cluster.kill(id));
+        }
+        let expected = [&first, &second].map(|it| (it.data_dir(2).display().to_string(), it.endpoints[1].to_string()));
+        let mut new = Cluster::stopped(1);
+        new.endpoints[0] = first.endpoints[0].clone();
+        let refused = restore(&new, 1, &[&old(&first, 2), &old(&second, 2), "--add-members"]).expect_err("a conflict");
+        expected.iter().for_each(|(source, address)| assert_says(&refused, &["disagree on a member", source, address]));
+    });
+}
+
+#[test]
 fn a_damaged_directory_gives_the_state_before_the_damage_and_an_empty_one_is_refused() {
     run(async {
         let mut cluster = Cluster::start(1).await;

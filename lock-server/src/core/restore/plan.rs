@@ -58,7 +58,8 @@ pub(crate) enum Refusal {
     /// The state or the tokens cannot be continued. The line has the cause and the remedy.
     Unusable(String),
     /// Two clusters among the sources have these versions of one member, so rule 3 cannot tell which host to wait for.
-    Conflict([Slot; 2]),
+    /// Each version comes with the name of a source that has it.
+    Conflict([(Slot, String); 2]),
 }
 
 /// A risk that the operator must check.
@@ -98,7 +99,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     let old = inherit(&mut sources).map_err(Refusal::Unusable)?;
     let origin = old.newest.map_or("an empty state", |index| &sources[index].name).to_owned();
     let (last_old_op, token_jump) = choose_tokens(&sources, &old, request)?;
-    let members = choose_members(&old, request)?;
+    let members = choose_members(&sources, &old, request)?;
 
     let mut warnings: Vec<_> = old.warnings.iter().cloned().map(Warning::Source).collect();
     warnings.extend(parked_locks(&old.machine));
@@ -148,12 +149,16 @@ fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Re
 }
 
 /// Returns [`Plan::members`].
-fn choose_members(old: &Inheritance, request: &Request) -> Result<Vec<Slot>, Refusal> {
+fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> Result<Vec<Slot>, Refusal> {
     if !request.adds_members {
         return Ok(Vec::new());
     }
     if let Some(pair) = conflict(&request.configured, &old.members, &old.foreign_members) {
-        return Err(Refusal::Conflict(pair.map(Slot::clone)));
+        let with_source = |slot: &Slot| {
+            let source = sources.iter().find(|source| source.lists(slot)).expect("each list comes from a source");
+            (slot.clone(), source.name.clone())
+        };
+        return Err(Refusal::Conflict(pair.map(with_source)));
     }
     Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
 }

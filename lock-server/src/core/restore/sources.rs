@@ -152,6 +152,11 @@ impl Source {
         self.state.is_some()
     }
 
+    /// Whether its list of members has this very entry.
+    pub(crate) fn lists(&self, slot: &Slot) -> bool {
+        self.members.as_ref().is_some_and(|(_, slots)| slots.contains(slot))
+    }
+
     /// Whether this is of the cluster that the other sources name.
     pub(crate) fn fits(&self, others: &[Source]) -> bool {
         let first = others.iter().find(|source| source.has_state());
