@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use lock_protocol::{
     BackupAnswer, BackupHeader, BackupRequest, ClientIdentity, FencingToken, KeepAlive, Marked, MemberChange, Open,
@@ -258,7 +258,7 @@ fn a_restore_onto_other_addresses_neither_lists_nor_awaits_the_stored_members() 
     run(async {
         let (original, mut copy) = (restored_on(&[]).await, Cluster::stopped(1));
         let text = restore(&copy, 1, &[&old(&original, 1), "--add-members"]).expect("restored");
-        assert_says(&text, &[&format!("{}, so that member's old data must never start", original.endpoints[2])]);
+        assert_says(&text, &[&original.endpoints[2].to_string(), "stored members must never start again"]);
         copy.spawn(1);
         assert!(!job(&copy, "a").await.1);
         assert_eq!(copy.status(1).await.and_then(|status| status.view).expect("a view").members.len(), 1);
@@ -444,13 +444,43 @@ fn a_restore_warns_of_old_members_for_which_it_does_not_wait() {
     run(async {
         let cluster = restored_on(&[]).await;
         let source = old(&cluster, 1);
-        let short_list = restore(&Cluster::stopped(2), 1, &[&source, "--add-members"]).expect("restored");
+        let with_first_host = |size| {
+            let mut new = Cluster::stopped(size);
+            new.endpoints[0] = cluster.endpoints[0].clone();
+            new
+        };
+        let short_list = restore(&with_first_host(2), 1, &[&source, "--add-members"]).expect("restored");
         assert_says(&short_list, &["lacks member 3"]);
-        let long_list = restore(&Cluster::stopped(5), 1, &[&source, "--add-members"]).expect("restored");
+        let long_list = restore(&with_first_host(5), 1, &[&source, "--add-members"]).expect("restored");
         assert_says(&long_list, &["has no member 4", &format!("lacks member 2 at {}", cluster.endpoints[1])]);
         assert_says(&restore(&Cluster::stopped(3), 1, &[&source]).expect("restored"), &["without --add-members"]);
         let text = restore(&cluster, 1, &[&source, "--add-members"]).expect("restored");
         assert!(text.contains("when 2 of the 3 members") && !text.contains("warning"), "{text}");
+    });
+}
+
+/// The time in the line `the state is from`.
+fn state_time(text: &str) -> SystemTime {
+    let time = text.lines().find_map(|line| line.strip_prefix("the state is from ")?.split_once(", "));
+    humantime::parse_rfc3339(time.unwrap_or_else(|| panic!("no time: {text}")).0).expect("a time")
+}
+
+#[test]
+fn a_restore_states_the_time_of_a_directory_and_of_a_file() {
+    run(async {
+        let began = SystemTime::now();
+        let mut cluster = Cluster::start(1).await;
+        job(&cluster, "a").await;
+        let (header, file) = backup(&cluster, 1).await;
+        cluster.terminate(1);
+        let of_file = state_time(&restore_elsewhere(&[&file]).expect("restored"));
+        assert_eq!(of_file, SystemTime::UNIX_EPOCH + Duration::from_secs(header.taken_us / 1_000_000));
+        let of_directory = state_time(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"));
+        assert!(began < of_directory + Duration::from_secs(1) && of_directory <= SystemTime::now());
+
+        let ahead = format!("--token-floor={}", header.taken_us + 86_400_000_000);
+        restore(&cluster, 1, &[&old(&cluster, 1), &ahead]).expect("restored");
+        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["is from an unknown time"]);
     });
 }
 

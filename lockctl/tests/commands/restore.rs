@@ -50,13 +50,35 @@ fn a_restore_from_a_backup_alone_waits_for_the_members_that_the_configuration_la
     server.cluster.endpoints.truncate(3);
     let flags = ["restore", &file, "--add-members", "--max-lease=0s"].map(str::to_owned);
     let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
-    let said = String::from_utf8(restore.output().expect("it runs").stderr).expect("text");
+    let restored = restore.output().expect("it runs");
+    let said = String::from_utf8([restored.stdout, restored.stderr].concat()).expect("text");
     assert!(said.contains("lacks member 5") && said.contains("at the time of the backup"), "{said}");
     (1..=2).for_each(|id| server.cluster.spawn(id));
     until("it waits", || output(&server.endpoint, &["--json", "status"]).1.contains("waiting for members 3, 4, 5"));
     assert_eq!(output(&server.endpoint, &["run", "--connect-timeout=2s", "a", "--", "true"]).0, 69);
     server.cluster.spawn(3);
     server.text(&["run", "--connect-timeout=60s", "a", "--", "true"]);
+}
+
+#[test]
+fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
+    let old = Server::start_members(3);
+    old.text(&["members", "wait"]);
+    let file = old.cluster.dir.path().join("saved").display().to_string();
+    old.text(&["snapshot", "save", &file]);
+    // The installation has started the member, which leaves an empty store.
+    let mut new = Launcher::<ThisProgram>::stopped(3);
+    new.spawn(1);
+    until("it waits for the others", || output(&new.endpoints[0].to_string(), &["status"]).1.contains("no view yet"));
+    new.kill(1);
+    let own = format!("--old-data-dir={}", new.data_dir(1).display());
+    let flags = ["restore", &file, &own, "--add-members", "--max-lease=15s"].map(str::to_owned);
+    let restored = new.program.command(1, &[&flags[..], &new.arguments(1)].concat()).output().expect("it runs");
+    assert_eq!((restored.status.code(), String::from_utf8_lossy(&restored.stderr).as_ref()), (Some(0), ""));
+    let said = String::from_utf8(restored.stdout).expect("text");
+    for expected in [" ago; later changes are lost", "served for 15s", "must never start again", "'lockctl status'"] {
+        assert!(said.contains(expected), "{expected}: {said}");
+    }
 }
 
 #[test]

@@ -48,6 +48,12 @@ pub(crate) struct Plan {
     pub(crate) source_lines: String,
     /// The old cluster's members. Empty if no source shows them.
     pub(crate) stored_members: Vec<Slot>,
+    /// Whether only a backup file shows them, so that they can have changed since.
+    pub(crate) has_members_of_backup: bool,
+    /// Whether the new cluster has none of their addresses. Rule 3 then does not cover them.
+    pub(crate) has_moved: bool,
+    /// Time at which the newest state was current, in µs since 1970. `None` if no source shows it.
+    pub(crate) state_time_us: Option<u64>,
     pub(crate) warnings: Vec<Warning>,
 }
 
@@ -84,8 +90,6 @@ pub(crate) enum Warning {
     ForeignMembers(Vec<Slot>),
     /// No source shows the last members, so rule 3 relies on the configuration alone.
     UnknownMembers,
-    /// Only a backup file shows the members, and they can have changed since.
-    MembersOfBackup,
     /// The old cluster had other members, and rule 3 does not apply.
     ServesAlone,
 }
@@ -106,6 +110,8 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     warnings.extend(token_jump.map(Warning::TokenJump));
     warnings.extend(member_warnings(&old, request, &members));
     let lists_differ = lists_differ(&old, &request.configured, &members);
+    let has_moved = !old.members.is_empty() && !shares_address(&request.configured, &old.members);
+    let state_time_us = old.newest.and_then(|index| state_time_us(&sources[index], &old.machine, request.now_us));
 
     let mut wait = request.max_lease.max(old.longest_lease);
     if members.len() > 1 {
@@ -126,6 +132,9 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
         origin,
         source_lines: old.report,
         stored_members: old.members,
+        has_members_of_backup: old.has_members_of_backup,
+        has_moved,
+        state_time_us,
         warnings,
     })
 }
@@ -163,6 +172,13 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
     Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
 }
 
+/// A backup file states its time. A directory does not, but clock tokens follow the time of the last op within seconds.
+fn state_time_us(source: &Source, state: &Machine, now_us: u64) -> Option<u64> {
+    let last_token = state.applied();
+    let tokens_show_time = state.has_clock_tokens() && last_token <= now_us;
+    source.token.at_us.or(tokens_show_time.then_some(last_token))
+}
+
 /// Whether the new cluster has more members than one of the lists that count.
 fn lists_differ(old: &Inheritance, configured: &[Slot], members: &[Slot]) -> bool {
     let lists = old.foreign_members.iter().chain([&old.members]);
@@ -182,7 +198,8 @@ fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Ve
     let configured = &request.configured;
     let mut warnings = Vec::new();
     if request.adds_members {
-        if !old.members.is_empty() {
+        // After a move, all members differ, which is no mistake.
+        if shares_address(configured, &old.members) {
             warnings.extend(not_configured(&old.members, configured, members, false));
             let is_stored = |new: &Slot| old.members.iter().any(|slot| slot.member == new.member);
             warnings.extend(configured.iter().filter(|new| !is_stored(new)).map(|new| Warning::NotStored(new.member)));
@@ -192,11 +209,7 @@ fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Ve
             warnings.extend(not_configured(list, configured, members, !shares_address(configured, list)));
         }
     }
-    if old.knows_members {
-        if old.has_members_of_backup {
-            warnings.push(Warning::MembersOfBackup);
-        }
-    } else if request.adds_members || old.newest.is_some() {
+    if !old.knows_members && (request.adds_members || old.newest.is_some()) {
         warnings.push(Warning::UnknownMembers);
     }
     if !request.adds_members && had_several_members(old, configured) {

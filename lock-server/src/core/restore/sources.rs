@@ -36,6 +36,8 @@ pub(crate) struct Source {
     pub(crate) token: KnownToken,
     /// What it lacks, for a warning.
     problem: Option<String>,
+    /// Whether its member began with an empty directory, and never got a state.
+    is_new: bool,
     is_diverged: bool,
     is_backup: bool,
 }
@@ -92,6 +94,7 @@ impl Source {
             loose_entries: Vec::new(),
             token,
             problem: None,
+            is_new: false,
             is_diverged: false,
             is_backup: true,
         })
@@ -114,9 +117,10 @@ impl Source {
         let slot = old.stored.control.config.as_ref().and_then(|config| config.last.slot(old.stored.identity.member));
         let unknown =
             "may lack marks and the greatest token: check your jobs and this host's clock, or pass --token-floor";
+        let is_new = !old.lacks_memory && old.highest_op == 0;
         let problem = if old.lacks_memory {
             Some("has no state, because its member kept that in memory; for the mode ring, check --memory-dir".into())
-        } else if old.highest_op == 0 {
+        } else if is_new {
             Some("has no state, because its member began with an empty directory".into())
         } else if is_whole {
             old.has_uncertain_end.then(|| format!("has an unreadable end after op {}, and {unknown}", state.last.op))
@@ -138,6 +142,7 @@ impl Source {
             loose_entries,
             token,
             problem,
+            is_new,
             is_diverged: old.is_diverged,
             is_backup: false,
         })
@@ -146,6 +151,13 @@ impl Source {
     /// Drops all but the list of members.
     pub(crate) fn only_members(self) -> Source {
         Source { state: None, token: KnownToken { token: 0, at_us: None }, ..self }
+    }
+
+    /// Drops the warning of a directory without a state. On a new disk, the member's own one is expected to have none.
+    pub(crate) fn allow_new(&mut self) {
+        if self.is_new {
+            self.problem = None;
+        }
     }
 
     pub(crate) fn has_state(&self) -> bool {
@@ -331,6 +343,7 @@ mod tests {
             loose_entries,
             token,
             problem: None,
+            is_new: false,
             is_diverged: false,
             is_backup: false,
         }

@@ -75,7 +75,8 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
     Ok(text)
 }
 
-fn time_text(ms: u64) -> String {
+/// Formats ms since 1970.
+pub(super) fn time_text(ms: u64) -> String {
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX_MS))).to_string()
 }
 

@@ -60,7 +60,10 @@ pub(super) fn read_sources(
     }
     // Each host has a backup-file, so it must not make a restore on the wrong host succeed.
     match own {
-        Some(index) => sources[index].check_replacement(&sources)?,
+        Some(index) => {
+            sources[index].check_replacement(&sources)?;
+            sources[index].allow_new();
+        }
         None if rsm::highest_op(&node.data_dir).is_ok() => {
             return Err(format!(
                 "{0} is not empty: to use its data, add --old-data-dir {0}; otherwise move its files away",

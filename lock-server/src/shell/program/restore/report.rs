@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 use std::slice;
+use std::time::Duration;
 
 use rsm::{ClusterId, Kind, NodeSettings};
 
 use crate::core::machine::Machine;
 use crate::core::restore::other_clusters::Answer;
 use crate::core::restore::plan::{Plan, Refusal, Request, Warning};
-use crate::shell::program::show::{list_text, printable};
+use crate::shell::program::show::{list_text, printable, time_text};
 
 /// Most reservations that the report lists, so that its next steps stay on the screen.
 const RESERVATIONS_SHOWN_MAX: usize = 20;
@@ -27,6 +28,10 @@ pub(super) struct Report<'a> {
 impl Report<'_> {
     /// The text for standard output.
     pub(super) fn summary(&self) -> String {
+        [self.sources(), self.members(), self.losses(), self.wait(), self.next_steps()].concat()
+    }
+
+    fn sources(&self) -> String {
         let Report { node, plan, cluster, .. } = self;
         let (dir, member) = (node.data_dir.display(), node.member);
         let mut text = format!(
@@ -37,20 +42,58 @@ impl Report<'_> {
         if let Some(aside) = &self.aside {
             text += &format!("the old files are now in {}\n", aside.display());
         }
+        text
+    }
+
+    fn members(&self) -> String {
+        let plan = self.plan;
         let stored = if plan.stored_members.is_empty() { "unknown".into() } else { list_text(&plan.stored_members) };
-        text += &format!("configured members: {}\nstored members: {stored}\n", list_text(&self.request.configured));
-        let marks = plan.machine.mark_count();
-        text += &format!("marks restored: {marks}; a job that was marked after this state can run again\n");
-        text += &reservations(&plan.machine);
+        let as_of = if plan.has_members_of_backup { " (at the time of the backup)" } else { "" };
+        format!("configured members: {}\nstored members: {stored}{as_of}\n", list_text(&self.request.configured))
+    }
+
+    fn losses(&self) -> String {
+        let machine = &self.plan.machine;
+        let time = match self.plan.state_time_us {
+            Some(time_us) => {
+                let age = Duration::from_secs(self.request.now_us.saturating_sub(time_us) / 1_000_000);
+                format!("{}, {} ago", time_text(time_us / 1000), humantime::format_duration(age))
+            }
+            None => "an unknown time".into(),
+        };
+        format!(
+            "the state is from {time}; later changes are lost, and all sessions have ended\n\
+             marks restored: {}; a job that was marked after this state can run again\n{}",
+            machine.mark_count(),
+            reservations(machine)
+        )
+    }
+
+    fn wait(&self) -> String {
+        let plan = self.plan;
         let wait = humantime::format_duration(plan.machine.waits_after_restore().unwrap_or_default());
-        text += &format!(
-            "fencing tokens begin above {}; clients can connect after the member has served for {wait}\n\
-             do not restore on other hosts: each restore creates a cluster of its own\n\
-             next: start member {member} with the same --cluster and --name, and the others with empty data directories; \
-             their --cluster must list this member\n",
+        let text = format!(
+            "fencing tokens begin above {}; clients can connect after the member has served for {wait}\n",
             plan.op
         );
-        text + &if plan.members.len() > 1 { self.begin_of_wait() } else { self.commands_to_add() }
+        if plan.members.len() > 1 { text + &self.begin_of_wait() } else { text }
+    }
+
+    fn next_steps(&self) -> String {
+        let mut text = "do not restore on other hosts: each restore creates a cluster of its own\n".to_owned();
+        if self.plan.has_moved {
+            text +=
+                "the stored members must never start again with their data: the new cluster does not wait for them\n";
+        }
+        text += &format!(
+            "next: start member {} with the same --cluster and --name, and the others with empty data directories; \
+             their --cluster must list this member\n",
+            self.node.member
+        );
+        if !self.request.adds_members {
+            text += &self.commands_to_add();
+        }
+        text + "then: run 'lockctl status', which shows the rest of the wait, or the next step\n"
     }
 
     fn begin_of_wait(&self) -> String {
@@ -66,7 +109,7 @@ impl Report<'_> {
         if members.iter().any(|slot| slot.kind == Kind::Witness) {
             text += ", and a witness counts only beside two replicas";
         }
-        text + "; if that is impossible, 'lockctl status' names the next step\n"
+        text + "\n"
     }
 
     fn commands_to_add(&self) -> String {
@@ -106,9 +149,6 @@ impl Report<'_> {
                 "no source shows the last members of the old cluster: if any of them serve with \
                  their old data, two clusters can grant the same lock"
                     .into()
-            }
-            Warning::MembersOfBackup => {
-                "the stored members are those at the time of the backup: --cluster must list each later one".into()
             }
             Warning::ServesAlone => {
                 "without --add-members, this member serves alone: if the others start with their old \
