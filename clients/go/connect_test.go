@@ -168,6 +168,28 @@ func TestTLSAndAccessRules(t *testing.T) {
 	check(t, guard.Release())
 }
 
+func TestALockThatIsLostAfterAChangeOfTheCANamesTheRefusal(t *testing.T) {
+	own, foreign := t.TempDir(), t.TempDir()
+	for _, directory := range []string{own, foreign} {
+		check(t, exec.Command(serverProgram(), "certs", directory, "--member=1", "--client=app").Run())
+	}
+	c := ownCluster(t, 1, func(int) []string {
+		return []string{"--tls-cert", own + "/member-1.crt", "--tls-key", own + "/member-1.key", "--tls-ca", own + "/ca.crt"}
+	})
+	clientCA := filepath.Join(own, "client-ca.crt")
+	check(t, os.WriteFile(clientCA, must(os.ReadFile(own+"/ca.crt"))(t), 0o600))
+	client := c.connect(t, Config{Endpoints: c.endpoints, Lease: 8 * time.Second,
+		TLSCert: own + "/app.crt", TLSKey: own + "/app.key", TLSCA: clientCA})
+	guard := must(client.Acquire(limited(t), "a"))(t)
+	c.kill(0)
+	for _, name := range []string{"/member-1.crt", "/member-1.key", "/ca.crt"} {
+		check(t, os.Rename(foreign+name, own+name))
+	}
+	check(t, c.start(0))
+	eventually(t, "the lock is lost", func() bool { return guard.Err() != nil })
+	expect(t, guard.Err(), ErrLost, "the last refusal: "+c.endpoints[0])
+}
+
 func TestAClientWithTLSNamesAServerWithout(t *testing.T) {
 	c, directory := commonCluster(t), t.TempDir()
 	c.connect(t, Config{})

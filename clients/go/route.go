@@ -168,6 +168,19 @@ func (r *route) anyFailedWith(cause error) bool {
 	return false
 }
 
+// lastRefusal returns words for the report of a lost lease if the last attempt at a server has failed in TLS.
+// Unlike an outage, that does not end by itself, so no grace helps.
+func (r *route) lastRefusal() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for endpoint, err := range r.failures {
+		if errors.Is(err, wire.ErrTLS) {
+			return fmt.Sprintf("the last refusal: %s: %v", endpoint, err)
+		}
+	}
+	return ""
+}
+
 // failure returns an error with the last answer of each server.
 func (r *route) failure(kind error) *Error {
 	r.mu.Lock()

@@ -154,7 +154,11 @@ impl<F: Form> Guard<F> {
     fn loss(&self) -> Error {
         match self.using() {
             Use::Plain(guard) if is_transferred(guard) => Error::lost(guard.name(), false, Loss::Transferred),
-            Use::Plain(guard) => Error::lost(guard.name(), false, guard.loss().map_or(Loss::Released, Loss::from)),
+            Use::Plain(guard) => {
+                let loss = guard.loss().map_or(Loss::Released, Loss::from);
+                let refused = Error::refused(guard.name(), false, loss, guard.cluster().as_ref());
+                refused.unwrap_or_else(|| Error::lost(guard.name(), false, loss))
+            }
             Use::Held(held) => held.loss(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{FencingToken, LockGuard, LockName, Loss, Permit, Releasing, Run};
+use crate::{ClusterIdentity, FencingToken, LockGuard, LockName, Loss, Permit, Releasing, Run};
 
 /// One guard of any kind. Each method is that of [`LockGuard`] with the same name.
 #[derive(Debug)]
@@ -65,6 +65,12 @@ impl Hold {
     #[inline]
     pub fn loss(&self) -> Option<Loss> {
         with_guard!(self, |guard| guard.loss())
+    }
+
+    /// The cluster of its session, unless that session was dropped.
+    #[doc(hidden)]
+    pub fn cluster(&self) -> Option<ClusterIdentity> {
+        with_guard!(self, |guard| guard.cluster())
     }
 
     /// Whether it is invalid for good.

@@ -10,6 +10,7 @@ use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::acquire::{timed, timeout_reason};
@@ -231,6 +232,10 @@ impl Permit {
     /// Like [`crate::LockGuard::loss`].
     pub fn loss(&self) -> Option<Loss> {
         self.held.loss()
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterIdentity> {
+        self.held.cluster()
     }
 
     /// Like [`crate::LockGuard::is_inherited`].

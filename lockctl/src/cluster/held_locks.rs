@@ -45,6 +45,11 @@ impl HeldLocks {
         self.holds.iter().find_map(Hold::loss)
     }
 
+    /// The last failure of TLS since the lease was renewed, as words for a report.
+    pub(crate) fn last_refusal(&self) -> Option<String> {
+        self.holds.iter().find_map(Hold::cluster)?.last_refusal()
+    }
+
     /// Waits while they are suspended. Returns false if one of them is lost.
     pub(crate) async fn confirm(&self) -> bool {
         try_join_all(self.holds.iter().map(Hold::confirm)).await.is_ok()

@@ -142,9 +142,12 @@ impl Reports {
             Some(Loss::SessionLost) if pauses => false,
             loss => missed_renewal || loss == Some(Loss::LeaseEnded),
         };
-        match self.tls.as_ref().filter(|_| is_outage).and_then(own_expiry) {
-            Some(expiry) => say(&format!("{reason}; {expiry}")),
-            None => say(&format!("{reason}{}", if is_outage { OUTAGE_REMEDY } else { "" })),
+        if !is_outage {
+            return say(reason);
+        }
+        match self.tls.as_ref().and_then(own_expiry).or_else(|| held.last_refusal()) {
+            Some(cause) => say(&format!("{reason}; {cause}")),
+            None => say(&format!("{reason}{OUTAGE_REMEDY}")),
         }
     }
 }

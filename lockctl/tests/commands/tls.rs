@@ -202,6 +202,22 @@ fn a_client_with_rights_for_one_prefix_sees_its_own_use_and_ends_nothing_outside
 }
 
 #[test]
+fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
+    let (mut cluster, other) = (start(""), start(""));
+    let started = cluster.dir.path().join("started");
+    let job = format!("touch {}; sleep 600", started.display());
+    let mut command = configured(cluster.dir.path(), &["run", "--lease=8s", "a", "--", "sh", "-c", &job]);
+    let run = std::thread::spawn(move || said(&mut command));
+    until("the command runs", || started.exists());
+    cluster.kill(1);
+    cluster.extra[0] = other.extra[0].clone();
+    cluster.spawn(1);
+    let (exit, text) = run.join().expect("it ends");
+    let refusal = format!("the last refusal: {}: ", cluster.endpoints[0]);
+    assert!(exit == Some(76) && text.contains(&refusal) && !text.contains("--outage-grace"), "{exit:?} {text}");
+}
+
+#[test]
 fn a_run_warns_if_its_certificate_expires_soon() {
     let cluster = start("me");
     let (exit, text) = said(&mut configured(cluster.dir.path(), &["run", "--quiet", "a", "--", "true"]));

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lock_client::cores::phrases;
 use lock_client::{
-    AcquireError, ClaimError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError, Ticket,
-    TransferError,
+    AcquireError, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PublishError, QueryError,
+    Ticket, TransferError,
 };
 
 const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
@@ -185,6 +185,20 @@ impl Error {
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
         let remedy = if loss == Loss::LeaseEnded { OUTAGE_REMEDY } else { "" };
         Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
+    }
+
+    /// The error of a use whose lease has ended while the members refused its client. `None` for any other loss.
+    pub(crate) fn refused(
+        name: &LockName,
+        is_permit: bool,
+        loss: Loss,
+        cluster: Option<&ClusterIdentity>,
+    ) -> Option<Self> {
+        if loss != Loss::LeaseEnded {
+            return None;
+        }
+        let refusal = cluster?.last_refusal()?;
+        Some(Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}; {refusal}", loss.words().1)))
     }
 
     /// `state` continues the message after the name.

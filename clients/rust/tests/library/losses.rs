@@ -1,5 +1,7 @@
 //! Losses, outages and the close.
 
+use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use lock_client::{FencingToken, ForceRelease, LockClient, LockName};
 use plumeria::testing::Cluster;
 use plumeria::{ErrorKind, Lock, LockSet, Loss, Semaphore, State, blocking};
+use test_cluster::{Launcher, Program};
 
 use crate::{DEADLINE, client, cluster, until_async};
 
@@ -14,6 +17,7 @@ crate::trials![
     a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session,
     a_block_reports_a_forced_release_and_a_maximum_hold,
     an_outage_ends_the_lease_and_is_not_reported_as_a_holder,
+    a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal,
     a_timeout_before_the_connect_timeout_names_the_answer_of_each_server,
     reading_the_state_connects_a_client_whose_first_call_failed,
     a_close_waits_for_an_async_block_but_not_for_a_bare_guard,
@@ -77,6 +81,50 @@ async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
     cluster.start_member(1).expect("started");
     drop(client.lock("b").await.expect("held"));
     assert_eq!(client.state(), State::Connected);
+}
+
+/// Runs members with any flags, unlike [`Cluster`].
+#[derive(Default)]
+struct ThisProgram;
+
+impl Program for ThisProgram {
+    fn command(&self, _: usize, arguments: &[String]) -> Command {
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.args(arguments);
+        command
+    }
+
+    fn files(&self) -> &Path {
+        Path::new(env!("CARGO_TARGET_TMPDIR"))
+    }
+}
+
+async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
+    let mut cluster = Launcher::<ThisProgram>::stopped(1);
+    let [old, new] = ["old", "new"].map(|name| cluster.dir.path().join(name).display().to_string());
+    for folder in [&old, &new] {
+        let arguments = ["certs", folder, "--member=1", "--client=me"].map(str::to_owned);
+        assert!(ThisProgram.command(1, &arguments).output().expect("it runs").status.success());
+    }
+    let flags = |folder: &str| {
+        let files = [("cert", "member-1.crt"), ("key", "member-1.key"), ("ca", "ca.crt")];
+        files.map(|(flag, file)| format!("--tls-{flag}={folder}/{file}")).to_vec()
+    };
+    cluster.extra[0] = flags(&old);
+    cluster.spawn(1);
+    let endpoint = cluster.endpoints[0].to_string();
+    let builder = plumeria::Client::builder().endpoints([&endpoint]).lease(Duration::from_secs(8));
+    let builder = builder.tls_cert(format!("{old}/me.crt")).tls_key(format!("{old}/me.key"));
+    let client = builder.tls_ca(format!("{old}/ca.crt")).connect_timeout(DEADLINE).build().expect("a client");
+    let lock = client.lock("a").await.expect("held");
+    let permit = client.lock(Semaphore::new("b", 1)).await.expect("held");
+    cluster.kill(1);
+    cluster.extra[0] = flags(&new);
+    cluster.spawn(1);
+    for error in [lock.lost().await, permit.lost().await] {
+        let names_refusal = error.message().contains(&format!("the last refusal: {endpoint}"));
+        assert!(names_refusal && !error.message().contains("outage_grace"), "{error}");
+    }
 }
 
 async fn a_timeout_before_the_connect_timeout_names_the_answer_of_each_server() {

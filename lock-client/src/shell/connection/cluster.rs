@@ -18,7 +18,7 @@ use crate::shell::sync::unpoisoned;
 
 /// Most addresses of members that are stored. A cluster has fewer.
 const MEMBERS_MAX: usize = 16;
-/// Attempts to lock the list of members. Another thread holds it only to copy it.
+/// Attempts to lock a mutex of [`Known`]. Another thread holds it only to copy its value.
 const LOCK_ATTEMPTS: usize = 1000;
 
 /// The cluster that a client belongs to; see [`crate::Builder::cluster`]. It is unknown until the first
@@ -36,12 +36,27 @@ struct Known {
     greatest: AtomicU64,
     /// The members that a primary has reported.
     members: Mutex<Vec<String>>,
+    /// See [`ClusterIdentity::last_refusal`].
+    refusal: Mutex<Option<String>>,
 }
 
 impl ClusterIdentity {
     /// A number that differs between clusters. `None` until the first session is open.
     pub fn fingerprint(&self) -> Option<u64> {
         self.id().map(|id| id.0)
+    }
+
+    /// Words for the report of a lost lease, if a member and this client have refused each other in TLS since the last
+    /// renewal. Unlike an outage, that does not end by itself, so no grace helps.
+    #[doc(hidden)]
+    pub fn last_refusal(&self) -> Option<String> {
+        lock_unless_forked(&self.0.refusal)?.clone()
+    }
+
+    fn set_refusal(&self, refusal: Option<String>) {
+        if let Some(mut last) = lock_unless_forked(&self.0.refusal) {
+            *last = refusal;
+        }
     }
 
     pub(crate) fn greatest_number(&self) -> u64 {
@@ -66,14 +81,18 @@ impl ClusterIdentity {
         platform::boot_ns() < self.0.lease_end_ns.load(Ordering::SeqCst)
     }
 
-    /// `None` in a child of `fork()` if a thread of the parent held the mutex at the fork.
     fn members(&self) -> Option<MutexGuard<'_, Vec<String>>> {
-        (0..LOCK_ATTEMPTS).find_map(|_| self.0.members.try_lock().inspect_err(|_| std::thread::yield_now()).ok())
+        lock_unless_forked(&self.0.members)
     }
 
     fn addresses(&self) -> Vec<String> {
         self.members().map(|members| members.clone()).unwrap_or_default()
     }
+}
+
+/// `None` in a child of `fork()` if a thread of the parent held the mutex at the fork.
+fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    (0..LOCK_ATTEMPTS).find_map(|_| mutex.try_lock().inspect_err(|_| std::thread::yield_now()).ok())
 }
 
 /// How a client reaches its cluster.
@@ -119,7 +138,13 @@ impl Cluster {
         if let Some(greetings) = greetings.as_mut().filter(|_| is_other) {
             greetings.age_max = greetings.age_max.min(WELCOME_MAX);
         }
-        let connected = dial_service(endpoint, self.tls.as_ref(), timeout, greetings.as_ref()).await?;
+        let dialled = dial_service(endpoint, self.tls.as_ref(), timeout, greetings.as_ref()).await;
+        if let Err(error) = &dialled
+            && (error.is_tls_mismatch() || error.wants_tls())
+        {
+            self.identity.set_refusal(Some(format!("the last refusal: {endpoint}: {error}")));
+        }
+        let connected = dialled?;
         if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(connected.cluster))
             && own != other
             && !self.identity.has_lease()
@@ -215,7 +240,10 @@ impl Cluster {
 
     /// A session has a lease until this boot time, ns.
     pub(crate) fn on_lease(&self, end_ns: u64) {
-        self.identity.0.lease_end_ns.fetch_max(end_ns, Ordering::SeqCst);
+        let is_renewed = self.identity.0.lease_end_ns.fetch_max(end_ns, Ordering::SeqCst) < end_ns;
+        if is_renewed {
+            self.identity.set_refusal(None);
+        }
     }
 
     /// The primary has reported its view.

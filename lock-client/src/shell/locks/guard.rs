@@ -14,6 +14,7 @@ use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::error::{AcquireError, PublishError, QueryError};
 use crate::shell::connection::calls::WATCH_REVISION;
+use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
@@ -130,6 +131,12 @@ impl LockGuard {
     pub fn loss(&self) -> Option<Loss> {
         let is_forced = || self.local.is_forced(self.key.token);
         (!self.is_valid()).then(|| Loss::of(self.local.lease(), self.local.shared().as_deref(), is_forced))
+    }
+
+    /// The cluster of its session, unless that session was dropped.
+    #[doc(hidden)]
+    pub fn cluster(&self) -> Option<ClusterIdentity> {
+        self.local.context()?.shared.identity.get().cloned()
     }
 
     /// Whether this process has inherited the guard through `fork()`. Such a guard is invalid, and its

@@ -10,6 +10,7 @@ use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
 use crate::core::grace::Grace;
 use crate::core::permits::{PermitState, Release};
 use crate::error::AcquireError;
+use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
 use crate::shell::validity::{self, Loss, Standing, Validity};
@@ -151,6 +152,11 @@ impl HeldPermit {
     pub fn loss(&self) -> Option<Loss> {
         let shared = &self.request.table.shared;
         (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
+    }
+
+    /// The cluster of its session.
+    pub(crate) fn cluster(&self) -> Option<ClusterIdentity> {
+        self.request.table.shared.identity.get().cloned()
     }
 
     /// As [`crate::Permit::set_outage_grace`]. The client keeps a permit until its drop, so the core need not know.

@@ -122,9 +122,11 @@ impl Held {
     /// Returns the function that makes the error for a loss.
     pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
         let (name, is_permit, has_grace) = (self.name.clone(), self.slot.is_some(), self.has_grace);
-        move |loss| match loss {
-            Loss::LeaseEnded if has_grace => Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER),
-            _ => Error::lost(&name, is_permit, loss),
+        let cluster = self.cluster.clone();
+        move |loss| match Error::refused(&name, is_permit, loss, cluster.as_ref()) {
+            Some(refused) => refused,
+            None if loss == Loss::LeaseEnded && has_grace => Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER),
+            None => Error::lost(&name, is_permit, loss),
         }
     }
 

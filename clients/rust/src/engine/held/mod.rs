@@ -31,6 +31,8 @@ pub struct Held {
     deadline: Option<Instant>,
     has_grace: bool,
     is_claimed: bool,
+    /// Explains a loss, also after the release.
+    cluster: Option<lock_client::ClusterIdentity>,
     state: ProcessLocal<Arc<Mutex<State>>>,
 }
 
@@ -75,13 +77,14 @@ impl Held {
             Hold::Permit(permit) => (permit.name().clone(), permit.token(), Mode::Shared, Some(permit.slot()), None),
             Hold::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
+        let cluster = guard.cluster();
         let receipt = guard.lock().and_then(Receipt::take);
         let (is_block, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
         let guard = Ok(Arc::new(guard));
         let state =
             State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry, record };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
-        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, is_claimed: false, state }
+        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, is_claimed: false, cluster, state }
     }
 
     pub(super) fn report_to(&self, mut record: Record) {

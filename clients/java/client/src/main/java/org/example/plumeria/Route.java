@@ -158,6 +158,18 @@ final class Route {
         return failures.values().stream().anyMatch(Route::isOfTls);
     }
 
+    /**
+     * Words for the report of a lost lease if the last attempt at a member has failed in TLS. Unlike an outage, that
+     * does not end by itself, so no grace helps.
+     */
+    Optional<String> lastRefusal() {
+        return failures.entrySet().stream()
+                .filter(last -> isOfTls(last.getValue()))
+                .map(last -> last.getKey() + ": " + last.getValue().getMessage())
+                .map(refusal -> "; the last refusal: " + refusal)
+                .findFirst();
+    }
+
     static boolean isOfTls(@Nullable IOException failure) {
         return failure instanceof SSLException && !(failure.getCause() instanceof IOException);
     }

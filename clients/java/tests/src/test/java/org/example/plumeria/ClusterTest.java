@@ -172,6 +172,40 @@ class ClusterTest {
     }
 
     @Test
+    void aLockThatIsLostAfterAChangeOfTheCaNamesTheRefusal(@TempDir Path dir) throws Exception {
+        Path tls = dir.resolve("tls");
+        Path foreign = dir.resolve("foreign");
+        for (Path folder : List.of(tls, foreign)) {
+            run("lock-server", "certs", folder.toString(), "--member=1", "--client=me");
+        }
+        Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nmay = ['acquire']\n");
+        Path oldCa = Files.copy(tls.resolve("ca.crt"), dir.resolve("old-ca.crt"));
+        String address = anyAddress();
+        Process member = startWithRules(dir, address, "plumeria");
+        Builder builder = Plumeria.builder().endpoints(address).connectTimeout(DEADLINE);
+        builder.lease(Duration.ofSeconds(8)).tls(tls.resolve("me.crt"), tls.resolve("me.key"), oldCa);
+        Plumeria client = builder.connect();
+        try {
+            Guard guard = client.acquire("a");
+            member.destroyForcibly().waitFor();
+            for (String name : List.of("member-1.crt", "member-1.key", "ca.crt")) {
+                Files.write(tls.resolve(name), Files.readAllBytes(foreign.resolve(name)));
+            }
+            member = startWithRules(dir, address, "plumeria");
+            waitUntil(() -> !guard.isValid());
+            String text = assertThrows(LockLostException.class, guard::close).getMessage();
+            assertTrue(text.contains("the last refusal: " + address) && !text.contains("outageGrace"), text);
+        } finally {
+            member.destroyForcibly().waitFor();
+            try {
+                client.close();
+            } catch (UnavailableException expected) {
+                // No member is left to end the session.
+            }
+        }
+    }
+
+    @Test
     void aClusterNameMayHaveAnUnderscore(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         run("lock-server", "certs", tls.toString(), "--member=1", "--client=me", "--name=my_cluster");
