@@ -145,10 +145,20 @@ fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
     });
     grown.kill(0);
     std::fs::remove_dir_all(grown.cluster.data_dir(1)).expect("removed");
+    let all = grown.cluster.endpoints.clone();
     grown.cluster.endpoints.truncate(1);
     let flags = ["restore", &named, "--backup-file", &timer_file, "--add-members"].map(str::to_owned);
     let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());
     let output = restore.output().expect("it runs");
     let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
     assert!(said.contains("lacks member 3") && said.contains("2 of the 3 members"), "{said}");
+
+    // A list without an unknown address needs no action.
+    (2..=3).for_each(|id| grown.cluster.kill(id));
+    std::fs::remove_dir_all(grown.cluster.data_dir(1)).expect("removed");
+    grown.cluster.endpoints = all;
+    let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());
+    let output = restore.output().expect("it runs");
+    let warnings = String::from_utf8(output.stderr).expect("text");
+    assert!(output.status.success() && !warnings.contains("has the members"), "{warnings}");
 }

@@ -86,7 +86,7 @@ pub(crate) enum Warning {
     },
     /// The configuration lists this member, and the old cluster lacks it.
     NotStored(MemberId),
-    /// A source of another cluster has these members.
+    /// A source of another cluster has these members, and not all are configured.
     ForeignMembers(Vec<Slot>),
     /// No source shows the last members, so rule 3 relies on the configuration alone.
     UnknownMembers,
@@ -205,8 +205,11 @@ fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Ve
             warnings.extend(configured.iter().filter(|new| !is_stored(new)).map(|new| Warning::NotStored(new.member)));
         }
         for list in &old.foreign_members {
-            warnings.push(Warning::ForeignMembers(list.clone()));
-            warnings.extend(not_configured(list, configured, members, !shares_address(configured, list)));
+            let lacking = not_configured(list, configured, members, !shares_address(configured, list));
+            if !lacking.is_empty() {
+                warnings.push(Warning::ForeignMembers(list.clone()));
+                warnings.extend(lacking);
+            }
         }
     }
     if !old.knows_members && (request.adds_members || old.newest.is_some()) {
