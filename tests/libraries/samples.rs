@@ -179,6 +179,7 @@ fn arguments_are_valid() -> Result<(), Failed> {
 /// It replaces each variable with an example value.
 fn calls_in(line: &str) -> Vec<Vec<String>> {
     let line = line.split("# ").next().unwrap_or_default().replace(", ", " ").replace("$LIST", "1=127.0.0.1:1");
+    let line = line.replace("$MAX_LEASE", "15s");
     let words: Vec<&str> = line.split_whitespace().collect();
     let mut calls = Vec::new();
     for (index, word) in words.iter().enumerate() {

@@ -56,7 +56,7 @@ impl Sequence {
         sleep(LEASE + OVERLAP).await;
         self.heal();
         let others: Vec<_> = self.members.iter().copied().filter(|member| !reached.contains(member)).collect();
-        self.on_each(&others, "systemctl stop").await?;
+        self.on_each(&others, "install -d").await?;
         self.start_empty(&others, survivor).await?;
         self.await_restored(survivor).await
     }
@@ -80,9 +80,10 @@ impl Sequence {
             self.mode = Durability::Nvm;
             self.members.iter().try_for_each(|member| member.configure("durability", Some("\"nvm\"")))?;
         }
-        self.on_each(reached, "systemctl stop").await?;
+        self.on_each(reached, "install -d").await?;
         if has_file {
             self.update_lists()?;
+            first.run(&format!("cp {TIMER_FILE} .")).await?;
         }
         let command = if has_file { "restore - --config" } else { "restore --config" };
         match self.on_each(&[first], command).await {
@@ -103,7 +104,7 @@ impl Sequence {
                 self.update_list(*member)?;
             }
         }
-        self.on_each(members, "mv -T").await
+        self.on_each(members, "{} + &&").await
     }
 
     /// Steps 5 and 6.

@@ -17,8 +17,17 @@ pub(super) fn commands(page: &str, words: &str, member: Member, list: &str) -> C
     let mut samples = text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let sample = samples.find(|sample| sample.contains(words));
     let sample = sample.ok_or_else(|| Failure::Wrong(format!("{page}.md has no sample with '{words}'")))?;
-    let adapt_line = |line: &str| line.split(' ').map(|word| adapt(word, member, list)).collect::<Vec<_>>().join(" ");
-    Ok(sample.lines().map(adapt_line).collect::<Vec<_>>().join("\n"))
+    Ok(sample.lines().map(|line| adapt_line(line, member, list)).collect::<Vec<_>>().join("\n"))
+}
+
+fn adapt_line(line: &str, member: Member, list: &str) -> String {
+    let mut words: Vec<String> = Vec::new();
+    for word in line.split(' ') {
+        // A number after `-mindepth` or `-maxdepth` is no member's id.
+        let is_depth = words.last().is_some_and(|flag| flag.ends_with("depth"));
+        words.push(if is_depth { word.into() } else { adapt(word, member, list) });
+    }
+    words.join(" ")
 }
 
 fn adapt(word: &str, member: Member, list: &str) -> String {
@@ -27,13 +36,13 @@ fn adapt(word: &str, member: Member, list: &str) -> String {
         list.into()
     } else if let Some(rest) = word.strip_prefix("10.0.0.") {
         format!("{}{}", member.address(), after_number(rest))
-    } else if let Some((before, rest)) = word.split_once("member-") {
+    } else if let Some((before, rest)) = word.split_once("member-").filter(|(_, rest)| *rest != "*") {
         format!("{before}member-{}{}", member.id, after_number(rest))
     } else if word.len() == 1 && after_number(word).is_empty() {
         member.id.to_string()
     } else if word == "/var/lib/plumeria" {
         member.data_dir().into()
-    } else if word == "1h" {
+    } else if word == "\"$MAX_LEASE\"" {
         format!("{}s", super::keepers::LEASE.as_secs())
     } else {
         word.into()
