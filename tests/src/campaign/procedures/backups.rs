@@ -7,11 +7,17 @@ use tokio::time::sleep;
 
 use super::keepers::LEASE;
 use super::manual;
+use super::members::commands_to_install;
 use super::sequence::{HOLDERS, HOLDERS_APART, Sequence, Stage, await_status, systemctl_all, tls, view_of};
 use super::site::{Member, ROOT, run};
-use crate::lab::Checked;
+use crate::lab::{Checked, wrong};
 
 const TIMER_FILE: &str = "/var/lib/plumeria-backup/plumeria.backup";
+// Words that find the samples of the page.
+pub(super) const STOP: &str = "install -d";
+const FROM_DIRECTORY: &str = "restore --config";
+const FROM_FILE: &str = "restore - --config";
+const START_EMPTY: &str = "{} + &&";
 /// Time in which two clusters that serve would grant the same locks.
 const OVERLAP: Duration = Duration::from_secs(6);
 
@@ -46,6 +52,40 @@ impl Sequence {
         self.await_restored(first).await
     }
 
+    /// The old hosts are gone for good.
+    pub(super) async fn restore_elsewhere(&mut self, number: usize) -> Checked<()> {
+        let old = self.members.clone();
+        systemctl_all(&old, "kill").await?;
+        self.stage = Stage::Current;
+        if self.has_log_in_memory() {
+            self.mode = Durability::Nvm;
+        }
+        for member in &old {
+            let new = self.new_member(member.id, member.is_witness).await?;
+            self.members.push(new);
+        }
+        self.members.drain(..old.len());
+        run(&self.commands("backup", "lock-server setup", self.members[0])?).await?;
+        for member in &self.members {
+            self.install(*member, &commands_to_install(*member)).await?;
+        }
+        let first = self.replica(number);
+        self.keepers.marks = self.backup.clone().unwrap_or_default();
+        self.on_each(&[first], STOP).await?;
+        let output = first.run(&self.commands_for_copy(first)?).await?;
+        // A file from before an upgrade has no members, and an older one can list a host that has a new use.
+        let is_move = output.contains("the stored members must never start again");
+        if is_move && output.contains("warning") {
+            return wrong(format!("a correct restore warns: {output}"));
+        }
+        self.await_restored(first).await
+    }
+
+    /// The commands that restore on this member's host from the operator's backup file.
+    pub(super) fn commands_for_copy(&self, member: Member) -> Checked<String> {
+        Ok(format!("cp {ROOT}/plumeria.backup .\n{}", self.commands("backup", FROM_FILE, member)?))
+    }
+
     pub(super) async fn restore_cut_off(&mut self, number: usize) -> Checked<()> {
         let survivor = self.replica(number);
         let (reached, has_file) = (self.minority(survivor), self.save_memory(survivor).await?);
@@ -56,7 +96,7 @@ impl Sequence {
         sleep(LEASE + OVERLAP).await;
         self.heal();
         let others: Vec<_> = self.members.iter().copied().filter(|member| !reached.contains(member)).collect();
-        self.on_each(&others, "install -d").await?;
+        self.on_each(&others, STOP).await?;
         self.start_empty(&others, survivor).await?;
         self.await_restored(survivor).await
     }
@@ -72,7 +112,7 @@ impl Sequence {
         Ok(self.has_log_in_memory())
     }
 
-    /// Steps 1 to 4. A directory shows the members, so the operator corrects the list only for a backup file, or if
+    /// Stops, restores and starts. A directory shows the members, so the operator corrects the list only for a backup file, or if
     /// the restore asks for it.
     async fn restore_on(&mut self, first: Member, reached: &[Member], has_file: bool) -> Checked<()> {
         self.stage = Stage::Current;
@@ -80,35 +120,40 @@ impl Sequence {
             self.mode = Durability::Nvm;
             self.members.iter().try_for_each(|member| member.configure("durability", Some("\"nvm\"")))?;
         }
-        self.on_each(reached, "install -d").await?;
+        self.on_each(reached, STOP).await?;
         if has_file {
             self.update_lists()?;
-            first.run(&format!("cp {TIMER_FILE} .")).await?;
         }
-        let command = if has_file { "restore - --config" } else { "restore --config" };
-        match self.on_each(&[first], command).await {
-            Err(refusal) if refusal.to_string().contains("the sources disagree on a member") => {
-                self.update_list(first)?;
-                self.on_each(&[first], command).await?;
-            }
-            result => result?,
-        }
+        self.restore_and_start(first, has_file).await?;
         let others: Vec<_> = reached.iter().copied().filter(|member| *member != first).collect();
         self.start_empty(&others, first).await
     }
 
-    /// Step 4.
-    async fn start_empty(&self, members: &[Member], first: Member) -> Checked<()> {
+    /// Restores on one host from its directory, and perhaps from the timer's file.
+    pub(super) async fn restore_and_start(&self, first: Member, has_file: bool) -> Checked<()> {
+        let command = self.commands("backup", if has_file { FROM_FILE } else { FROM_DIRECTORY }, first)?;
+        let command = command.replace("cat plumeria.backup", &format!("cat {TIMER_FILE}"));
+        match first.run(&command).await {
+            Err(refusal) if refusal.to_string().contains("the sources disagree on a member") => {
+                self.update_list(first)?;
+                first.run(&command).await.map(drop)
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Starts stopped members without their data. They must find the cluster of `first`.
+    pub(super) async fn start_empty(&self, members: &[Member], first: Member) -> Checked<()> {
         for member in members {
             if member.run(&format!("grep -F ={} /etc/plumeria/plumeria.toml", first.endpoint())).await.is_err() {
                 self.update_list(*member)?;
             }
         }
-        self.on_each(members, "{} + &&").await
+        self.on_each(members, START_EMPTY).await
     }
 
-    /// Steps 5 and 6.
-    async fn await_restored(&mut self, first: Member) -> Checked<()> {
+    /// Waits until the restored cluster serves, and restarts the clients.
+    pub(super) async fn await_restored(&mut self, first: Member) -> Checked<()> {
         // An older source can list members that were removed since.
         for listed in view_of(first).await?.members {
             if self.members.iter().all(|member| member.id != listed.id) {
@@ -123,7 +168,7 @@ impl Sequence {
     }
 
     /// Runs the sample with these words on the host of each member.
-    async fn on_each(&self, members: &[Member], words: &str) -> Checked<()> {
+    pub(super) async fn on_each(&self, members: &[Member], words: &str) -> Checked<()> {
         for member in members {
             member.run(&self.commands("backup", words, *member)?).await?;
         }
@@ -131,7 +176,7 @@ impl Sequence {
     }
 
     /// A cluster has at most one witness.
-    fn replica(&self, number: usize) -> Member {
+    pub(super) fn replica(&self, number: usize) -> Member {
         self.member(number + usize::from(self.member(number).is_witness))
     }
 }

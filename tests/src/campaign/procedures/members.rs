@@ -30,9 +30,7 @@ impl Sequence {
         let setup = format!("lock-server setup locks --cluster {}", self.list());
         run(&format!("ln -s {} programs\n{setup} {flags}", self.stage.version())).await?;
         for member in &self.members {
-            let (id, host) = (member.id, member.address());
-            let commands = format!("scp -r locks/member-{id} {host}:\nssh -t {host} sudo sh member-{id}/install");
-            self.install(*member, &commands).await?;
+            self.install(*member, &commands_to_install(*member)).await?;
         }
         run("lockctl init locks/bootstrap-code").await?;
         if self.stage == Stage::Earlier {
@@ -109,11 +107,11 @@ impl Sequence {
     }
 
     /// Gives the operator a new certificate and the current endpoints.
-    async fn renew_operator(&self) -> Checked<()> {
+    pub(super) async fn renew_operator(&self) -> Checked<()> {
         run(&self.commands("members", "rm -r locks/operator", self.members[0])?).await.map(drop)
     }
 
-    async fn new_member(&mut self, id: u64, is_witness: bool) -> Checked<Member> {
+    pub(super) async fn new_member(&mut self, id: u64, is_witness: bool) -> Checked<Member> {
         loop {
             self.last_host = self.last_host % HOSTS + 1;
             if self.members.iter().all(|member| member.host != self.last_host) {
@@ -124,13 +122,18 @@ impl Sequence {
     }
 
     /// Runs commands that install a member. Before they copy its folder, it gets the settings of the other hosts.
-    async fn install(&self, member: Member, commands: &str) -> Checked<()> {
+    pub(super) async fn install(&self, member: Member, commands: &str) -> Checked<()> {
         let mut lines: Vec<_> = self.settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
         lines.extend((self.mode != Durability::Nvm).then(|| format!("durability = \"{}\"", self.mode)));
         let append = |line| format!("echo '{line}' >> locks/member-{}/plumeria.toml\n", member.id);
         let edits: String = lines.iter().map(append).collect();
         run(&commands.replacen("scp ", &format!("{edits}scp "), 1)).await.map(drop)
     }
+}
+
+pub(super) fn commands_to_install(member: Member) -> String {
+    let (id, host) = (member.id, member.address());
+    format!("scp -r locks/member-{id} {host}:\nssh -t {host} sudo sh member-{id}/install")
 }
 
 async fn stops_by_itself(member: Member) -> Checked<()> {

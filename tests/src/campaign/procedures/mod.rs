@@ -3,6 +3,7 @@
 //! A *sequence* is a list of steps (`step.rs`). It begins with `lock-server setup`, and runs in a process with its own
 //! namespaces (`sequence.rs`). Each host has its own network and folders (`site.rs`), so the commands run as the manual
 //! prints them (`manual.rs`). `members.rs`, `settings.rs` and `backups.rs` have the procedures.
+//! In `mistakes.rs`, the operator restores at the wrong time or place, and then does what the messages advise.
 //!
 //! After each step, all members must get in sync, each client must be granted a lock, and no long-held lock or mark
 //! may be lost (`keepers.rs`). At the end, the same must hold without any one member, and the campaign's checker judges
@@ -19,6 +20,7 @@ mod backups;
 mod keepers;
 mod manual;
 mod members;
+mod mistakes;
 mod search;
 mod sequence;
 mod settings;

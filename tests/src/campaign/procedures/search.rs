@@ -113,8 +113,11 @@ impl RandomOperator {
         let mut runs = stream::iter(runs).buffer_unordered(self.at_once.into());
         let (mut passed, mut failed, mut counts) = (0, Vec::new(), BTreeMap::<Action, u64>::new());
         while let Some((outcome, name, seconds)) = runs.next().await {
-            let outcome = outcome?;
+            let mut outcome = outcome?;
             let steps = commas(&outcome.steps);
+            if outcome.failure.is_none() && has_skipped_a_step(&name, &steps) {
+                outcome.failure = Some("a fixed sequence has skipped a step".into());
+            }
             if let Some(what) = &outcome.failure {
                 println!("VIOLATED: {name}: {what}\nsteps: {steps}\nevidence: {}", outcome.evidence.display());
                 failed.push(outcome);
@@ -195,6 +198,11 @@ impl RandomOperator {
     }
 }
 
+/// Whether this is a fixed sequence that has run, but not completely. It would then pass without its test.
+fn has_skipped_a_step(name: &str, taken: &str) -> bool {
+    !taken.is_empty() && FIXED.iter().any(|(fixed, steps)| *fixed == name && *steps != taken)
+}
+
 /// Leaves out ever shorter runs of steps, until each remaining step is needed. The setup always stays.
 ///
 /// `attempt` returns the steps that have begun if a sequence fails in the same way.
@@ -224,6 +232,13 @@ async fn shrink(mut steps: Vec<Step>, attempt: impl AsyncFn(&[Step]) -> Option<V
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fixed_sequence_must_take_each_of_its_steps() {
+        let (name, steps) = FIXED[0];
+        assert!(has_skipped_a_step(name, steps.rsplit_once(',').unwrap().0));
+        assert!(!has_skipped_a_step(name, steps) && !has_skipped_a_step("seed-1", "setup:3"));
+    }
 
     #[test]
     fn a_failed_sequence_shrinks_to_its_setup_and_the_steps_that_cause_the_failure() {

@@ -31,7 +31,7 @@ const HOLDER_LEASE: Duration = Duration::from_secs(4);
 const PARTITION: Duration = Duration::from_secs(5);
 /// Outlasts a failover.
 const DOWNTIME: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(500);
+pub(super) const POLL: Duration = Duration::from_millis(500);
 /// Words that must not appear in a member's log.
 const BAD_WORDS: [&str; 3] = ["panicked at", "this is a bug", "committed entries are lost"];
 
@@ -108,6 +108,8 @@ impl Sequence {
     /// The answer depends only on the earlier steps, so a seed always gives the same sequence.
     fn allows(&self, Step { action, number }: Step) -> bool {
         let (size, is_upgraded) = (self.members.len(), self.stage != Stage::Earlier);
+        // A restore refuses a mode with the log in memory, so a mistake would also need a change of the mode.
+        let allows_mistakes = is_upgraded && size >= 3 && !self.has_log_in_memory();
         match action {
             _ if (action <= Action::Setup) != (size == 0) => false,
             Action::WithEarlierVersion => self.has_earlier_version,
@@ -126,6 +128,9 @@ impl Sequence {
             Action::Restore => is_upgraded,
             Action::RestoreFile => is_upgraded && self.backup.is_some(),
             Action::RestoreCutOff => is_upgraded && size >= 3,
+            Action::RestoreElsewhere => is_upgraded && self.backup.is_some() && 2 * size <= usize::from(HOSTS),
+            Action::RestoreBeside | Action::RestoreBesideUnseen => allows_mistakes && self.backup.is_some(),
+            Action::RestoreTooEarly | Action::RestoreTwice | Action::RestoreAndReturn => allows_mistakes,
             Action::KillAll => self.mode != Durability::EpochSs,
             _ => true,
         }
@@ -160,6 +165,12 @@ impl Sequence {
             Action::Restore => self.restore(number).await,
             Action::RestoreFile => self.restore_file(number).await,
             Action::RestoreCutOff => self.restore_cut_off(number).await,
+            Action::RestoreElsewhere => self.restore_elsewhere(number).await,
+            Action::RestoreBeside => self.restore_beside(number, false).await,
+            Action::RestoreBesideUnseen => self.restore_beside(number, true).await,
+            Action::RestoreTooEarly => self.restore_too_early(number).await,
+            Action::RestoreTwice => self.restore_twice(number).await,
+            Action::RestoreAndReturn => self.restore_and_return(number).await,
             Action::Kill => crash(&[self.member(number)]).await,
             Action::KillAll => crash(&self.members).await,
             Action::Partition => {

@@ -7,13 +7,16 @@ use clap::ValueEnum;
 
 use crate::simulator::dice::Dice;
 
-/// Sequences in which two correct procedures can endanger each other.
-pub(super) const FIXED: [(&str, &str); 5] = [
+/// Sequences in which two correct procedures can endanger each other, and those with a mistake.
+pub(super) const FIXED: [(&str, &str); 8] = [
     ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
     ("restore-beside-old-backup", "setup:3,back-up,restore,shrink:2,grow-only,restore"),
     ("return-to-memory-dir", "with-ring,setup:3,move-and-return:1"),
     ("return-to-data-dir", "with-ring,setup:3,move-and-return"),
     ("growth-behind-one-address", "setup:1,grow,grow"),
+    ("return-of-removed-members", "setup:3,restore-and-return:2"),
+    ("restore-for-one-disk", "setup:3,back-up,restore-beside:2,restore-beside-unseen:2"),
+    ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
 /// Bound of a step's number. Each size of a cluster divides it.
 const NUMBERS: u64 = 60;
@@ -51,6 +54,18 @@ pub(super) enum Action {
     RestoreFile,
     /// Restores on a minority of the hosts, while the others are cut off and still serve.
     RestoreCutOff,
+    /// Restores from the last backup file on new hosts.
+    RestoreElsewhere,
+    /// A mistake: restores from the last backup file for one lost disk, while the cluster serves.
+    RestoreBeside,
+    /// The same mistake, while that host is cut off.
+    RestoreBesideUnseen,
+    /// A mistake: restores while the other hosts have no power. They return during the wait.
+    RestoreTooEarly,
+    /// A mistake: restores on two hosts.
+    RestoreTwice,
+    /// A mistake: the old members return with their data after their removal, and the new cluster restarts.
+    RestoreAndReturn,
     Kill,
     KillAll,
     Partition,

@@ -18,7 +18,9 @@ start() {
             echo "the member has ended with status $status"
         } < /dev/null >> "$HOME.log" 2>&1 &
     ) 9> "$HOME/running"
-    until [ -s "$HOME/pid" ] && [ -n "$(ss -4Hltn 'sport = 7101')" ] || ! is_running; do sleep 0.2; done
+    until [ -s "$HOME/pid" ] || ! is_running; do sleep 0.2; done
+    if [ "${1-}" = --no-block ]; then return; fi
+    until [ -n "$(ss -4Hltn 'sport = 7101')" ] || ! is_running; do sleep 0.2; done
 }
 
 stop() {
@@ -50,7 +52,7 @@ sudo)
 journalctl) tail -n 2 "$HOME.log" ;;
 systemctl)
     case $1 in
-    start | enable) start ;;
+    start | enable) start "$2" ;;
     stop) stop TERM ;;
     kill) stop KILL ;;
     restart) stop TERM && start ;;
