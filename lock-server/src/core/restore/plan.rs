@@ -65,7 +65,7 @@ pub(crate) enum Refusal {
     Unusable(String),
     /// Two clusters among the sources have these versions of one member, so rule 3 cannot tell which host to wait for.
     /// Each version comes with the name of a source that has it.
-    Conflict([(Slot, String); 2]),
+    Conflict(Box<[(Slot, String); 2]>),
 }
 
 /// A risk that the operator must check.
@@ -167,7 +167,7 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
             let source = sources.iter().find(|source| source.lists(slot)).expect("each list comes from a source");
             (slot.clone(), source.name.clone())
         };
-        return Err(Refusal::Conflict(pair.map(with_source)));
+        return Err(Refusal::Conflict(Box::new(pair.map(with_source))));
     }
     Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
 }

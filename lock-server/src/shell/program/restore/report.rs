@@ -180,12 +180,15 @@ pub(super) fn refusal(refusal: &Refusal) -> String {
              data, start this member empty, and it copies the state; to replace the whole cluster, first stop all its members"
         ),
         Refusal::Unusable(line) => line.clone(),
-        Refusal::Conflict([(one, first), (other, second)]) => format!(
-            "the sources disagree on a member: {first} has {}, and {second} of another cluster has {}; list the one that ran \
+        Refusal::Conflict(versions) => {
+            let [(one, first), (other, second)] = &**versions;
+            format!(
+                "the sources disagree on a member: {first} has {}, and {second} of another cluster has {}; list the one that ran \
              last in --cluster or in the setting 'cluster', and repeat the command",
-            list_text(slice::from_ref(one)),
-            list_text(slice::from_ref(other))
-        ),
+                list_text(slice::from_ref(one)),
+                list_text(slice::from_ref(other))
+            )
+        }
     }
 }
 
