@@ -15,7 +15,8 @@ class Recovery(Deployment):
         self.last_token = self.token()
 
     def restore(self, host: Host, containing: str) -> None:
-        host.run(replaced(sample(PAGE, containing), "--max-lease 1h", "--max-lease 1s"), ADMIN)
+        command = replaced(sample(PAGE, containing), '"$MAX_LEASE"', "1s")
+        host.run(command.replace("cat plumeria.backup", "cat /var/lib/plumeria-backup/plumeria.backup"), ADMIN)
 
     def assert_has_recovered(self) -> None:
         self.wait_for_status("3 of 3 members in sync")
@@ -27,16 +28,19 @@ class Recovery(Deployment):
         self.operate("lockctl members wait")
         for host in lost:
             host.crash()
-        survivor.run(sample(PAGE, "systemctl stop"), ADMIN)
+        survivor.run(sample(PAGE, "install -d"), ADMIN)
         self.restore(survivor, "restore --config")
         self.wait_for_status("lockctl members remove 2 3")
+        self.operate("lockctl members remove 2 3")
         for host in lost:
             host.boot()
         for host in lost:
             host.eventually("journalctl --boot -u plumeria | grep 'another cluster'")
             host.fails("systemctl is-active plumeria")
-        for host in lost:
-            host.run(sample(PAGE, "systemctl stop") + sample(PAGE, "sudo mv"), ADMIN)
+        for member, host in enumerate(lost, 2):
+            self.operate(f"lockctl members add {member} 10.0.0.{member}:7101")
+            host.run(sample(PAGE, "install -d") + sample(PAGE, "{} + &&"), ADMIN)
+            self.operate(f"lockctl members wait {member}")
         self.assert_has_recovered()
 
     def test_after_the_loss_of_all_data_only_the_backup_of_the_timer_brings_a_cluster(self) -> None:
@@ -51,8 +55,8 @@ class Recovery(Deployment):
         self.assertIn("its data is lost", self.hosts[OPERATOR].fails("lockctl init locks/bootstrap-code", ADMIN))
 
         for host in self.members:
-            host.run(sample(PAGE, "systemctl stop"), ADMIN)
+            host.run(sample(PAGE, "install -d"), ADMIN)
         self.restore(first, "restore - ")
         for host in others:
-            host.run(sample(PAGE, "sudo mv"), ADMIN)
+            host.run(sample(PAGE, "{} + &&"), ADMIN)
         self.assert_has_recovered()
