@@ -165,15 +165,17 @@ fn a_selection_with_a_package_builds_no_other_package() {
     checkout.write("other/Cargo.toml", "[package]\nname = 'other'\nedition = '2024'\n");
     checkout.write("other/src/lib.rs", r#"compile_error!("the other package");"#);
     checkout.run(&["-p tiny --lib first"]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
-    checkout.run(&["--lib first"]).expect(1, "the other package");
+    checkout.run(&["--lib first"]).expect(1, "    | error: the other package");
 }
 
 #[test]
 fn missing_quotes_are_refused_and_an_unknown_name_is_announced_as_a_filter() {
     let checkout = Checkout::new(&[script("unused", "true")]);
     checkout.write_crate(TWO_TESTS);
-    checkout.run(&["-p", "tiny", "--lib", "first"]).expect(2, "must be one string");
-    checkout.run(&["first"]).expect(0, "'first' is no suite");
+    let refusal = "tests/run: the arguments for Cargo must be one string, as in: tests/run '-p paxos --lib NAME'";
+    checkout.run(&["-p", "tiny", "--lib", "first"]).expect(2, refusal);
+    let notice = "'first' is no suite, so it selects tests in Rust by name. --list names the suites.";
+    checkout.run(&["first"]).expect(0, notice);
 }
 
 #[test]
