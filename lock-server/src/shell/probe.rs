@@ -33,7 +33,9 @@ pub(crate) async fn ask_all(
 async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
     let (status, name) = probe(&address, tls, PROBE_MAX).await.filter(|(status, _)| status.cluster != 0)?;
     let activity = Activity::of(&status, primary_of(&status, tls).await.as_ref());
-    Some(Answer { address: address.to_string(), cluster: ClusterId(status.cluster), name, activity })
+    let members = status.view.iter().flat_map(|view| &view.members);
+    let listed = members.map(|member| member.address.clone()).collect();
+    Some(Answer { address: address.to_string(), cluster: ClusterId(status.cluster), name, activity, listed })
 }
 
 /// The status at the address of a serving member's primary. The configuration can lack that address.

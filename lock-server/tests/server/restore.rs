@@ -364,6 +364,25 @@ fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() 
 }
 
 #[test]
+fn a_restore_that_stands_still_keeps_out_the_old_members_that_it_does_not_list() {
+    run(async {
+        let mut cluster = restored_on(&[]).await;
+        let mut new = Cluster::stopped(3);
+        new.endpoints[2] = cluster.endpoints[2].clone();
+        restore(&new, 3, &[&old(&cluster, 3), "--add-members"]).expect("restored");
+        new.spawn(3);
+        until_reported(&new, 3, "lockctl members remove").await;
+        for id in [1, 2] {
+            assert!(is_kept_out(&mut cluster, id).await, "member {id}");
+            assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
+        }
+        // The restore was the mistake.
+        new.kill(3);
+        assert!(!job(&cluster, "a").await.1);
+    });
+}
+
+#[test]
 fn the_backup_of_a_restore_that_stands_still_keeps_no_member_out() {
     run(async {
         let mut cluster = Cluster::start(5).await;

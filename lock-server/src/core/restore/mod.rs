@@ -16,13 +16,14 @@
 //!    (`members.rs`). No member can be added meanwhile, because a new voter takes no host from the old cluster.
 //!
 //! A cluster is *active* if it serves and its wait does not stand still. Only an active cluster can grant a lock before
-//! an operator acts. A restore that stands still can be a mistake, so it must not harm any other cluster.
+//! an operator acts. A restore that stands still can be a mistake, so it must not harm a member that it awaits.
 //!
 //! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
 //! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
 //!    cluster is active, too. If the other cluster's primary has confirmed that, the member records it and stays
 //!    stopped until an operator acts. Otherwise a restart of the new cluster would let the old one form. A running
-//!    member never stops for another cluster.
+//!    member never stops for another cluster. A restore that stands still keeps out only the members that it does not
+//!    list, and leaves no record.
 //! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
 //!    That would end rule 3 although the other cluster can have a majority. No message advises it.
 //!

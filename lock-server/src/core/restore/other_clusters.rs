@@ -16,13 +16,17 @@ pub(crate) struct Answer {
     /// Name of the cluster. `None` if the member's version does not report it.
     pub(crate) name: Option<String>,
     pub(crate) activity: Activity,
+    /// The addresses in the member's view.
+    pub(crate) listed: Vec<String>,
 }
 
 /// Whether a cluster can grant a lock before an operator acts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// The member does not serve, or its primary's wait stands still.
+    /// The member does not serve.
     Inactive,
+    /// The primary serves, but its wait stands still.
+    StandsStill,
     /// The member follows a primary that has not answered. The cluster counts as active.
     Presumed,
     /// The primary serves, and its wait counts down or is over.
@@ -38,13 +42,13 @@ impl Activity {
         let leads = |it: &&MemberStatus| it.cluster == member.cluster && it.role == Role::Primary && it.serving;
         let Some(primary) = primary.filter(leads) else { return Activity::Presumed };
         let stands_still = primary.waits_for.as_ref().is_some_and(|reason| reason.contains(STANDS_STILL));
-        if stands_still { Activity::Inactive } else { Activity::Confirmed }
+        if stands_still { Activity::StandsStill } else { Activity::Confirmed }
     }
 }
 
 impl Answer {
     pub(crate) fn is_active(&self) -> bool {
-        self.activity != Activity::Inactive
+        self.activity >= Activity::Presumed
     }
 
     fn may_be_named(&self, name: &str) -> bool {
@@ -60,16 +64,29 @@ pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'
     answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
 }
 
-/// The most certain answer that forbids the start of a member with this stored view and cluster name (rule 5).
-///
-/// A cluster of another name counts only at an address of the view, because a removed member's host can get a new use.
-pub(crate) fn against_start<'a>(own: &View, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
-    let active = || answers.iter().filter(|answer| answer.is_active());
-    if active().any(|answer| answer.cluster == own.cluster) {
+/// The most certain answer that forbids the start of a member with this stored view, configured address and cluster name
+/// (rule 5).
+pub(crate) fn against_start<'a>(own: &View, address: &str, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
+    if answers.iter().any(|answer| answer.cluster == own.cluster && answer.is_active()) {
         return None;
     }
-    let is_in_view = |answer: &Answer| own.slots.iter().any(|slot| slot.address == answer.address);
-    active().filter(|answer| is_in_view(answer) || answer.may_be_named(name)).max_by_key(|answer| answer.activity)
+    let forbids = |answer: &&Answer| could_serve_beside(answer, own, address) && is_related(answer, own, name);
+    answers.iter().filter(forbids).max_by_key(|answer| answer.activity)
+}
+
+/// Whether the answer is of another cluster that can grant locks while the member at this address runs.
+fn could_serve_beside(answer: &Answer, own: &View, address: &str) -> bool {
+    if answer.cluster == own.cluster {
+        return false;
+    }
+    // Rules 3 and 6 hold a restore back only for the members that it lists. It can end its wait without any other one.
+    let awaits_this_member = answer.listed.iter().any(|listed| listed == address);
+    answer.is_active() || (answer.activity == Activity::StandsStill && !awaits_this_member)
+}
+
+/// A cluster of another name counts only at an address of the view, because a removed member's host can get a new use.
+fn is_related(answer: &Answer, own: &View, name: &str) -> bool {
+    answer.may_be_named(name) || own.slots.iter().any(|slot| slot.address == answer.address)
 }
 
 /// The most active of the awaited members that run in another cluster (rule 6).
@@ -83,7 +100,7 @@ pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<&Ans
 mod tests {
     use rsm::{Kind, MemberId, Slot};
 
-    use super::Activity::{Confirmed, Inactive, Presumed};
+    use super::Activity::{Confirmed, Inactive, Presumed, StandsStill};
     use super::*;
 
     const OWN: ClusterId = ClusterId(1);
@@ -107,7 +124,13 @@ mod tests {
     }
 
     fn answer(cluster: ClusterId, name: &str, activity: Activity) -> Answer {
-        Answer { address: "listed:1".into(), cluster, name: Some(name.into()), activity }
+        Answer {
+            address: "listed:1".into(),
+            cluster,
+            name: Some(name.into()),
+            activity,
+            listed: vec!["listed:1".into()],
+        }
     }
 
     #[test]
@@ -119,7 +142,7 @@ mod tests {
         let counting = status(Role::Primary, Some("opens no sessions for 9 s: restored from a backup, and leases"));
         let foreign = MemberStatus { cluster: OWN.0, ..counting.clone() };
         let electing = MemberStatus { serving: false, ..counting.clone() };
-        assert_eq!(Activity::of(&backup, Some(&standing)), Inactive);
+        assert_eq!(Activity::of(&backup, Some(&standing)), StandsStill);
         assert_eq!(Activity::of(&backup, Some(&counting)), Confirmed);
         for primary in [None, Some(&backup), Some(&foreign), Some(&electing)] {
             assert_eq!(Activity::of(&backup, primary), Presumed, "{primary:?}");
@@ -140,9 +163,12 @@ mod tests {
     fn a_start_is_refused_by_another_active_cluster_unless_the_own_one_is_active() {
         let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
         let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
-        let found = |answers: &[Answer]| against_start(&own, "locks", answers).map(|answer| answer.activity);
+        let found =
+            |answers: &[Answer]| against_start(&own, "listed:1", "locks", answers).map(|answer| answer.activity);
         let other = |activity| answer(OTHER, "locks", activity);
         assert_eq!(found(&[other(Inactive)]), None);
+        assert_eq!(found(&[other(StandsStill)]), None);
+        assert_eq!(found(&[Answer { listed: Vec::new(), ..other(StandsStill) }]), Some(StandsStill));
         assert_eq!(found(&[other(Confirmed), other(Presumed), answer(OWN, "locks", Inactive)]), Some(Confirmed));
         assert_eq!(found(&[other(Confirmed), answer(OWN, "locks", Presumed)]), None);
     }
