@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rsm::NodeSettings;
 
-use crate::core::restore::other_clusters::{Activity, Answer, against_start};
+use crate::core::restore::other_clusters::{Answer, against_start};
 use crate::shell::probe::ask_all;
 
 const FILE: &str = "replaced";
@@ -29,7 +29,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
     let other = against_start(&own, &own_address.to_string(), &node.cluster, &answers)?;
     let finding = format!("cluster {} serves at {}", other.cluster, other.address);
-    if other.activity == Activity::Confirmed
+    if other.has_replaced(&node.cluster)
         && let Err(error) = record(dir, &finding)
     {
         tracing::error!(%error, "the other cluster cannot be recorded: stop this member, or it can start later");

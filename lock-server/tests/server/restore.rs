@@ -453,7 +453,8 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
             }
             assert_eq!(!waits(), starts, "{name} at the address of member {at}");
             cluster.kill(1);
-            assert_eq!(fs::remove_file(cluster.data_dir(1).join("replaced")).is_err(), starts);
+            let has_record = fs::remove_file(cluster.data_dir(1).join("replaced")).is_ok();
+            assert_eq!(has_record, name == "plumeria", "{name} at the address of member {at}");
         }
     });
 }

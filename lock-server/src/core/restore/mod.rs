@@ -20,7 +20,7 @@
 //!
 //! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
 //! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
-//!    cluster is active, too. If the other cluster's primary has confirmed that, the member records it and stays
+//!    cluster is active, too. If the primary of a cluster with its name confirms that, it records it and stays
 //!    stopped until an operator acts. Otherwise a restart of the new cluster would let the old one form. A running
 //!    member never stops for another cluster. A restore that stands still keeps out only the members that it does not
 //!    list, and leaves no record.

@@ -51,6 +51,12 @@ impl Answer {
         self.activity >= Activity::Presumed
     }
 
+    /// Whether this cluster has certainly replaced a member's cluster of this name. A cluster of another name can be
+    /// an unrelated one, to which an outdated address leads for a while.
+    pub(crate) fn has_replaced(&self, name: &str) -> bool {
+        self.activity == Activity::Confirmed && self.may_be_named(name)
+    }
+
     fn may_be_named(&self, name: &str) -> bool {
         self.name.as_ref().is_none_or(|reported| reported == name)
     }
