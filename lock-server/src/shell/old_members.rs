@@ -42,13 +42,13 @@ impl fmt::Display for OldMembers {
             Some(other) if other.is_active() => write!(
                 f,
                 "another cluster serves at {}, so keep that one: stop the members of this restored cluster, and then \
-                 start them empty",
+                 start them empty; if that address belongs to an unrelated cluster, stop its member there instead",
                 other.address
             ),
             Some(other) => write!(
                 f,
                 "the member at {} runs in another cluster; if a majority of that cluster still has its data, start that \
-                 majority; otherwise stop that member, and start it empty",
+                 majority; otherwise stop that member, and start it empty; of two restores, keep exactly one",
                 other.address
             ),
             None => write!(

@@ -415,7 +415,9 @@ impl Service {
     /// Refuses a removal that could let a restored cluster serve beside a member that runs in another cluster.
     async fn check_removal(&self) -> Result<(), Refusal> {
         match self.edge.old_members.ask().await {
-            Some(old) if old.running.is_some() => Err(Refusal::Invalid(format!("no member can be removed: {old}"))),
+            Some(old) if old.running.is_some() => {
+                Err(Refusal::Invalid(format!("no member can be removed or replaced: {old}")))
+            }
             _ => Ok(()),
         }
     }
