@@ -1,6 +1,6 @@
 """No holder behind a load balancer loses its lock when a member hangs, dies or is cut off from the other members.
 
-All balancers share one cluster and each fault. The holders have TLS and the default lease.
+All tests share one cluster, and each fault hits all balancers at once. The holders have TLS and the default lease.
 """
 
 import argparse
@@ -51,7 +51,7 @@ def failed(deployment: Deployment, member: int, kind: str) -> Iterator[None]:
 
 
 class Holders:
-    """The clients behind one balancer. Each fault has new ones, because the old ones have left a member."""
+    """The clients behind one balancer. Each fault has new ones, because the old ones avoid the failed member."""
 
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)

@@ -25,7 +25,7 @@ Builds and runs the tests. tests/suites.toml describes the suites.
   --seed NUMBER  the seed of the soak suites; by default, it follows from the files of the last commit
   --verbose      also prints the output of the suites that pass
 
-A word that names no suite is such a string: it selects the tests in Rust that have it in their name.
+A word that names no suite selects the tests in Rust that have it in their name.
 A filter that selects no test is a failure. So is a skipped test, if the variable CI is set.
 SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by default.";
 

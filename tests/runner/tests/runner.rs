@@ -42,7 +42,8 @@ fn a_run_that_passes_counts_each_test_and_each_script() {
 
 #[test]
 fn the_tests_of_pytest_count_one_by_one() {
-    let summary = "echo '=== 2 failed, 5 passed, 3 skipped, 7 deselected, 1 error in 61.02s (0:01:01) ==='; false";
+    let summary =
+        "echo '=== 2 failed, 5 passed, 3 skipped, 7 deselected, 1 error in 61.02s (0:01:01) ==='; echo end; false";
     Checkout::new(&[script("python", summary)]).run(&[]).expect(1, "tests: 5 passed, 3 failed, 3 skipped");
 }
 
