@@ -21,13 +21,12 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
         return Some(line);
     }
     let own = rsm::stored_view(dir)?;
-    let (_, own_address, _) = node.members.iter().find(|(member, ..)| *member == node.member)?;
     let others = node.members.iter().filter(|(member, ..)| *member != node.member);
     let addresses = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
     // An ordinary restart does not wait for the answer of a host that is down.
     let is_enough = |answer: &Answer| answer.cluster == own.cluster && answer.is_active();
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
-    let other = against_start(&own, &own_address.to_string(), &node.cluster, &answers)?;
+    let other = against_start(&own, &node.cluster, &answers)?;
     let finding = format!("cluster {} serves at {}", other.cluster, other.address);
     if other.has_replaced(&node.cluster)
         && let Err(error) = record(dir, &finding)

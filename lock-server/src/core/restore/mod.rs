@@ -16,14 +16,14 @@
 //!    (`members.rs`). No member can be added meanwhile, because a new voter takes no host from the old cluster.
 //!
 //! A cluster is *active* if it serves and its wait does not stand still. Only an active cluster can grant a lock before
-//! an operator acts. A restore that stands still can be a mistake, so it must not harm a member that it awaits.
+//! an operator acts. A restore that stands still can be a mistake, so it must not cost another cluster any data.
 //!
 //! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
 //! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
 //!    cluster is active, too. If the primary of a cluster with its name confirms that, it records it and stays
 //!    stopped until an operator acts. Otherwise a restart of the new cluster would let the old one form. A running
-//!    member never stops for another cluster. A restore that stands still keeps out only the members that it does not
-//!    list, and leaves no record.
+//!    member never stops for another cluster. A restore that stands still keeps a member out only if their views
+//!    list different addresses, and leaves no record.
 //! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
 //!    That would end rule 3 although the other cluster can have a majority. No message advises it.
 //!
@@ -32,6 +32,7 @@
 //! - Rule 3 does not cover old members that the operator has removed or replaced, or that have other addresses than
 //!   the new cluster. The later rules need an answer within a second. So old members that never reach the new cluster
 //!   can still form the old one, and so can those that are just opening their stores during their removal.
+//! - An unrelated cluster with the same name counts as a replacement if it answers at a configured address.
 //! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore needs a token floor
 //!   again, or a source.
 //! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover this data before you

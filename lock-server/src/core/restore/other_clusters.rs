@@ -1,5 +1,7 @@
 //! What the answers of other members mean for a restore, a start and a removal (rules 4 and later).
 
+use std::collections::BTreeSet;
+
 use lock_protocol::{MemberStatus, Role};
 use rsm::{ClusterId, View};
 
@@ -54,7 +56,7 @@ impl Answer {
     /// Whether this cluster has certainly replaced a member's cluster of this name. A cluster of another name can be
     /// an unrelated one, to which an outdated address leads for a while.
     pub(crate) fn has_replaced(&self, name: &str) -> bool {
-        self.activity == Activity::Confirmed && self.may_be_named(name)
+        self.activity == Activity::Confirmed && self.name.as_deref() == Some(name)
     }
 
     fn may_be_named(&self, name: &str) -> bool {
@@ -70,24 +72,24 @@ pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'
     answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
 }
 
-/// The most certain answer that forbids the start of a member with this stored view, configured address and cluster name
-/// (rule 5).
-pub(crate) fn against_start<'a>(own: &View, address: &str, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
+/// The most certain answer that forbids the start of a member with this stored view and cluster name (rule 5).
+pub(crate) fn against_start<'a>(own: &View, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
     if answers.iter().any(|answer| answer.cluster == own.cluster && answer.is_active()) {
         return None;
     }
-    let forbids = |answer: &&Answer| could_serve_beside(answer, own, address) && is_related(answer, own, name);
-    answers.iter().filter(forbids).max_by_key(|answer| answer.activity)
+    let forbids = |answer: &&Answer| could_serve_beside(answer, own) && is_related(answer, own, name);
+    answers.iter().filter(forbids).max_by_key(|answer| (answer.has_replaced(name), answer.activity))
 }
 
-/// Whether the answer is of another cluster that can grant locks while the member at this address runs.
-fn could_serve_beside(answer: &Answer, own: &View, address: &str) -> bool {
+/// Whether the answer is of another cluster that can grant locks while a majority of this view serves.
+fn could_serve_beside(answer: &Answer, own: &View) -> bool {
     if answer.cluster == own.cluster {
         return false;
     }
-    // Rules 3 and 6 hold a restore back only for the members that it lists. It can end its wait without any other one.
-    let awaits_this_member = answer.listed.iter().any(|listed| listed == address);
-    answer.is_active() || (answer.activity == Activity::StandsStill && !awaits_this_member)
+    // Two majorities of the same addresses share a host, so only then do rules 3 and 6 hold a restore back.
+    let own_addresses: BTreeSet<&String> = own.slots.iter().map(|slot| &slot.address).collect();
+    let has_same_members = own_addresses == answer.listed.iter().collect();
+    answer.is_active() || (answer.activity == Activity::StandsStill && !has_same_members)
 }
 
 /// A cluster of another name counts only at an address of the view, because a removed member's host can get a new use.
@@ -169,12 +171,13 @@ mod tests {
     fn a_start_is_refused_by_another_active_cluster_unless_the_own_one_is_active() {
         let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
         let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
-        let found =
-            |answers: &[Answer]| against_start(&own, "listed:1", "locks", answers).map(|answer| answer.activity);
+        let found = |answers: &[Answer]| against_start(&own, "locks", answers).map(|answer| answer.activity);
         let other = |activity| answer(OTHER, "locks", activity);
         assert_eq!(found(&[other(Inactive)]), None);
         assert_eq!(found(&[other(StandsStill)]), None);
-        assert_eq!(found(&[Answer { listed: Vec::new(), ..other(StandsStill) }]), Some(StandsStill));
+        for listed in [vec!["other:1".into()], vec!["listed:1".into(), "other:1".into()]] {
+            assert_eq!(found(&[Answer { listed, ..other(StandsStill) }]), Some(StandsStill));
+        }
         assert_eq!(found(&[other(Confirmed), other(Presumed), answer(OWN, "locks", Inactive)]), Some(Confirmed));
         assert_eq!(found(&[other(Confirmed), answer(OWN, "locks", Presumed)]), None);
     }
