@@ -39,7 +39,7 @@ impl Sequence {
         let restored = lost.run(&commands).await;
         self.heal();
         match restored {
-            Err(refusal) if refusal.to_string().contains("start this member empty") => {
+            Err(refusal) if !is_cut_off && refusal.to_string().contains("start this member empty") => {
                 return self.start_empty(&[lost], healthy[0]).await;
             }
             // An old file can conflict with the timer's. This operator then gives up.
