@@ -1,6 +1,7 @@
 """The adapters of `plumeria.sql.fenced`."""
 
 import functools
+import importlib.util
 import os
 import shutil
 import subprocess
@@ -31,16 +32,10 @@ EXPORTERS = ("prometheus", "otlp")
 
 
 def command(adapter: str) -> list[str]:
+    if adapter == "mysqlclient" and not importlib.util.find_spec("MySQLdb"):
+        raise Missing("no mysqlclient")
     program = Path(__file__).parents[1] / "python_driver.py"
-    start = with_mysqlclient() if adapter == "mysqlclient" else []
-    return [*start, sys.executable, str(program), adapter]
-
-
-def with_mysqlclient() -> list[str]:
-    try:
-        return with_packages("mysqlclient")
-    except subprocess.CalledProcessError:
-        raise Missing("pip cannot build mysqlclient") from None
+    return [sys.executable, str(program), adapter]
 
 
 def application(name: str) -> list[str]:
