@@ -112,8 +112,8 @@ impl Sequence {
         Ok(self.has_log_in_memory())
     }
 
-    /// Stops, restores and starts. A directory shows the members, so the operator corrects the list only for a backup file, or if
-    /// the restore asks for it.
+    /// Stops the members, restores on `first`, and starts them. A data directory lists the members. So the operator
+    /// corrects the configured list only for a backup file, or if the restore asks for that.
     async fn restore_on(&mut self, first: Member, reached: &[Member], has_file: bool) -> Checked<()> {
         self.stage = Stage::Current;
         if self.has_log_in_memory() {
