@@ -251,7 +251,8 @@ pub struct Settings {
 }
 
 /// Timers, in µs. They influence delays, not safety. Timeouts for flushes and for the steps of a view
-/// change start at these values, and grow with slow disks and links.
+/// change start at these values, and grow with slow disks and links. `suspect`, `step_down` and `stall`
+/// also grow after members have paused.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Time between two ticks of the shell.

@@ -257,11 +257,10 @@ impl Message {
 /// The health of a primary, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Time since the last contact to a majority, in ms, without the time allowed for slow disks and
-    /// links.
+    /// Time since the last contact to a majority, in ms, without the time allowed for slow disks, slow
+    /// links and pauses.
     pub quorum_contact_ms: u64,
-    /// Time since the last progress, in ms, without the time allowed for slow disks and links. 0 if
-    /// nothing waits.
+    /// Time since the last progress, in ms, without the time allowed for these. 0 if nothing waits.
     pub stalled_ms: u64,
     /// The barrier is committed.
     pub serving: bool,

@@ -23,6 +23,7 @@
 //! here can only keep equal states apart. It can never merge different ones.
 
 use super::pace::{Backoff, Lag, Pace};
+use super::patience::Pauses;
 use super::random::Random;
 use super::roles::{Primary, Role};
 use super::{Replica, views};
@@ -37,6 +38,7 @@ impl<M: StateMachine> Replica<M> {
         self.contacts.forget_time(now, self.others());
         self.election.forget_time(now);
         self.pace = Pace::default();
+        self.pauses = Pauses::default();
         self.snapshot_asked_at = 0;
         if let Some(change) = &mut self.change {
             change.forget_time(now);

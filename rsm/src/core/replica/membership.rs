@@ -241,7 +241,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Answers a change that takes too long.
     pub(super) fn tick_change(&mut self, now: Micros, out: &mut Output) {
-        let patience = CHANGE_PATIENCE * self.pace.timeout(self.settings.timing.stall);
+        let patience = CHANGE_PATIENCE * self.stall_timeout();
         if self.change.as_ref().is_some_and(|pending| now >= pending.asked_at + patience) {
             self.give_change_up(out);
         }

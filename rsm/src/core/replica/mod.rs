@@ -13,6 +13,7 @@
 //! - `suspicion.rs`: when a primary is replaced, and by whom (S15). `election.rs` has its state.
 //! - `primary_health.rs`: a primary's ticks, its health, and when it gives up (S15).
 //! - `pace.rs`: timeouts that follow the speed of disks and links.
+//! - `patience.rs`: timeouts that follow the pauses of busy hosts.
 //! - `execution.rs`: executing committed entries, and comparing states (S9).
 //! - `catch_up.rs`: how a member that is behind gets entries or a snapshot (S2).
 //! - `snapshots.rs`: taking snapshots (S9).
@@ -45,6 +46,7 @@ mod membership;
 mod normal;
 mod own_log;
 mod pace;
+mod patience;
 mod primary_health;
 mod random;
 mod records;
@@ -82,6 +84,7 @@ use membership::PendingChange;
 use own_log::OwnLog;
 pub(crate) use pace::FailedAttempt;
 use pace::Pace;
+use patience::Pauses;
 use random::Random;
 use records::Records;
 use roles::{Command, Role};
@@ -119,6 +122,7 @@ pub struct Replica<M> {
     contacts: Contacts,
     election: Election,
     pace: Pace,
+    pauses: Pauses,
     /// A change of the members that an operator has asked this primary for.
     change: Option<PendingChange>,
 
@@ -177,10 +181,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last attempt to get a serving primary, if it failed since the previous call.
     pub(crate) fn take_failed_attempt(&mut self) -> Option<FailedAttempt> {
-        self.pace.take_failed_attempt(self.settings.timing.suspect)
+        self.pace.take_failed_attempt(self.patience())
     }
 
     fn on_tick(&mut self, now: Micros, out: &mut Output) {
+        // This comes first, so that a member does not blame the others for its own pause.
+        self.pauses.on_tick(now, &self.settings.timing);
         match &self.role {
             Role::Bootstrapping(_) => self.tick_bootstrap(now, out),
             Role::Outsider { .. } => self.tick_outsider(now, out),
@@ -214,6 +220,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if self.view().is_some_and(|view| view.lists(from.member, from.incarnation)) {
             self.contacts.hear(now, from.member);
+            self.pauses.on_message(now, from.member, &message, &self.settings.timing);
         }
         match message {
             Message::Paxos(message) => self.on_paxos(now, from, message, out),

@@ -11,8 +11,8 @@
 //! The first two rules make the first attempt succeed. The last one works without any measurement.
 //! A successful attempt never waits for these timeouts, so they do not slow down a failover.
 //!
-//! The timeout for a primary that falls silent does not grow, because heartbeats wait for no flush
-//! and no answer.
+//! The timeout for a primary that falls silent does not follow these rules, because heartbeats wait
+//! for no flush and no answer. `patience.rs` chooses it.
 
 use crate::Micros;
 use crate::mutant::{self, Mutant};

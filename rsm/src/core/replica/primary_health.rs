@@ -22,7 +22,7 @@ impl<M: StateMachine> Replica<M> {
             self.pace.fail(Setback::MajoritySilent, timing.suspect);
             return self.step_down(now, out);
         }
-        if self.records.is_stalled(now, self.pace.timeout(timing.stall)) || health.stalled_ms * 1000 > timing.stall {
+        if self.records.is_stalled(now, self.stall_timeout()) || health.stalled_ms * 1000 > timing.stall {
             self.pace.fail(Setback::Stalled, timing.stall);
             return self.step_down(now, out);
         }
@@ -46,22 +46,28 @@ impl<M: StateMachine> Replica<M> {
     /// are up to commit anything. The syncing member can catch up only in this view, so the primary
     /// must not give up the view.
     pub(super) fn note_rescue(&mut self, now: Micros, from: MemberId) {
-        let suspect = self.settings.timing.suspect;
+        let patience = self.patience();
         let Some(view) = self.view() else { return };
         let (me, majority) = (self.identity.member, view.majority());
         let catches_up = view.slot(from).is_some_and(|slot| slot.standing == SlotState::Syncing);
         let in_sync: Vec<MemberId> = view.in_sync().map(|slot| slot.member).collect();
         let Role::Primary(primary) = &mut self.role else { return };
         let is_there = |member: &&MemberId| {
-            **member == me || primary.progress.get(member).is_some_and(|other| other.was_heard(now, suspect))
+            **member == me || primary.progress.get(member).is_some_and(|other| other.was_heard(now, patience))
         };
         if catches_up && in_sync.iter().filter(is_there).count() < majority {
             primary.moved_at = now;
         }
     }
 
+    /// Time without progress after which a primary with work gives up, in µs.
+    pub(super) fn stall_timeout(&self) -> Micros {
+        self.pace.timeout(self.settings.timing.stall + self.pause_allowance())
+    }
+
     /// The primary's own health, for its heartbeats and for the decision to give up. The times omit
-    /// what slow disks and links explain, so all members compare them with the shortest timeouts.
+    /// what slow disks, slow links and pauses explain, so all members compare them with the shortest
+    /// timeouts.
     fn health(&self, now: Micros) -> Health {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Health::default() };
         let (me, timing) = (self.identity.member, self.settings.timing);
@@ -74,9 +80,10 @@ impl<M: StateMachine> Replica<M> {
         });
         let quorum_contact = rule::reached_by(view.majority(), contacts).unwrap_or(0);
         let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
-        let stalled = if waits { now.saturating_sub(primary.moved_at + self.pace.extension(timing.stall)) } else { 0 };
+        let explained = self.stall_timeout() - timing.stall;
+        let stalled = if waits { now.saturating_sub(primary.moved_at + explained) } else { 0 };
         Health {
-            quorum_contact_ms: now.saturating_sub(quorum_contact) / 1000,
+            quorum_contact_ms: now.saturating_sub(quorum_contact + self.pause_allowance()) / 1000,
             stalled_ms: stalled / 1000,
             serving: primary.is_serving,
         }

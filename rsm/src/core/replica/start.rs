@@ -14,6 +14,7 @@ use super::election::Election;
 use super::execution::State;
 use super::leaving::Leaving;
 use super::pace::Pace;
+use super::patience::Pauses;
 use super::random::Random;
 use super::records::Records;
 use super::roles::{Backup, Bootstrapper, Primary, Role};
@@ -72,6 +73,7 @@ impl<M: StateMachine> Replica<M> {
             contacts: Contacts::default(),
             election: Election::new(now),
             pace: Pace::default(),
+            pauses: Pauses::default(),
             change: None,
             log,
             state: State::new(machine, executed),

@@ -6,7 +6,8 @@
 //! suspects the primary first asks the others for **prevotes**. A member grants one only if it has
 //! listened for long enough and heard no healthy primary itself. The backup proposes a view when a
 //! majority of the voters agree. So a member with a broken connection cannot replace a working
-//! primary. Raft has the same rule (Ongaro, 2014, section 9.6).
+//! primary. Raft has the same rule (Ongaro, 2014, section 9.6). On busy hosts, the members
+//! listen for longer, see `patience.rs`.
 //!
 //! # Why a failed primary is replaced
 //!
@@ -52,12 +53,14 @@ const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 impl<M: StateMachine> Replica<M> {
     pub(super) fn tick_backup(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
+        let patience = self.patience();
         let Role::Backup(backup) = &mut self.role else { return };
+        // The primary has already subtracted the time that pauses explain.
         let unhealthy = backup.health.is_some_and(|health| {
             health.quorum_contact_ms > timing.suspect / 1000 || health.stalled_ms > timing.stall / 1000
         });
         // The first heartbeat waits until the primary has learned the view and durably entered it.
-        let timeout = if backup.health.is_some() { timing.suspect } else { self.pace.timeout(timing.suspect) };
+        let timeout = if backup.health.is_some() { patience } else { self.pace.timeout(patience) };
         backup.silent = unhealthy || now > backup.heard_at + timeout;
         if !backup.has_heard_serving() && now >= backup.reported_at + timing.retransmit {
             self.report(now, out);
@@ -117,6 +120,7 @@ impl<M: StateMachine> Replica<M> {
         incarnation: Option<Incarnation>,
         out: &mut Output,
     ) {
+        self.pauses.on_unreachable(member);
         let is_primary = self.view().is_some_and(|view| {
             view.primary == member && incarnation.is_none_or(|incarnation| view.lists(member, incarnation))
         });
@@ -313,7 +317,8 @@ impl<M: StateMachine> Replica<M> {
         let timing = self.settings.timing;
         let backoff = self.pace.timeout(timing.rank_delay) + self.random.below(timing.rank_delay * 3);
         let step = now.saturating_sub(proposed_at) / PROPOSAL_STEPS;
-        let is_overdue = step >= self.pace.timeout(PROPOSAL_PATIENCE * timing.retransmit / PROPOSAL_STEPS);
+        let step_timeout = PROPOSAL_PATIENCE * timing.retransmit / PROPOSAL_STEPS + self.pause_allowance();
+        let is_overdue = step >= self.pace.timeout(step_timeout);
         let (yields, is_heard) = (self.yields(now), self.has_heard_majority(proposed_at));
         let (Some(node), Some(candidacy)) = (&mut self.paxos, &mut self.election.candidacy) else { return };
         if node.refused_by().is_some() {

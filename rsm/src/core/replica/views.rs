@@ -213,7 +213,7 @@ impl<M: StateMachine> Replica<M> {
         if slot.incarnation == from.incarnation {
             return self.send_last_view(from.member, out);
         }
-        let grace = ALIVE_WITHIN * self.settings.timing.suspect;
+        let grace = ALIVE_WITHIN * self.settings.timing.suspect + self.pause_allowance();
         let awaited = slot.incarnation.is_placeholder();
         // A store that was just listed may not have been heard yet. A late message of its
         // predecessor must not replace it.
@@ -296,7 +296,7 @@ impl<M: StateMachine> Replica<M> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Vec::new() };
         let Some(barrier) = primary.barrier() else { return Vec::new() };
         let suspect = self.settings.timing.suspect;
-        let lag_max = self.pace.timeout(self.settings.timing.stall);
+        let lag_max = self.stall_timeout();
         let waiting = view.slots.iter().filter(|slot| slot.standing == state);
         waiting
             .map(|slot| slot.member)

@@ -18,6 +18,7 @@ mod membership;
 mod mirrored;
 mod newcomers;
 mod older_copies;
+mod pauses;
 mod paxos_rules;
 mod script;
 mod slowness;

@@ -1,0 +1,111 @@
+//! The *patience*: how long a member waits for a silent primary before it suspects that primary.
+//!
+//! On a busy host, a process can stand still for longer than [`Timing::suspect`]. A new primary does not help then,
+//! because it pauses, too, and each failover makes all clients connect again. Invariants:
+//!
+//! - **The patience covers each pause that this member has seen within [`MEMORY`].** It is never shorter than
+//!   [`Timing::suspect`], and pauses raise it to at most [`PATIENCE_MAX`].
+//! - **Only a silence that has ended is a pause.** So a primary that hangs does not delay its own replacement.
+//! - **A silence beyond [`PATIENCE_MAX`] is no pause**, because no patience would have covered it.
+//! - **A restart is no pause.** A broken connection causes suspicion at once, whatever the patience is.
+//!
+//! A member sees a pause as a gap in one of three regular signals: its own ticks, the heartbeats of a primary, and a
+//! backup's answers to them. Backups send nothing to each other, so the silence between them means nothing.
+//!
+//! Safety does not depend on this file, and the members need not agree on their patience.
+
+use std::collections::BTreeMap;
+
+use super::Replica;
+use crate::mutant::{self, Mutant};
+use crate::{MemberId, Message, Micros, StateMachine, Timing};
+
+/// Longest patience that pauses cause, in µs. The default lease outlasts a failover after this time.
+const PATIENCE_MAX: Micros = 2_000_000;
+/// Time for which a pause counts, in µs. It bridges the gaps of a load that returns each minute.
+const MEMORY: Micros = 120_000_000;
+/// Pauses that can delay an answer: one of the member that asks, and one of the member that answers.
+const PAUSES_IN_ROUND_TRIP: u64 = 2;
+
+/// The pauses that a member has seen.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pauses {
+    last_tick_at: Option<Micros>,
+    /// Last regular message of each other member.
+    last_signals: BTreeMap<MemberId, Signal>,
+    /// The pauses within [`MEMORY`] that are longer than all later ones. So the first is the longest.
+    recent: Vec<Pause>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Signal {
+    view: u64,
+    arrived_at: Micros,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    ended_at: Micros,
+    /// The patience that covers this pause, in µs.
+    patience: Micros,
+}
+
+impl Pauses {
+    /// Notes a pause of this member itself, and forgets old pauses.
+    pub(super) fn on_tick(&mut self, now: Micros, timing: &Timing) {
+        self.recent.retain(|pause| now < pause.ended_at + MEMORY);
+        if let Some(last_tick_at) = self.last_tick_at.replace(now) {
+            self.on_silence_ended(last_tick_at, now, timing);
+        }
+    }
+
+    /// Notes the pause that this message ends. The message may be of an older view: a paused primary is often
+    /// replaced before it continues.
+    pub(super) fn on_message(&mut self, now: Micros, from: MemberId, message: &Message, timing: &Timing) {
+        let (Message::Heartbeat { view, .. }
+        | Message::Append { view, .. }
+        | Message::StepDown { view }
+        | Message::Ack { view, .. }) = *message
+        else {
+            return;
+        };
+        let previous = self.last_signals.insert(from, Signal { view, arrived_at: now });
+        // Between two views, the sender may have had no reason to send anything.
+        if let Some(previous) = previous
+            && previous.view == view
+        {
+            self.on_silence_ended(previous.arrived_at, now, timing);
+        }
+    }
+
+    /// The member's process is gone, so its next message ends no pause.
+    pub(super) fn on_unreachable(&mut self, member: MemberId) {
+        self.last_signals.remove(&member);
+    }
+
+    fn on_silence_ended(&mut self, since: Micros, now: Micros, timing: &Timing) {
+        let silence = now.saturating_sub(since);
+        if silence > PATIENCE_MAX || mutant::is(Mutant::IgnoresPauses) {
+            return;
+        }
+        // The next pause may be somewhat longer.
+        let patience = (silence + silence / 2).min(PATIENCE_MAX);
+        if patience > timing.suspect {
+            self.recent.retain(|pause| pause.patience > patience);
+            self.recent.push(Pause { ended_at: now, patience });
+        }
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// The silence after which this member suspects a primary, in µs.
+    pub(crate) fn patience(&self) -> Micros {
+        let for_pauses = self.pauses.recent.first().map_or(0, |longest| longest.patience);
+        for_pauses.max(self.settings.timing.suspect)
+    }
+
+    /// The time that pauses add to each timeout for an answer of another member, in µs. It is 0 in a quiet cluster.
+    pub(super) fn pause_allowance(&self) -> Micros {
+        PAUSES_IN_ROUND_TRIP * (self.patience() - self.settings.timing.suspect)
+    }
+}
