@@ -205,6 +205,12 @@ impl Handle {
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
     }
 
+    /// The silence after which this member suspects a primary. It rises after members have paused.
+    #[doc(hidden)]
+    pub fn patience(&self) -> Duration {
+        Duration::from_micros(self.shared.inbox.counts.patience())
+    }
+
     /// Whether this member has caught up since its start: it was in sync, and had all ops that were
     /// committed when it first heard a primary.
     pub fn has_caught_up(&self) -> bool {

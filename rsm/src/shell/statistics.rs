@@ -42,6 +42,8 @@ pub(super) struct Counts {
     round_at: AtomicU64,
     /// When the member entered its view, in µs of its clock.
     view_at: AtomicU64,
+    /// The silence after which the member suspects a primary, in µs. 0 before the first tick.
+    patience: AtomicU64,
     is_disk_full: AtomicBool,
     store: Mutex<nvm_log::Statistics>,
     snapshots: Mutex<Snapshots>,
@@ -63,6 +65,14 @@ impl Counts {
 
     pub(super) fn round_at(&self) -> Micros {
         self.round_at.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_patience(&self, patience: Micros) {
+        self.patience.store(patience, Ordering::Relaxed);
+    }
+
+    pub(super) fn patience(&self) -> Micros {
+        self.patience.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_disk_full(&self, is_full: bool) {

@@ -28,6 +28,7 @@ families! {
     CLOCK_DIFFERENCE: Gauge "clock_difference_seconds" "Time by which a member's clock is at least ahead (negative: behind) of the primary's, or of the majority's if the primary differs from it; only from the primary.";
     VIEW: Gauge "view" "Number of the last view that the member knows; 0 before the cluster is bootstrapped.";
     VIEW_CHANGES: Counter "view_changes_total" "Views that the member has learned of.";
+    PATIENCE: Gauge "patience_seconds" "Silence after which the member suspects the primary. It rises above 0.25 after pauses.";
     MEMBERS: Gauge "members" "Members of the view: in sync, syncing, learners, and those that this member has not heard for 10 s.";
     LAST_OP: Gauge "last_op" "Last op in the member's log.";
     COMMIT_OP: Gauge "commit_op" "Last op that the member knows to be committed.";
