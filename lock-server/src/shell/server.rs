@@ -134,8 +134,13 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         member.spawn(backup_file.follow());
         member.spawn(count_after_replay(handle.clone()));
         let network = member.start_network_threads(network_threads)?;
-        let ticker =
-            TickerTask { network, handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
+        let ticker = TickerTask {
+            network,
+            handle: handle.clone(),
+            pulse: pulse.clone(),
+            keep_alives: Arc::clone(&keep_alives),
+            connections: Arc::clone(member.counters()),
+        };
         member.spawn(ticker.run());
         let backups = Arc::new(Backups::new(handle.clone(), cluster.clone()));
         member.spawn(backups.follow_age());

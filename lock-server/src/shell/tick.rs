@@ -11,7 +11,7 @@ use std::time::Duration;
 use lock_protocol::{KeepAlive, Refusal, SessionId, WaitsVersion};
 use parking_lot::Mutex;
 use rsm::Handle;
-use rsm_service::NetworkThreads;
+use rsm_service::{ConnectionCounters, NetworkThreads};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
@@ -72,6 +72,7 @@ pub(crate) struct TickerTask {
     pub(crate) handle: Handle,
     pub(crate) pulse: watch::Receiver<Pulse>,
     pub(crate) keep_alives: Arc<KeepAlives>,
+    pub(crate) connections: Arc<ConnectionCounters>,
 }
 
 impl TickerTask {
@@ -103,6 +104,7 @@ impl TickerTask {
                 () = self.keep_alives.arrived.notified(), if due.is_none() => false,
             };
             if is_due {
+                self.keep_alives.core.lock().set_handshakes_waiting(self.connections.has_handshakes());
                 self.read_what_came().await;
                 self.tick().await;
             }

@@ -191,15 +191,15 @@ async fn serve<C: Clients>(connection: Connection, port: Port, place: Place<C>, 
     }
     // A client beyond the limit is refused without a wait, because it has one of the members' connections.
     let queue = Some(&edge.handshakes).filter(|_| edge.open.load(Ordering::Relaxed) <= edge.clients_max);
-    let mut connection = match &edge.tls {
-        None => connection,
+    if let Some(tls) = &edge.tls {
+        let _handshake = edge.counters.begin_handshake();
         // Boxed, so that the task does not keep the memory of the handshake.
-        Some(tls) => match Box::pin(connection.secured_in_turn(tls, queue)).await {
+        connection = match Box::pin(connection.secured_in_turn(tls, queue)).await {
             Ok(Some(connection)) => connection,
             Ok(None) => return tracing::debug!(%peer, "a client has gone before its handshake"),
             Err(problem) => return edge.refused_by_tls(&peer, &problem),
-        },
-    };
+        };
+    }
     let (reason, refused) = match connection.read_hello().await {
         Ok(hello) => match hello.role {
             Role::Peer if connection.is_forwarded() => {

@@ -8,6 +8,10 @@
 //!   This needs no state that outlives a primary.
 //! - **Only the returns at the beginning of a view slow the time**, and no more of them than the view had sessions. New
 //!   clients, and clients that reconnect in a loop, cannot keep it slow.
+//!
+//! Two signs show that further clients are on their way. Either many have just returned, or one has just returned and
+//! TLS handshakes wait. The second sign covers a primary that lacks CPU time, and so admits only a few clients per
+//! second. A waiting handshake is not enough alone, because its caller is anonymous.
 
 use std::time::Duration;
 
@@ -29,6 +33,9 @@ pub(super) struct Returns {
     view_age: Duration,
     /// Real time for which service time stays slow.
     slow: Duration,
+    /// The same while handshakes wait: the rest of [`SLOW_MAX`] since the last return.
+    slow_with_handshakes: Duration,
+    pub(super) are_handshakes_waiting: bool,
 }
 
 impl Returns {
@@ -42,14 +49,17 @@ impl Returns {
         if self.count < sessions && self.view_age < VIEW_AGE_MAX {
             self.count += 1;
             self.slow = (self.slow + SLOW_EACH).min(SLOW_MAX);
+            self.slow_with_handshakes = SLOW_MAX;
         }
     }
 
     /// Returns the service time for the elapsed time of a tick.
     pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
         self.view_age = self.view_age.saturating_add(elapsed);
-        let slow = self.slow.min(elapsed);
-        self.slow -= slow;
+        let slow = if self.are_handshakes_waiting { self.slow_with_handshakes } else { self.slow };
+        let slow = slow.min(elapsed);
+        self.slow = self.slow.saturating_sub(elapsed);
+        self.slow_with_handshakes = self.slow_with_handshakes.saturating_sub(elapsed);
         elapsed - slow + slow / SLOWDOWN
     }
 }
@@ -62,7 +72,17 @@ mod tests {
 
     /// Service time in ms in ticks of 1 s, with this number of returns before each.
     fn service_ms(ticks: u64, sessions: usize, returns_each: usize) -> u64 {
-        let mut ticker = Ticker::<()>::default();
+        service_ms_of(Ticker::default(), ticks, sessions, returns_each)
+    }
+
+    /// The same while handshakes wait.
+    fn service_ms_with_handshakes(ticks: u64, sessions: usize, returns_each: usize) -> u64 {
+        let mut ticker = Ticker::default();
+        ticker.set_handshakes_waiting(true);
+        service_ms_of(ticker, ticks, sessions, returns_each)
+    }
+
+    fn service_ms_of(mut ticker: Ticker<()>, ticks: u64, sessions: usize, returns_each: usize) -> u64 {
         ticker.begin(Duration::ZERO, RawTime::from_ns(0));
         let tick = |second: u64| {
             (0..returns_each).for_each(|_| ticker.on_return(sessions));
@@ -93,5 +113,18 @@ mod tests {
     #[test]
     fn l8_a_few_clients_add_only_milliseconds_even_if_they_reconnect_in_a_loop() {
         assert_eq!(service_ms(40, 4, 1_000), 39_965);
+    }
+
+    #[test]
+    fn l8_a_few_returns_per_second_keep_the_time_slow_only_while_handshakes_wait() {
+        assert_eq!(service_ms_with_handshakes(40, 250, 4), 5_000);
+        assert_eq!(service_ms(40, 250, 4), 38_600);
+    }
+
+    #[test]
+    fn l8_handshakes_slow_the_time_only_for_four_seconds_after_a_return_that_counts() {
+        assert_eq!(service_ms_with_handshakes(40, 250, 0), 40_000, "no client returns");
+        assert_eq!(service_ms_with_handshakes(40, 1, 1), 36_500, "the only client reconnects in a loop");
+        assert_eq!(service_ms_with_handshakes(1_000, 100_000, 1), 123_000 / 8 + 877_000, "the view is old");
     }
 }

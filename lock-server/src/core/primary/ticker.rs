@@ -124,6 +124,11 @@ impl<A> Ticker<A> {
         self.returns.add(sessions);
     }
 
+    /// Notes whether connections wait for their TLS handshakes. They may be of clients that return.
+    pub(crate) fn set_handshakes_waiting(&mut self, are_waiting: bool) {
+        self.returns.are_handshakes_waiting = are_waiting;
+    }
+
     /// This member begins to serve. Service time counts from `since`, which was read when the
     /// barrier was executed.
     pub fn begin(&mut self, now: Duration, since: RawTime) {

@@ -87,11 +87,17 @@ impl Labelled {
 pub struct ConnectionCounters {
     pub(super) connections: Labelled,
     pub(super) turned_away: Labelled,
+    /// Number of connections whose TLS handshake waits or is under way.
+    handshakes: AtomicU64,
 }
 
 impl Default for ConnectionCounters {
     fn default() -> Self {
-        ConnectionCounters { connections: Labelled::new(Peer::NAMES), turned_away: Labelled::new(TurnedAway::NAMES) }
+        ConnectionCounters {
+            connections: Labelled::new(Peer::NAMES),
+            turned_away: Labelled::new(TurnedAway::NAMES),
+            handshakes: AtomicU64::new(0),
+        }
     }
 }
 
@@ -105,9 +111,30 @@ impl ConnectionCounters {
         if forwarded == 0 { 0 } else { (forwarded + all).div_ceil(2) as usize }
     }
 
+    /// Whether the TLS handshake of a connection waits or is under way.
+    #[doc(hidden)]
+    pub fn has_handshakes(&self) -> bool {
+        self.handshakes.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts a TLS handshake until the result is dropped.
+    pub(crate) fn begin_handshake(&self) -> Handshake<'_> {
+        self.handshakes.fetch_add(1, Ordering::Relaxed);
+        Handshake(self)
+    }
+
     /// Counts a connection that was refused or closed.
     pub fn turned_away(&self, reason: TurnedAway) {
         self.turned_away.add(reason as usize, 1);
+    }
+}
+
+/// See [`ConnectionCounters::begin_handshake`].
+pub(crate) struct Handshake<'a>(&'a ConnectionCounters);
+
+impl Drop for Handshake<'_> {
+    fn drop(&mut self) {
+        self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
