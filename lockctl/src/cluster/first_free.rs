@@ -14,12 +14,15 @@ use crate::cluster::listings::lock_with_values;
 /// Longest wait for the holders of the locks. They only decide the order of the tries.
 const LISTING_MAX: Duration = Duration::from_secs(1);
 
-/// Tries the locks without a holder in the given order, and then the others, which a client may only have cached.
-/// Returns `None` if all are in use, or as soon as the request `is_overdue`.
+/// Tries the locks without a holder, in the given order. Returns `None` if it gets none, or as soon as the request
+/// `is_overdue`.
+///
+/// With `tries_held`, it then tries the other locks, which a client may only have cached.
 pub(super) async fn try_any(
     client: &LockClient,
     names: &[LockName],
     mode: Mode,
+    tries_held: bool,
     is_overdue: impl Fn() -> bool,
 ) -> Result<Option<LockGuard>, AcquireError> {
     let are_held = join_all(names.iter().map(async |name| names.len() > 1 && is_held(client, name, mode).await)).await;
@@ -29,12 +32,13 @@ pub(super) async fn try_any(
             return Ok(Some(guard));
         }
     }
+    if !tries_held {
+        return Ok(None);
+    }
     // A second grant must not stay cached.
     let client = client.with_cache_mode(CacheMode::Never);
     let mut tries: FuturesUnordered<_> = held.iter().map(|(name, _)| client.try_acquire(name.as_str(), mode)).collect();
-    while !is_overdue()
-        && let Some(tried) = tries.next().await
-    {
+    while let Some(tried) = tries.next().await {
         if let Some(guard) = tried? {
             return Ok(Some(guard));
         }

@@ -342,19 +342,23 @@ async fn acquire_in(
     waiting: &mut Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
     // A request in all queues would be granted each free lock, and keep it from others for a moment.
-    if request.takes_any || (request.names.len(), request.limit) == (1, WaitLimit::Try) {
+    let is_try = request.limit == WaitLimit::Try;
+    let tries_first = if request.names.len() == 1 { is_try } else { request.takes_any };
+    if tries_first {
         // After that, the queues find a free lock at once.
         let is_overdue = || matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit);
-        match try_any(client, request.names, request.mode, is_overdue).await {
+        // A request that will wait tries no held lock. It would leave that queue and enter it again, and
+        // `lockctl unreserve` would miss it in between.
+        match try_any(client, request.names, request.mode, is_try, is_overdue).await {
             Ok(Some(guard)) => return Ok(vec![guard]),
-            Err(AcquireError::Timeout { reason, .. }) if request.limit == WaitLimit::Try => {
+            Err(AcquireError::Timeout { reason, .. }) if is_try => {
                 return Err(NotAcquired::Unanswered(waiting.unanswered(reason)));
             }
             // It waits for the end of an outage in the queues.
             Ok(None) | Err(AcquireError::Timeout { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        if request.limit == WaitLimit::Try {
+        if is_try {
             return Err(NotAcquired::InUse(waiting.in_use(client).await));
         }
     }
