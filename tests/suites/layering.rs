@@ -10,7 +10,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("test-runner", &[]),
     ("library-tests", &[]),
     ("workspace-features", &[]),
-    ("first-build", &[]),
     (
         "plumeria-bench",
         &[

@@ -1,1 +1,0 @@
-//! This crate is empty. Its Cargo.toml says why it exists.
