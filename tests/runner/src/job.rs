@@ -67,7 +67,7 @@ pub(crate) fn supervise(
     let (mut child, mut family) = Family::spawn(command)?;
     let early_end = loop {
         let has_exited = has_exited(&child)?;
-        // Ctrl-C also reaches the job. Even if the job has exited, its processes in other groups have not.
+        // Ctrl-C also reaches the job, so it can be the cause of the exit.
         if is_interrupted.load(Ordering::SeqCst) {
             break Some(End::Interrupted);
         }
@@ -80,9 +80,8 @@ pub(crate) fn supervise(
         thread::sleep(POLL_INTERVAL);
     };
     let duration = started.elapsed();
-    if early_end.is_some() {
-        family.end();
-    }
+    // Even a job that has exited can have left a server behind, which would disturb the later jobs.
+    family.end();
 
     let cpu = processes::cpu_time(Pid::from_child(&child));
     let end = match early_end {

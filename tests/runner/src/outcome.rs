@@ -76,11 +76,16 @@ fn names_a_skip(line: &str) -> bool {
 
 /// A test that exits its process with status 0 would hide all failures and all later tests.
 fn missing_results(log: &str) -> Option<String> {
-    let has_begun_rust = log.lines().any(|line| line.starts_with("running ") && line.contains(" test"));
+    // `cargo test` begins the output of each program with such a line.
+    let mut outputs = log.split("\n     Running ").flat_map(|part| part.split("\n   Doc-tests "));
     let has_begun_pytest = log.contains("= test session starts =");
-    let has_ended_early =
-        (has_begun_rust && !log.contains("test result: ")) || (has_begun_pytest && pytest_counts(log).is_none());
+    let has_ended_early = outputs.any(lacks_harness_result) || (has_begun_pytest && pytest_counts(log).is_none());
     has_ended_early.then(|| "it has exited before it printed its results".to_owned())
+}
+
+fn lacks_harness_result(output: &str) -> bool {
+    let has_begun = output.lines().any(|line| line.starts_with("running ") && line.contains(" test"));
+    has_begun && !output.contains("test result: ")
 }
 
 /// Rust's harness succeeds if a filter selects nothing, which would hide a renamed test.

@@ -79,6 +79,13 @@ fn a_hung_suite_is_ended_with_its_processes_and_fails_by_name() {
 }
 
 #[test]
+fn the_processes_that_a_passed_suite_leaves_behind_are_ended() {
+    let checkout = Checkout::new(&[script("leaks", "for _ in 1 2 3; do sleep 600 & echo $! >> pids; done")]);
+    checkout.run(&[]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+    checkout.expect_no_process_of_the_hang();
+}
+
+#[test]
 fn an_interrupt_ends_all_processes_and_starts_no_further_suite() {
     let checkout = Checkout::new(&[script("hung", HANG), script("later", "touch later")]);
     let runner = checkout.start(&[], &[]);
@@ -104,11 +111,13 @@ fn a_test_that_exits_with_success_fails_its_program() {
     let checkout = Checkout::new(&[
         suite("unit", "cargo = '--lib'"),
         script("python", "echo '=== test session starts ==='; echo 'test_a.py F'"),
+        script("with-doc-tests", "cargo test --color never"),
     ]);
     checkout.write_crate("#[test] fn exits() { std::process::exit(0) }");
     let run = checkout.run(&[]);
     run.expect(1, "failed: unit: --lib (it has exited before it printed its results)");
     run.expect(1, "failed: python (it has exited before it printed its results)");
+    run.expect(1, "failed: with-doc-tests (it has exited before it printed its results)");
 }
 
 #[test]
