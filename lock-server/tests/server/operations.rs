@@ -5,7 +5,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
 use crate::cluster::metrics::{ask, get, sample, started, try_get, wait_for, watched};
-use crate::cluster::{Client, Cluster, DEADLINE, run, token};
+use crate::cluster::{Client, Cluster, DEADLINE, run, signal, token};
+use rustix::process::Signal;
+use test_cluster::wait::until;
 use tokio::net::TcpStream;
 
 /// Waits until a path is answered with this status. Returns the body.
@@ -21,6 +23,29 @@ async fn wait_for_status(port: u16, path: &str, status: &str) -> String {
         assert!(started.elapsed() < DEADLINE, "{path} is answered {answer:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+#[test]
+fn a_pause_shows_in_the_metric_of_the_patience_and_in_the_log() {
+    run(async {
+        let (mut cluster, ports) = watched(3);
+        // An empty variable selects the default filter.
+        cluster.environment.push(("RUST_LOG".into(), String::new()));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
+        wait_for_status(ports[0], "/readyz", "200 OK").await;
+        // A busy machine can prolong a pause until it does not count, so the test makes several.
+        for _ in 0..3 {
+            signal(cluster.pid(1), Signal::STOP);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            signal(cluster.pid(1), Signal::CONT);
+            get(ports[0], "/metrics").await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        wait_for(ports[0], "plumeria_patience_seconds", |value| value > 0.5).await;
+        until("the log has the line", || cluster.logged(1).contains("waits longer for a silent primary")).await;
+    });
 }
 
 #[test]

@@ -112,8 +112,6 @@ pub(super) struct ThreadState {
     /// The revision of the state when a snapshot was last requested because of it.
     snapshot_revision: u32,
     blocking_flushes: BlockingFlushes,
-    /// Whether pauses had raised the patience at the last tick.
-    is_patience_raised: bool,
     snapshot_timer: SnapshotTimer,
     /// Callers that wait for a snapshot, each with the entry that it must include.
     snapshot_waiters: Vec<(Viewstamp, oneshot::Sender<Arc<SnapshotImage>>)>,
@@ -177,23 +175,9 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.step(Input::Tick);
             self.tick_ring();
             self.replica.take_failed_attempt().into_iter().for_each(log_failed_attempt);
-            self.report_patience();
+            self.inbox.counts.set_patience(self.replica.patience());
         }
         self.finish_round()
-    }
-
-    /// Publishes the patience for the metrics. Logs it once for each series of pauses.
-    fn report_patience(&mut self) {
-        let patience = self.replica.patience();
-        self.inbox.counts.set_patience(patience);
-        let is_raised = patience > self.replica.timing().suspect;
-        if is_raised && !self.state.is_patience_raised {
-            tracing::info!(
-                patience_ms = patience / 1000,
-                "a member or the network has paused, so this member waits longer for a silent primary"
-            );
-        }
-        self.state.is_patience_raised = is_raised;
     }
 
     /// Whether so little is under way that the thread that brings a request may handle it.
