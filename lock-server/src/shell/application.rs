@@ -172,8 +172,8 @@ impl LockApplication {
     }
 
     /// Passes the ended uses to the history, and looks for an outage. `is_following` says whether this member
-    /// keeps up with a primary.
-    pub(crate) fn sample_history(&mut self, is_following: bool) {
+    /// keeps up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
+    pub(crate) fn sample_history(&mut self, is_following: bool, is_in_contact: bool) {
         let standing = match is_following {
             _ if self.outlets.pulse.borrow().serving.is_some() => Standing::Primary,
             true => Standing::Backup,
@@ -182,7 +182,8 @@ impl LockApplication {
         if let Some(recording) = &mut self.recording {
             recording.sample(&mut self.machine, standing);
         }
-        self.outages.sample(&self.machine, standing);
+        // After pauses, a member keeps its role for the first seconds of an outage. They must count, too.
+        self.outages.sample(&self.machine, if is_in_contact { standing } else { Standing::Behind });
     }
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
@@ -308,13 +309,14 @@ impl Application for LockApplication {
         }
         self.beat(|_| Some(serving));
         self.outages.begin_serving(&self.machine);
-        self.sample_history(false);
+        self.sample_history(false, true);
         self.outlets.watches.begin();
         self.outlets.revoker.give(RevokerEvent::Serving);
     }
 
     fn stopped_serving(&mut self) {
-        self.sample_history(false);
+        // It may have lost its majority seconds ago, so this moment must not count as served.
+        self.sample_history(false, false);
         self.machine.set_serving(false);
         tracing::info!("stopped serving");
         self.beat(|_| None);

@@ -153,6 +153,22 @@ fn an_outage_without_a_majority_is_reported() {
 }
 
 #[test]
+fn an_outage_that_a_patient_primary_outlasts_is_reported() {
+    let (server, _client, primary) = with_short_lease();
+    let backups = [(primary + 1) % 3, (primary + 2) % 3];
+    signal(&server, &backups[..1], Signal::STOP);
+    sleep(FAULT / 2);
+    signal(&server, &backups[..1], Signal::CONT);
+    sleep(FAULT / 6);
+
+    signal(&server, &backups, Signal::STOP);
+    sleep(FAULT);
+    let ended_ms = now_ms();
+    signal(&server, &backups, Signal::CONT);
+    until("the outage is listed", || !outages_at(&server, ended_ms - 500).is_empty());
+}
+
+#[test]
 fn an_outage_with_all_members_paused_is_reported() {
     is_reported(
         |server, _| signal(server, &[0, 1, 2], Signal::STOP),

@@ -211,6 +211,12 @@ impl Handle {
         Duration::from_micros(self.shared.inbox.counts.patience())
     }
 
+    /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.
+    #[doc(hidden)]
+    pub fn is_in_contact(&self) -> bool {
+        self.shared.inbox.counts.is_in_contact()
+    }
+
     /// Whether this member has caught up since its start: it was in sync, and had all ops that were
     /// committed when it first heard a primary.
     pub fn has_caught_up(&self) -> bool {

@@ -44,6 +44,8 @@ pub(super) struct Counts {
     view_at: AtomicU64,
     /// The silence after which the member suspects a primary, in µs. 0 before the first tick.
     patience: AtomicU64,
+    /// See [`crate::Handle::is_in_contact`].
+    is_in_contact: AtomicBool,
     is_disk_full: AtomicBool,
     store: Mutex<nvm_log::Statistics>,
     snapshots: Mutex<Snapshots>,
@@ -73,6 +75,14 @@ impl Counts {
 
     pub(super) fn patience(&self) -> Micros {
         self.patience.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_in_contact(&self, is_in_contact: bool) {
+        self.is_in_contact.store(is_in_contact, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_in_contact(&self) -> bool {
+        self.is_in_contact.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_disk_full(&self, is_full: bool) {

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Moment, Standing};
 
-/// Shortest outage. A failover is shorter, also from a primary that hangs.
+/// Shortest outage. In a quiet cluster, a failover is shorter, also from a primary that hangs.
 const OUTAGE_MIN_MS: u64 = 1000;
-/// Time after a pause in which a member's role can be outdated. A primary without a majority steps down in half of it.
+/// Time after a pause in which a member's role can be outdated. A primary misses its majority in half of it.
 const DOUBT_MS: i64 = 1000;
 /// Part of its lease that `lockctl run` is sure to survive, before its kill margin. A library survives 65 %.
 const SURVIVED_PERCENT: u64 = 45;
@@ -91,7 +91,7 @@ impl OutageDetector {
         between(self.served.replace(now)?, now, progress)
     }
 
-    /// Called several times a second. Returns an outage if this member has stayed the primary during a pause.
+    /// Called several times a second. Returns an outage if this member has stayed the primary during it.
     pub(crate) fn sample(&mut self, standing: Standing, progress: Progress, at: Clocks) -> Option<Outage> {
         let now = Sample { at, progress };
         let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
@@ -99,12 +99,19 @@ impl OutageDetector {
             self.resumed = Some(now);
         }
         let is_in_doubt = self.resumed.is_some_and(|resumed| at.monotonic_ms < resumed.at.monotonic_ms + DOUBT_MS);
-        if standing == Standing::Behind || is_in_doubt {
+        if is_in_doubt {
             return None;
         }
-        let (before, resumed) = (self.served.replace(now), self.resumed.take());
-        // Clients can have ended their sessions in the first ops after the pause, so the earlier sessions count.
-        before.filter(|_| standing == Standing::Primary).and_then(|before| between(before, resumed?, before.progress))
+        let end = self.resumed.take().unwrap_or(now);
+        if standing == Standing::Behind {
+            return None;
+        }
+        let before = self.served.replace(now)?;
+        if standing != Standing::Primary {
+            return None;
+        }
+        // Clients can have ended their sessions in the first ops after the outage, so the earlier sessions count.
+        between(before, end, before.progress)
     }
 }
 
@@ -214,6 +221,17 @@ mod tests {
         member.run(Primary, 3000);
         assert_eq!(member.take_over(), [(10_000, 30_000)]);
         assert_eq!(member.outages[0].impact, Impact::LeaseExceeded);
+    }
+
+    #[test]
+    fn a_primary_that_outwaits_its_silent_backups_reports_that_time_together_with_its_own_pause() {
+        for paused_ms in [0, 1_500] {
+            let mut member = Member::new(Primary, true);
+            member.pause(paused_ms);
+            member.run(Behind, 2_900 - paused_ms);
+            member.run(Primary, 100);
+            assert_eq!(member.take_over(), [(10_000, 13_000)]);
+        }
     }
 
     #[test]

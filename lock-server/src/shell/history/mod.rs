@@ -133,7 +133,10 @@ pub(crate) async fn sample(handle: &Handle) {
     let slot = status.view.as_ref().and_then(|view| view.slot(handle.member()));
     let is_in_sync = slot.is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync);
     let is_following = is_in_sync && status.serving && handle.has_caught_up() && status.executed_op >= status.commit_op;
-    handle.visit(move |application: &mut LockApplication| application.sample_history(is_following)).await;
+    let is_in_contact = handle.is_in_contact();
+    handle
+        .visit(move |application: &mut LockApplication| application.sample_history(is_following, is_in_contact))
+        .await;
 }
 
 fn now_ms() -> u64 {

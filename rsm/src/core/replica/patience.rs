@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
+use super::roles::Role;
 use crate::mutant::{self, Mutant};
 use crate::{MemberId, Message, Micros, StateMachine, Timing};
 
@@ -102,6 +103,17 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn patience(&self) -> Micros {
         let for_pauses = self.pauses.recent.first().map_or(0, |longest| longest.patience);
         for_pauses.max(self.settings.timing.suspect)
+    }
+
+    /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.
+    /// A patient member keeps its role without such contact, although the cluster may answer no client.
+    pub(crate) fn is_in_contact(&self, now: Micros) -> bool {
+        let timing = self.settings.timing;
+        match &self.role {
+            Role::Primary(primary) => self.silence_of_majority(now, primary) <= timing.step_down,
+            Role::Backup(backup) => now <= backup.heard_at + timing.suspect,
+            _ => false,
+        }
     }
 
     /// The time that pauses add to each timeout for an answer of another member, in µs. It is 0 in a quiet cluster.

@@ -1,7 +1,7 @@
 //! What a primary does at each tick, how it judges its own health, and how it gives up its view.
 
 use super::pace::Setback;
-use super::roles::Role;
+use super::roles::{Primary, Role};
 use super::{Replica, rule};
 use crate::core::message::Health;
 use crate::{Kind, MemberId, Message, Micros, Output, SlotState, StateMachine};
@@ -69,7 +69,20 @@ impl<M: StateMachine> Replica<M> {
     /// what slow disks, slow links and pauses explain, so all members compare them with the shortest
     /// timeouts.
     fn health(&self, now: Micros) -> Health {
-        let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Health::default() };
+        let Role::Primary(primary) = &self.role else { return Health::default() };
+        let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
+        let explained = self.stall_timeout() - self.settings.timing.stall;
+        let stalled = if waits { now.saturating_sub(primary.moved_at + explained) } else { 0 };
+        Health {
+            quorum_contact_ms: self.silence_of_majority(now, primary).saturating_sub(self.pause_allowance()) / 1000,
+            stalled_ms: stalled / 1000,
+            serving: primary.is_serving,
+        }
+    }
+
+    /// Time since this primary has last heard a majority, in µs.
+    pub(super) fn silence_of_majority(&self, now: Micros, primary: &Primary) -> Micros {
+        let Some(view) = self.view() else { return 0 };
         let (me, timing) = (self.identity.member, self.settings.timing);
         // The first answer in a view waits until both members have durably entered it.
         let answer_due = primary.entered_at + if primary.is_serving { 0 } else { self.pace.extension(timing.suspect) };
@@ -78,15 +91,7 @@ impl<M: StateMachine> Replica<M> {
             Some(progress) => progress.heard_at.max(answer_due),
             None => self.contacts.heard_at(slot.member).unwrap_or(0).max(answer_due),
         });
-        let quorum_contact = rule::reached_by(view.majority(), contacts).unwrap_or(0);
-        let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
-        let explained = self.stall_timeout() - timing.stall;
-        let stalled = if waits { now.saturating_sub(primary.moved_at + explained) } else { 0 };
-        Health {
-            quorum_contact_ms: now.saturating_sub(quorum_contact + self.pause_allowance()) / 1000,
-            stalled_ms: stalled / 1000,
-            serving: primary.is_serving,
-        }
+        now.saturating_sub(rule::reached_by(view.majority(), contacts).unwrap_or(0))
     }
 
     /// Gives up the view for good and tells the others. If the view had not started, the primary

@@ -176,6 +176,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.tick_ring();
             self.replica.take_failed_attempt().into_iter().for_each(log_failed_attempt);
             self.inbox.counts.set_patience(self.replica.patience());
+            self.inbox.counts.set_in_contact(self.replica.is_in_contact(now));
         }
         self.finish_round()
     }
