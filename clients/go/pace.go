@@ -19,7 +19,7 @@ const (
 	searchFactor, searchWelcomeMax = 4, time.Minute
 	// The client suspects a member whose answer has been due for this many usual answer times, or for the minimum.
 	patienceFactor, patienceMin = 4, 100 * time.Millisecond
-	// Time for an answer that may come late. The members need less to replace a silent primary.
+	// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
 	longPatience = 500 * time.Millisecond
 	// Pause before a question to another member. After the quick questions, it doubles up to the maximum.
 	questionPause, quickQuestions, questionPauseMax = 100 * time.Millisecond, 5, time.Second

@@ -56,7 +56,7 @@
 //!   and it does not refuse keep-alives because it is busy. (`lock-server/src/shell/tick.rs`)
 //! - **L7, death.** A session is dead once service time reaches its deadline, and no keep-alive
 //!   revives it. (`lock-server/src/core/machine/sessions.rs`)
-//! - **L8, failover.** A view change starts no lease anew. While many clients return, service time
+//! - **L8, failover.** A view change starts no lease anew. While clients return, service time
 //!   runs at no less than an eighth of its speed. (`lock-server/src/core/primary/returns.rs`)
 //! - **L9, lease margin.** The client treats a lease as over a margin early, and counts a forward
 //!   step of real time as elapsed time. (`lock-client/src/core/session.rs`)

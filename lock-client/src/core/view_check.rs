@@ -26,7 +26,7 @@ use crate::core::session::{Session, nanoseconds};
 
 /// Shortest time without an answer after which the client asks another member.
 pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(100);
-/// Time for an answer that may come late. The members need less to replace a silent primary.
+/// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
 const LONG_PATIENCE: Duration = Duration::from_millis(500);
 /// The client waits for at least this many times the usual time of an answer.
 const PATIENCE_FACTOR: u64 = 4;

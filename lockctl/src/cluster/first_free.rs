@@ -11,7 +11,7 @@ use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode
 
 use crate::cluster::listings::lock_with_values;
 
-/// Longest wait for the holders of the locks. They only decide the order of the tries.
+/// Longest wait for the holders of the locks. Without an answer, a lock is tried as if it were free.
 const LISTING_MAX: Duration = Duration::from_secs(1);
 
 /// Tries the locks without a holder, in the given order. Returns `None` if it gets none, or as soon as the request

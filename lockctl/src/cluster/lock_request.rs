@@ -347,8 +347,8 @@ async fn acquire_in(
     if tries_first {
         // After that, the queues find a free lock at once.
         let is_overdue = || matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit);
-        // A request that will wait tries no held lock. It would leave that queue and enter it again, and
-        // `lockctl unreserve` would miss it in between.
+        // A request that will wait tries no lock with a known holder. It would leave that queue and enter it again,
+        // and `lockctl unreserve` would miss it in between.
         match try_any(client, request.names, request.mode, is_try, is_overdue).await {
             Ok(Some(guard)) => return Ok(vec![guard]),
             Err(AcquireError::Timeout { reason, .. }) if is_try => {

@@ -13,7 +13,7 @@
 //!   makes service time slower, never faster than real time.
 //! - A new primary counts from its barrier, not from earlier measurements (L4). If a member stays
 //!   primary in the next view, it counts from the later of the barrier and its last tick. Without
-//!   sessions service time stands still. While many clients return, it is slower (`returns.rs`).
+//!   sessions service time stands still. While clients return, it is slower (`returns.rs`).
 //!
 //! The machine limits what one tick adds, so a wrong elapsed time from the primary cannot add more.
 //!

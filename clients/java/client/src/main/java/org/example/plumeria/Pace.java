@@ -14,7 +14,7 @@ final class Pace {
     private static final int WELCOME_SPREADS = 8;
     /** Without a session, it lasts for at least this multiple of the search's age, up to a minute. */
     private static final int SEARCH_FACTOR = 4;
-    /** Time for an answer that may come late. The members need less to replace a silent primary. */
+    /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
     static final long LONG_PATIENCE = 500 * Clerk.MS;
     /** The client suspects a member whose answer has been due for this many usual answer times, or for the minimum. */
     private static final int PATIENCE_FACTOR = 4;
