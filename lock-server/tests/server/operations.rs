@@ -34,7 +34,7 @@ fn a_pause_shows_in_the_metric_of_the_patience_and_in_the_log() {
         for id in 1..=3 {
             cluster.spawn(id);
         }
-        wait_for_status(ports[0], "/readyz", "200 OK").await;
+        wait_for_status(ports[0], "/readyz", "200").await;
         // A busy machine can prolong a pause until it does not count, so the test makes several.
         for _ in 0..3 {
             signal(cluster.pid(1), Signal::STOP);
