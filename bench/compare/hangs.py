@@ -23,6 +23,8 @@ CASES = ("new request", "queued waiter", "cached lock")
 # Whether each of the measured clients caches.
 CACHES = ("false", "false", "false", "false", "true")
 RENEWAL_S = 3
+# A hang of up to 2 s would raise the members' patience, and slow the next failover.
+HANG_MIN_S = 3
 KEYS = itertools.count(1)
 
 Driver = subprocess.Popen[str]
@@ -60,6 +62,7 @@ def hang(crowd: Crowd, drivers: list[Driver]) -> list[float]:
     with ThreadPoolExecutor(len(CASES)) as pool:
         times = [at - began for at in pool.map(answered, (new, waiter, asker))]
     answered(holder, "released")
+    time.sleep(max(0, began + HANG_MIN_S - time.monotonic()))
     primary.send_signal(signal.SIGCONT)
     return times
 

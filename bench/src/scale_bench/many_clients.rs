@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::crowd::{Clients, Crowd, Library};
 use super::crowd_process::{Order, Tally};
-use super::outage::{Change, anywhere};
+use super::outage::{Change, HANG_MIN, anywhere};
 use super::probe::{Latencies, ms};
 use super::run::{Scale, start};
 use super::table::Outcome;
@@ -147,6 +147,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
                 cluster.ended(before.primary).await?;
                 cluster.launch(before.primary)?;
             } else {
+                sleep(HANG_MIN.saturating_sub(disturbed.elapsed())).await;
                 cluster.signal(before.primary, Signal::CONT)?;
             }
         }

@@ -3,7 +3,7 @@
 //! The gap is the longest acquire of a client that does nothing else. The measurement begins before
 //! the change is requested and ends after it. Other delays can only make the gap longer.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lock_client::{MemberChange, change_members};
 use rustix::process::Signal;
@@ -16,6 +16,8 @@ use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
 
 /// Largest number of refused requests. A change is refused if another view came first.
 const REFUSED_MAX: u64 = 10;
+/// Shortest hang. A hang of up to 2 s would raise the members' patience, and slow the next failover.
+pub(super) const HANG_MIN: Duration = Duration::from_secs(3);
 
 /// Kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +28,8 @@ pub(super) enum Change {
     Restart,
     /// SIGKILL and a new start.
     Kill,
-    /// SIGSTOP until the clients are served, then SIGCONT. The connections stay open, as when a
-    /// virtual machine is paused.
+    /// SIGSTOP until the clients are served and for at least [`HANG_MIN`], then SIGCONT. The connections
+    /// stay open, as when a virtual machine is paused.
     Hang,
 }
 
@@ -80,7 +82,10 @@ pub(super) async fn outages(
         match change {
             Change::Promote => {}
             Change::Restart | Change::Kill => cluster.launch(primary)?,
-            Change::Hang => cluster.signal(primary, Signal::CONT)?,
+            Change::Hang => {
+                tokio::time::sleep(HANG_MIN.saturating_sub(began.elapsed())).await;
+                cluster.signal(primary, Signal::CONT)?;
+            }
         }
     }
     probe.stop()?;

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::crowd::{Clients, Crowd, Library};
 use super::crowd_process::Order;
 use super::many_clients::{failures, view};
-use super::outage::{Change, anywhere};
+use super::outage::{Change, HANG_MIN, anywhere};
 use super::probe::Latencies;
 use super::run::{REPLICAS, Scale, start};
 use super::table::Outcome;
@@ -101,6 +101,7 @@ impl Stage {
                 self.cluster.ended(before.primary).await?;
                 self.cluster.launch(before.primary)?;
             } else {
+                sleep(HANG_MIN.saturating_sub(began.elapsed())).await;
                 self.cluster.signal(before.primary, Signal::CONT)?;
             }
             self.settle(scale).await?;
