@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
@@ -209,24 +210,33 @@ class Valkey(Cluster):
 
 class Etcd(Cluster):
     system = "etcd"
+    scheme = "http"
+    tls: ssl.SSLContext | None = None
 
     def __init__(self, data: Path, peers: Path) -> None:
         super().__init__(data)
         self.server, self.peers = peers / "etcd37/etcd", addresses(MEMBERS)
 
     def command(self, member: int) -> Command:
-        client, peer = (f"http://{a[member]}" for a in (self.endpoints, self.peers))
-        members = ",".join(f"{i}=http://{a}" for i, a in enumerate(self.peers))
+        client = f"{self.scheme}://{self.endpoints[member]}"
+        peer = f"{self.scheme}://{self.peers[member]}"
+        members = ",".join(f"{i}={self.scheme}://{a}" for i, a in enumerate(self.peers))
         flags = [f"--name={member}", f"--data-dir={self.dir}/{member}"]
         flags += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
         flags += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
         return [self.server, *flags, f"--initial-cluster={members}"]
 
+    def request(self, endpoint: str, path: str, body: bytes | None = None) -> bytes:
+        https = urllib.request.HTTPSHandler(context=self.tls)
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
+        url = f"{self.scheme}://{endpoint}{path}"
+        with direct.open(url, body, timeout=2) as answer:
+            return bytes(answer.read())
+
     def find_primary(self) -> int | None:
-        direct, leads = urllib.request.build_opener(urllib.request.ProxyHandler({})), []
+        leads = []
         for endpoint in self.endpoints:
-            with direct.open(f"http://{endpoint}/metrics", timeout=2) as answer:
-                metrics = answer.read()
+            metrics = self.request(endpoint, "/metrics")
             if b"\netcd_server_has_leader 1" not in metrics:
                 return None
             leads.append(b"\netcd_server_is_leader 1" in metrics)

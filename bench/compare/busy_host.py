@@ -1,0 +1,96 @@
+"""Imitates a busy host, which pauses processes or limits their CPU time."""
+
+import random
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+CPU_CGROUPS = Path("/sys/fs/cgroup/cpu")
+# The period of Docker and Kubernetes.
+PERIOD_US = 100_000
+# Limits of the kernel.
+QUOTA_MIN_US = 1000
+PERIOD_MAX_US = 1_000_000
+
+Process = subprocess.Popen[bytes]
+
+
+class Pauses:
+    """Stops each process repeatedly and independently, until the context ends.
+
+    A gap between two pauses lasts 0.5 to 1.5 times as long as a pause. The schedule
+    depends only on the seed and on the position of the process.
+    """
+
+    def __init__(self, processes: Sequence[Process], pause_s: float, seed: int) -> None:
+        self.pause_s = pause_s
+        self.ends = {process: threading.Event() for process in processes}
+        self.threads = {
+            process: threading.Thread(target=self.repeat, args=(process, f"{seed}/{i}"))
+            for i, process in enumerate(processes)
+        }
+
+    def __enter__(self) -> "Pauses":
+        for thread in self.threads.values():
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for process in self.threads:
+            self.end(process)
+
+    def end(self, process: Process) -> None:
+        """Ends the pauses of one process, and leaves it running."""
+        self.ends[process].set()
+        self.threads[process].join()
+
+    def repeat(self, process: Process, seed: str) -> None:
+        schedule, end = random.Random(seed), self.ends[process]
+        # Absolute times keep a late wake-up from shifting the rest of the schedule.
+        stop_at = time.monotonic() + schedule.uniform(0, 2) * self.pause_s
+        while not end.wait(stop_at - time.monotonic()):
+            process.send_signal(signal.SIGSTOP)
+            end.wait(stop_at + self.pause_s - time.monotonic())
+            process.send_signal(signal.SIGCONT)
+            stop_at += self.pause_s + schedule.uniform(0.5, 1.5) * self.pause_s
+
+
+def own_cpu_cgroup() -> Path | None:
+    """This program's cgroup, if the CPU controller uses cgroup v1."""
+    for line in Path("/proc/self/cgroup").read_text().splitlines():
+        _, controllers, path = line.split(":", 2)
+        if "cpu" in controllers.split(","):
+            return CPU_CGROUPS / path.lstrip("/")
+    return None
+
+
+@contextmanager
+def cpu_quota(processes: Sequence[Process], share: float) -> Iterator[None]:
+    """Limits each process to this share of a core, in a child cgroup of its own."""
+    # A share below 1 % needs a longer period.
+    quota_us = max(QUOTA_MIN_US, round(share * PERIOD_US))
+    period_us = round(quota_us / share)
+    if period_us > PERIOD_MAX_US:
+        raise RuntimeError(f"a quota of {share:.3%} is too small; use more holders")
+    with ExitStack() as stack:
+        for process in processes:
+            group = Path(tempfile.mkdtemp(prefix="bench-", dir=own_cpu_cgroup()))
+            stack.callback(remove_cgroup, group)
+            (group / "cpu.cfs_period_us").write_text(str(period_us))
+            (group / "cpu.cfs_quota_us").write_text(str(quota_us))
+            (group / "cgroup.procs").write_text(str(process.pid))
+        yield
+
+
+def remove_cgroup(group: Path) -> None:
+    (group / "cpu.cfs_quota_us").write_text("-1")
+    # A thread that is exiting cannot move, and keeps the cgroup busy for a moment.
+    while pids := (group / "cgroup.procs").read_text().split():
+        with suppress(ProcessLookupError):
+            (group.parent / "cgroup.procs").write_text(pids[0])
+    group.rmdir()

@@ -1,0 +1,92 @@
+// Command holders runs clients of Plumeria or etcd that hold one lock each, for bench/run pauses.
+//
+// Usage: holders SYSTEM ENDPOINTS PREFIX CLIENTS GRACE_S
+//
+// Client N holds the lock PREFIX-N. The files for TLS come from the variables of lockctl. The program prints
+// the number of clients when all have their locks. Then it answers each line of its input with a number:
+//
+//   - "lost": the number of lost locks. The answer waits until each suspended lock is valid or lost.
+//   - "acquire NAME": the seconds until the first client has got this lock, including retries.
+package main
+
+import (
+	"bufio"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"time"
+)
+
+const (
+	// Plumeria's default lease, which the clients of etcd also use.
+	lease = 15 * time.Second
+	// The clients start evenly within this time, so that they do not renew at the same moment.
+	startWithin = lease / 5
+	retryAfter  = 10 * time.Millisecond
+	// On a busy machine, the default of 10 s can end the run before it has begun.
+	connectTimeout = 2 * time.Minute
+)
+
+// A client has its own connections and its own session.
+type client interface {
+	// acquire waits for a lock and keeps it. It opens a new session if the last one has ended.
+	acquire(name string) (isHeld func() bool, err error)
+}
+
+func main() {
+	var system, endpoints, prefix string
+	var count, graceS int
+	_, err := fmt.Sscan(strings.Join(os.Args[1:], " "), &system, &endpoints, &prefix, &count, &graceS)
+	if err != nil || count < 1 {
+		log.Fatal("usage: holders SYSTEM ENDPOINTS PREFIX CLIENTS GRACE_S")
+	}
+	clients, locks := make([]client, count), make([]func() bool, count)
+	began, spacing := time.Now(), startWithin/time.Duration(count)
+	for number := range count {
+		time.Sleep(time.Until(began.Add(time.Duration(number) * spacing)))
+		clients[number] = connect(system, strings.Split(endpoints, ","), time.Duration(graceS)*time.Second)
+		locks[number] = must(clients[number].acquire(fmt.Sprint(prefix, "-", number)))
+	}
+	fmt.Println(count)
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		switch order, name, _ := strings.Cut(input.Text(), " "); order {
+		case "lost":
+			fmt.Println(countLost(locks))
+		case "acquire":
+			fmt.Println(timeAcquire(clients[0], name).Seconds())
+		default:
+			log.Fatalf("'%s' is not an order", input.Text())
+		}
+	}
+}
+
+func countLost(locks []func() bool) (lost int) {
+	for _, isHeld := range locks {
+		if !isHeld() {
+			lost++
+		}
+	}
+	return lost
+}
+
+// kept prevents the garbage collector from releasing the locks that timeAcquire gets.
+var kept []func() bool
+
+func timeAcquire(c client, name string) time.Duration {
+	began := time.Now()
+	for {
+		if lock, err := c.acquire(name); err == nil {
+			kept = append(kept, lock)
+			return time.Since(began)
+		}
+		time.Sleep(retryAfter)
+	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
