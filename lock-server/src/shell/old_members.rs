@@ -1,4 +1,4 @@
-//! The old members for which a restored cluster waits (rules 3 and 6 of [`crate::core::restore`]).
+//! The old members for which a restored cluster waits (rules 3, 6 and 7 of [`crate::core::restore`]).
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use wire::Tls;
 
 use crate::core::restore::members;
-use crate::core::restore::other_clusters::{Answer, STANDS_STILL, against_removal};
+use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, STANDS_STILL, against_removal};
 use crate::shell::application::Pulse;
 use crate::shell::probe::ask_all;
 
@@ -22,7 +22,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct OldMembers {
     ids: Vec<MemberId>,
     /// One of them that is known to run in another cluster.
-    pub(crate) running: Option<Answer>,
+    pub(crate) running: Option<RunningMember>,
 }
 
 impl OldMembers {
@@ -39,18 +39,7 @@ impl fmt::Display for OldMembers {
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
         write!(f, "{STANDS_STILL} {members} {}: ", ids.join(", "))?;
         match &self.running {
-            Some(other) if other.is_active() => write!(
-                f,
-                "another cluster serves at {}, so keep that one: stop the members of this restored cluster, and then \
-                 start them empty; if that address belongs to an unrelated cluster, stop its member there instead",
-                other.address
-            ),
-            Some(other) => write!(
-                f,
-                "the member at {} runs in another cluster; if a majority of that cluster still has its data, start that \
-                 majority; otherwise stop that member, and start it empty; of two restores, keep exactly one",
-                other.address
-            ),
+            Some(running) => write_advice(f, running),
             None => write!(
                 f,
                 "start {them} without the old data and with a setting cluster that lists the running members, or run \
@@ -61,13 +50,44 @@ impl fmt::Display for OldMembers {
     }
 }
 
+fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &RunningMember) -> fmt::Result {
+    match advice {
+        Advice::KeepActive => write!(
+            f,
+            "another cluster serves at {address}, so keep that one: stop the members of this restored cluster, and then \
+             start them empty; if that address belongs to an unrelated cluster, stop its member there instead"
+        ),
+        // The answer can be seconds old, and a member may have joined the other restore since.
+        Advice::KeepThisRestore(kept) => write!(
+            f,
+            "a second restore waits at {address}, so keep this one (cluster {kept}) unless its state is older: if the \
+             other one still waits for members, stop all its members, and then start them empty"
+        ),
+        Advice::KeepOtherRestore(kept) => write!(
+            f,
+            "a second restore waits at {address}, so keep that one (cluster {kept}) unless its state is older: stop all \
+             members of this one, and then start them empty"
+        ),
+        Advice::AwaitPrimary => write!(
+            f,
+            "the member at {address} runs in another cluster, whose primary does not answer this member: empty no \
+             member until it answers"
+        ),
+        Advice::KeepIfMajorityReturns => write!(
+            f,
+            "the member at {address} runs in another cluster; if a majority of that cluster still has its data, start that \
+             majority; otherwise stop that member, and start it empty"
+        ),
+    }
+}
+
 /// Asks the awaited members whether they run in another cluster, because the right advice depends on that.
 pub(crate) struct OldMemberWatch {
     handle: Handle,
     pulse: watch::Receiver<Pulse>,
     tls: Option<Tls>,
     /// The last value of [`OldMembers::running`].
-    running: Mutex<Option<Answer>>,
+    running: Mutex<Option<RunningMember>>,
 }
 
 impl OldMemberWatch {
@@ -88,9 +108,9 @@ impl OldMemberWatch {
         let (awaited, view) = (OldMembers::awaited(&pulse, &status)?, status.view.clone()?);
         let slots = view.slots.iter().filter(|slot| awaited.ids.contains(&slot.member));
         let addresses: Vec<_> = slots.filter_map(|slot| slot.address.parse().ok()).collect();
-        let is_enough = |answer: &Answer| answer.cluster != view.cluster && answer.is_active();
+        let is_enough = |answer: &Answer| answer.cluster != view.cluster && answer.activity == Activity::Confirmed;
         let answers = ask_all(addresses, self.tls.as_ref(), is_enough).await;
-        let running = against_removal(view.cluster, &answers).cloned();
+        let running = against_removal(view.cluster, &answers);
         self.running.lock().clone_from(&running);
         Some(OldMembers { running, ..awaited })
     }

@@ -294,6 +294,26 @@ fn of_two_restores_only_the_one_that_the_third_member_joins_opens_sessions() {
 }
 
 #[test]
+fn two_restores_that_stand_still_name_the_same_one_to_keep() {
+    run(async {
+        let mut cluster = restored_on(&[1, 2]).await;
+        let mut restores = Vec::new();
+        for id in [1, 2] {
+            cluster.spawn(id);
+            until_serving(&cluster, id).await;
+            restores.push((rsm::ClusterId(cluster.status(id).await.expect("it answers").cluster), id));
+        }
+        restores.sort();
+        let ((lowest, kept), (_, emptied)) = (restores[0], restores[1]);
+        until_reported(&cluster, kept, &format!("keep this one (cluster {lowest})")).await;
+        until_reported(&cluster, emptied, &format!("keep that one (cluster {lowest})")).await;
+        cluster.kill(emptied);
+        start_empty(&mut cluster, emptied);
+        assert!(!job(&cluster, "a").await.1);
+    });
+}
+
+#[test]
 fn a_restore_beside_the_serving_cluster_is_refused_and_the_member_joins_empty() {
     run(async {
         let (mut cluster, earlier) = (Cluster::start(3).await, Cluster::start(1).await);

@@ -26,6 +26,9 @@
 //!    list different addresses, and leaves no record.
 //! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
 //!    That would end rule 3 although the other cluster can have a majority. No message advises it.
+//! 7. **A restore that stands still advises to keep an active cluster. Without one, all such restores name the one with
+//!    the lowest cluster id.** None of them has opened a session, so the others can be emptied without the loss of a
+//!    lock. The id does not show which state is the newest.
 //!
 //! # Limits
 //!

@@ -1,5 +1,6 @@
 //! What the answers of other members mean for a restore, a start and a removal (rules 4 and later).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use lock_protocol::{MemberStatus, Role};
@@ -97,11 +98,41 @@ fn is_related(answer: &Answer, own: &View, name: &str) -> bool {
     answer.may_be_named(name) || own.slots.iter().any(|slot| slot.address == answer.address)
 }
 
-/// The most active of the awaited members that run in another cluster (rule 6).
-///
-/// An inactive one counts, too, because the start of one more old member can give it a majority.
-pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<&Answer> {
-    awaited.iter().filter(|answer| answer.cluster != own).max_by_key(|answer| answer.activity)
+/// An awaited member that runs in another cluster. It forbids a removal even if it is inactive, because the start of one
+/// more old member can give it a majority (rule 6).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RunningMember {
+    pub(crate) address: String,
+    pub(crate) advice: Advice,
+}
+
+/// Which cluster the operator of a restore that stands still should keep (rule 7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Advice {
+    /// The other cluster's primary has confirmed that it is active.
+    KeepActive,
+    /// Both clusters stand still, and this one has the lower id.
+    KeepThisRestore(ClusterId),
+    /// Both clusters stand still, and the other one has the lower id.
+    KeepOtherRestore(ClusterId),
+    /// The other cluster's primary has not answered. It may stand still, too, and give the opposite advice.
+    AwaitPrimary,
+    /// The other cluster does not serve. Only the operator knows whether its majority can return.
+    KeepIfMajorityReturns,
+}
+
+/// The awaited member whose cluster is the most active other one. Among equals, that is the one with the lowest id.
+pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<RunningMember> {
+    let others = awaited.iter().filter(|answer| answer.cluster != own);
+    let other = others.max_by_key(|answer| (answer.activity, Reverse(answer.cluster)))?;
+    let advice = match other.activity {
+        Activity::Confirmed => Advice::KeepActive,
+        Activity::Presumed => Advice::AwaitPrimary,
+        Activity::StandsStill if own < other.cluster => Advice::KeepThisRestore(own),
+        Activity::StandsStill => Advice::KeepOtherRestore(other.cluster),
+        Activity::Inactive => Advice::KeepIfMajorityReturns,
+    };
+    Some(RunningMember { address: other.address.clone(), advice })
 }
 
 #[cfg(test)]
@@ -165,6 +196,20 @@ mod tests {
         assert!(is_refused(answer(OTHER, "locks", Confirmed)));
         assert!(!is_refused(answer(OWN, "locks", Inactive)));
         assert!(!is_refused(answer(OTHER, "unrelated", Confirmed)));
+    }
+
+    #[test]
+    fn the_lowest_id_decides_only_among_restores_that_stand_still() {
+        let advice = |own, others: [(u128, Activity); 2]| {
+            let answers = others.map(|(id, activity)| answer(ClusterId(id), "locks", activity));
+            against_removal(ClusterId(own), &answers).expect("another cluster").advice
+        };
+        assert_eq!(advice(1, [(2, StandsStill), (3, StandsStill)]), Advice::KeepThisRestore(ClusterId(1)));
+        assert_eq!(advice(2, [(1, StandsStill), (3, StandsStill)]), Advice::KeepOtherRestore(ClusterId(1)));
+        assert_eq!(advice(3, [(2, StandsStill), (1, StandsStill)]), Advice::KeepOtherRestore(ClusterId(1)));
+        assert_eq!(advice(1, [(2, StandsStill), (3, Confirmed)]), Advice::KeepActive);
+        assert_eq!(advice(1, [(2, StandsStill), (3, Presumed)]), Advice::AwaitPrimary);
+        assert_eq!(advice(1, [(1, StandsStill), (3, Inactive)]), Advice::KeepIfMajorityReturns);
     }
 
     #[test]
