@@ -73,10 +73,12 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
             "the member at {address} runs in another cluster, whose primary does not answer this member: empty no \
              member until it answers"
         ),
+        // A restore with other addresses keeps that majority from starting (rule 5).
         Advice::KeepIfMajorityReturns => write!(
             f,
-            "the member at {address} runs in another cluster; if a majority of that cluster still has its data, start that \
-             majority; otherwise stop that member, and start it empty"
+            "the member at {address} runs in another cluster; if a majority of that cluster still has its data, stop \
+             the members of this restored cluster, and start that majority; otherwise stop the member at {address}, and \
+             start it empty"
         ),
     }
 }

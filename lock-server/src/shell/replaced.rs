@@ -37,7 +37,8 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     recorded(dir).or_else(|| {
         Some(format!(
             "another cluster could grant the same locks as the one in {} ({finding}): keep that directory, and check with \
-             'lockctl status' which cluster is the right one",
+             'lockctl status' which cluster is the right one; if the other one is a mistaken restore that still waits \
+             for members, stop its members",
             dir.display()
         ))
     })

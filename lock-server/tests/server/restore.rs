@@ -396,7 +396,7 @@ fn a_restore_that_stands_still_keeps_out_the_old_members_that_it_does_not_list()
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        // The restore was the mistake.
+        assert_says(&cluster.logged(1), &["a mistaken restore that still waits for members, stop its members"]);
         new.kill(3);
         assert!(!job(&cluster, "a").await.1);
     });
