@@ -123,6 +123,11 @@ pub(crate) fn waits_after_restore(status: &MemberStatus) -> bool {
     status.waits_for.as_ref().is_some_and(|line| line.contains("restored from a backup"))
 }
 
+/// Whether this is the primary of a restored cluster whose wait stands still.
+fn waits_for_old_members(status: &MemberStatus) -> bool {
+    status.waits_for.as_ref().is_some_and(|line| line.contains("restored from a backup, and waiting for"))
+}
+
 /// Whether the process has a view that lists its store.
 fn is_listed(status: &MemberStatus) -> bool {
     status.view.is_some() && !matches!(status.role, Role::Unlisted | Role::Leaving)
@@ -273,8 +278,8 @@ impl Cluster {
     /// The web page recognizes that case by the word "unsafe".
     pub(crate) fn verdict_on_all(&self) -> Verdict {
         let Some(summary) = self.two_clusters() else { return self.verdict() };
-        // The primary of a restored cluster says which of the two to keep.
-        let advice = statuses(&self.reports).filter(|status| waits_after_restore(status)).filter_map(wait_line);
+        // The primary of a restored cluster says which of the two to keep, but only until its wait counts down.
+        let advice = statuses(&self.reports).filter(|status| waits_for_old_members(status)).filter_map(wait_line);
         Verdict { serves: false, lines: [summary].into_iter().chain(advice).collect() }
     }
 

@@ -44,11 +44,14 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
 }
 
 #[test]
-fn the_verdict_on_two_clusters_has_the_advice_of_the_restored_one() {
+fn the_verdict_on_two_clusters_has_only_the_advice_of_the_one_that_waits_for_members() {
     let advice = "restored from a backup, and waiting for members 1, 2: keep that one";
     let (address, restored) = report(3, Role::Primary, Some(view(1, 3)));
     let restored = restored.map(|status| MemberStatus { cluster: 8, waits_for: Some(advice.into()), ..status });
-    let cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), (address, restored)]);
+    let countdown = "opens no sessions for 9 s: restored from a backup, and leases of the old cluster may still run";
+    let (other_address, other) = report(1, Role::Primary, Some(view(4, 1)));
+    let other = other.map(|status| MemberStatus { waits_for: Some(countdown.into()), ..status });
+    let cluster = Cluster::new(vec![(other_address, other), (address, restored)]);
     assert_eq!(cluster.verdict_on_all().lines[1..], [format!("member 3: {advice}")]);
 }
 
