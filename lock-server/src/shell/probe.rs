@@ -7,12 +7,14 @@ use futures::stream::FuturesUnordered;
 use lock_protocol::{LockServiceClient, MemberStatus, PERMIT_REVISION};
 use rsm::ClusterId;
 use tarpc::context;
-use wire::{Endpoint, Expected, Hello, Role, Tls};
+use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::restore::other_clusters::{Activity, Answer};
 
 /// Longest wait for the answer of one member. A start takes this long if a host is down.
 pub(crate) const PROBE_MAX: Duration = Duration::from_secs(1);
+/// Number of sleeps into which the wait for an answer is divided.
+const WAIT_STEPS: u32 = 10;
 
 /// Asks all addresses at the same time, until an answer `is_enough`. Leaves out the members without a cluster.
 pub(crate) async fn ask_all(
@@ -57,7 +59,13 @@ pub(crate) async fn probe(
     let ask = async {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
-        let (connection, ..) = wire::dial_with(tls, endpoint, &hello, timeout).await.ok()?;
+        // A pause of this process can also end a dial.
+        let (connection, ..) = loop {
+            match wire::dial_with(tls, endpoint, &hello, timeout).await {
+                Err(DialError::Timeout(_)) => {}
+                dialled => break dialled.ok()?,
+            }
+        };
         let reports_name = connection.revision() >= PERMIT_REVISION;
         let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let about = async { if reports_name { service.client.about(context::current()).await.ok() } else { None } };
@@ -67,5 +75,18 @@ pub(crate) async fn probe(
             _ = service.dispatch => None,
         }
     };
-    tokio::time::timeout(timeout, ask).await.ok()?
+    tokio::select! {
+        answer = ask => answer,
+        () = sleep_while_running(timeout) => None,
+    }
+}
+
+/// Sleeps for this time, in which a pause of this process counts as at most one step.
+///
+/// A missing answer permits a start, a restore or a removal. So a pause of this host must not look like the silence of
+/// another one.
+async fn sleep_while_running(time: Duration) {
+    for _ in 0..WAIT_STEPS {
+        tokio::time::sleep(time / WAIT_STEPS).await;
+    }
 }

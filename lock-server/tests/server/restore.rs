@@ -314,21 +314,19 @@ fn two_restores_that_stand_still_name_the_same_one_to_keep() {
 }
 
 #[test]
-fn a_restore_beside_the_serving_cluster_is_refused_and_the_member_joins_empty() {
+fn a_restore_beside_the_serving_cluster_is_refused_and_creates_no_store() {
     run(async {
-        let (mut cluster, earlier) = (Cluster::start(3).await, Cluster::start(1).await);
-        job(&cluster, "a").await;
+        // A single member has no failover, during which the restore would find no serving cluster.
+        let (serving, earlier) = (Cluster::start(1).await, Cluster::start(1).await);
+        job(&serving, "a").await;
         job(&earlier, "b").await;
-        let files = [backup(&cluster, 1).await.1, backup(&earlier, 1).await.1];
-        cluster.kill(3);
-        fs::remove_dir_all(cluster.data_dir(3)).expect("removed");
-        job(&cluster, "c").await;
+        let files = [backup(&serving, 1).await.1, backup(&earlier, 1).await.1];
+        let mut new = Cluster::stopped(3);
+        new.endpoints[0] = serving.endpoints[0].clone();
         for flags in [&[&files[0], "--add-members"][..], &[&files[0], "--name=other"], &[&files[1]], &[]] {
-            assert_says(&restore(&cluster, 3, flags).expect_err("it serves"), &["start this member empty"]);
-            assert!(!cluster.data_dir(3).exists(), "{flags:?} has created a store");
+            assert_says(&restore(&new, 3, flags).expect_err("it serves"), &["start this member empty"]);
+            assert!(!new.data_dir(3).exists(), "{flags:?} has created a store");
         }
-        cluster.spawn(3);
-        catch_up(&cluster, 3).await;
     });
 }
 
