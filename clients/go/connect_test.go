@@ -188,6 +188,7 @@ func TestALockThatIsLostAfterAChangeOfTheCANamesTheRefusal(t *testing.T) {
 	check(t, c.start(0))
 	eventually(t, "the lock is lost", func() bool { return guard.Err() != nil })
 	expect(t, guard.Err(), ErrLost, "the last refusal: "+c.endpoints[0])
+	expect(t, guard.Err(), ErrLost, "OutageGrace")
 }
 
 func TestAClientWithTLSNamesAServerWithout(t *testing.T) {

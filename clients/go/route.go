@@ -169,13 +169,13 @@ func (r *route) anyFailedWith(cause error) bool {
 }
 
 // lastRefusal returns words for the report of a lost lease if the last attempt at a server has failed in TLS.
-// Unlike an outage, that does not end by itself, so no grace helps.
+// They follow the advice on the grace, because the cause can also be an outage and one outdated endpoint.
 func (r *route) lastRefusal() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for endpoint, err := range r.failures {
 		if errors.Is(err, wire.ErrTLS) {
-			return fmt.Sprintf("the last refusal: %s: %v", endpoint, err)
+			return fmt.Sprintf("; no grace helps if all members refuse this client; the last refusal: %s: %v", endpoint, err)
 		}
 	}
 	return ""

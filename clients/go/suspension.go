@@ -41,8 +41,8 @@ func checkOutageGrace(grace time.Duration) error {
 }
 
 const (
-	leaseEndedReason = "the lease ran out before a primary renewed it"
-	outageRemedy     = "the option OutageGrace lets work wait for the end of an outage"
+	leaseEndedReason = "the lease ran out before a primary renewed it; " +
+		"the option OutageGrace lets work wait for the end of an outage"
 	graceEndedReason = "no primary has renewed its lease within its outage grace"
 	incompleteReason = "the program has seen it invalid during an outage and has not confirmed it since, " +
 		"so its work may be incomplete"
@@ -82,13 +82,10 @@ func (s *session) endGraces() {
 			}
 		}
 	}
-	withoutGrace, withGrace := leaseEndedReason+"; "+outageRemedy, graceEndedReason
-	if refusal := s.client.route.lastRefusal(); refusal != "" {
-		withoutGrace, withGrace = leaseEndedReason+"; "+refusal, graceEndedReason+"; "+refusal
-	}
+	refusal := s.client.route.lastRefusal()
 	// After a step of the time of day, users get the rest of the lease to stop.
-	s.loseAll(withoutGrace, o.lease.deadline(), func(h *hold) bool { return h.grace == 0 })
-	s.loseAll(withGrace, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
+	s.loseAll(leaseEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace == 0 })
+	s.loseAll(graceEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
 	// Shared users may join a hold that becomes valid again, even if its grant has had a lost user.
 	for _, g := range kept {
 		g.isSingleUse, g.isSpent = g.isSingleUse || g.isSpent, false

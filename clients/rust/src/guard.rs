@@ -156,8 +156,7 @@ impl<F: Form> Guard<F> {
             Use::Plain(guard) if is_transferred(guard) => Error::lost(guard.name(), false, Loss::Transferred),
             Use::Plain(guard) => {
                 let loss = guard.loss().map_or(Loss::Released, Loss::from);
-                let refused = Error::refused(guard.name(), false, loss, guard.cluster().as_ref());
-                refused.unwrap_or_else(|| Error::lost(guard.name(), false, loss))
+                Error::lost(guard.name(), false, loss).with_last_refusal(guard.cluster().as_ref())
             }
             Use::Held(held) => held.loss(),
         }

@@ -145,8 +145,11 @@ impl Reports {
         if !is_outage {
             return say(reason);
         }
-        match self.tls.as_ref().and_then(own_expiry).or_else(|| held.last_refusal()) {
-            Some(cause) => say(&format!("{reason}; {cause}")),
+        if let Some(expiry) = self.tls.as_ref().and_then(own_expiry) {
+            return say(&format!("{reason}; {expiry}"));
+        }
+        match held.last_refusal() {
+            Some(refusal) => say(&format!("{reason}{OUTAGE_REMEDY}; {refusal}")),
             None => say(&format!("{reason}{OUTAGE_REMEDY}")),
         }
     }

@@ -214,7 +214,7 @@ fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
     cluster.spawn(1);
     let (exit, text) = run.join().expect("it ends");
     let refusal = format!("the last refusal: {}: ", cluster.endpoints[0]);
-    assert!(exit == Some(76) && text.contains(&refusal) && !text.contains("--outage-grace"), "{exit:?} {text}");
+    assert!(exit == Some(76) && text.contains(&refusal) && text.contains("--outage-grace"), "{exit:?} {text}");
 }
 
 #[test]

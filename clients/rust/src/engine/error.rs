@@ -187,18 +187,14 @@ impl Error {
         Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
     }
 
-    /// The error of a use whose lease has ended while the members refused its client. `None` for any other loss.
-    pub(crate) fn refused(
-        name: &LockName,
-        is_permit: bool,
-        loss: Loss,
-        cluster: Option<&ClusterIdentity>,
-    ) -> Option<Self> {
-        if loss != Loss::LeaseEnded {
-            return None;
+    /// Adds the client's last refusal, if there is one, to the error of a use whose lease has ended.
+    pub(crate) fn with_last_refusal(mut self, cluster: Option<&ClusterIdentity>) -> Self {
+        if self.loss == Some(Loss::LeaseEnded)
+            && let Some(refusal) = cluster.and_then(ClusterIdentity::last_refusal)
+        {
+            self.message = format!("{}; {refusal}", self.message);
         }
-        let refusal = cluster?.last_refusal()?;
-        Some(Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}; {refusal}", loss.words().1)))
+        self
     }
 
     /// `state` continues the message after the name.

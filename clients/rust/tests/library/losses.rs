@@ -118,12 +118,16 @@ async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     let client = builder.tls_ca(format!("{old}/ca.crt")).connect_timeout(DEADLINE).build().expect("a client");
     let lock = client.lock("a").await.expect("held");
     let permit = client.lock(Semaphore::new("b", 1)).await.expect("held");
+    let with_grace = client.lock(Lock::new("c").outage_grace(Duration::from_secs(1))).await.expect("held");
     cluster.kill(1);
     cluster.extra[0] = flags(&new);
     cluster.spawn(1);
-    for error in [lock.lost().await, permit.lost().await] {
+    // The client cannot tell this from an outage with one outdated endpoint, so the words on the grace stay.
+    for (guard, on_grace) in [(lock, "outage_grace"), (permit, "outage_grace"), (with_grace, "within its outage grace")]
+    {
+        let error = guard.lost().await;
         let names_refusal = error.message().contains(&format!("the last refusal: {endpoint}"));
-        assert!(names_refusal && !error.message().contains("outage_grace"), "{error}");
+        assert!(names_refusal && error.message().contains(on_grace), "{error}");
     }
 }
 

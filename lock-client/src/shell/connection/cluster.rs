@@ -47,7 +47,7 @@ impl ClusterIdentity {
     }
 
     /// Words for the report of a lost lease, if a member and this client have refused each other in TLS since the last
-    /// renewal. Unlike an outage, that does not end by itself, so no grace helps.
+    /// renewal. They follow the advice on the grace, because the cause can also be an outage and one outdated endpoint.
     #[doc(hidden)]
     pub fn last_refusal(&self) -> Option<String> {
         lock_unless_forked(&self.0.refusal)?.clone()
@@ -142,7 +142,8 @@ impl Cluster {
         if let Err(error) = &dialled
             && (error.is_tls_mismatch() || error.wants_tls())
         {
-            self.identity.set_refusal(Some(format!("the last refusal: {endpoint}: {error}")));
+            let limit = "no grace helps if all members refuse this client";
+            self.identity.set_refusal(Some(format!("{limit}; the last refusal: {endpoint}: {error}")));
         }
         let connected = dialled?;
         if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(connected.cluster))

@@ -123,10 +123,13 @@ impl Held {
     pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
         let (name, is_permit, has_grace) = (self.name.clone(), self.slot.is_some(), self.has_grace);
         let cluster = self.cluster.clone();
-        move |loss| match Error::refused(&name, is_permit, loss, cluster.as_ref()) {
-            Some(refused) => refused,
-            None if loss == Loss::LeaseEnded && has_grace => Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER),
-            None => Error::lost(&name, is_permit, loss),
+        move |loss| {
+            let error = if loss == Loss::LeaseEnded && has_grace {
+                Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER)
+            } else {
+                Error::lost(&name, is_permit, loss)
+            };
+            error.with_last_refusal(cluster.as_ref())
         }
     }
 

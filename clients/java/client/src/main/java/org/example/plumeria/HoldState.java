@@ -3,7 +3,6 @@ package org.example.plumeria;
 import java.lang.System.Logger.Level;
 import java.lang.ref.WeakReference;
 import java.util.List;
-import java.util.Optional;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -178,8 +177,8 @@ final class HoldState {
         if (lost != Loss.LEASE_ENDED || isOfHook()) {
             return lost.text;
         }
-        Optional<String> refusal = clerk.keeper.route.lastRefusal();
-        return outage != null ? outage.cause + refusal.orElse("") : lost.text + refusal.orElse(REMEDY);
+        String reason = outage != null ? outage.cause : lost.text + REMEDY;
+        return reason + clerk.keeper.route.lastRefusal().orElse("");
     }
 
     /** The library's own confirmation. It throws unless the hold is valid, and first waits while it is suspended. */

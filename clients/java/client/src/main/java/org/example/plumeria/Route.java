@@ -159,14 +159,14 @@ final class Route {
     }
 
     /**
-     * Words for the report of a lost lease if the last attempt at a member has failed in TLS. Unlike an outage, that
-     * does not end by itself, so no grace helps.
+     * Words for the report of a lost lease if the last attempt at a member has failed in TLS. They follow the advice
+     * on the grace, because the cause can also be an outage and one outdated endpoint.
      */
     Optional<String> lastRefusal() {
         return failures.entrySet().stream()
                 .filter(last -> isOfTls(last.getValue()))
                 .map(last -> last.getKey() + ": " + last.getValue().getMessage())
-                .map(refusal -> "; the last refusal: " + refusal)
+                .map(refusal -> "; no grace helps if all members refuse this client; the last refusal: " + refusal)
                 .findFirst();
     }
 

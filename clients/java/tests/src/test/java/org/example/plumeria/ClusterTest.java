@@ -194,7 +194,7 @@ class ClusterTest {
             member = startWithRules(dir, address, "plumeria");
             waitUntil(() -> !guard.isValid());
             String text = assertThrows(LockLostException.class, guard::close).getMessage();
-            assertTrue(text.contains("the last refusal: " + address) && !text.contains("outageGrace"), text);
+            assertTrue(text.contains("the last refusal: " + address) && text.contains("outageGrace"), text);
         } finally {
             member.destroyForcibly().waitFor();
             try {
