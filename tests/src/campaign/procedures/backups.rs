@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use rsm::Durability;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::keepers::LEASE;
 use super::manual;
 use super::members::commands_to_install;
-use super::sequence::{HOLDERS, HOLDERS_APART, Sequence, Stage, await_status, systemctl_all, tls, view_of};
+use super::sequence::{HOLDERS, HOLDERS_APART, POLL, Sequence, Stage, await_status, systemctl_all, tls, view_of};
 use super::site::{Member, ROOT, run};
+use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
 
 const TIMER_FILE: &str = "/var/lib/plumeria-backup/plumeria.backup";
@@ -20,6 +21,44 @@ const FROM_FILE: &str = "restore - --config";
 const START_EMPTY: &str = "{} + &&";
 /// Time in which two clusters that serve would grant the same locks.
 const OVERLAP: Duration = Duration::from_secs(6);
+
+/// The result of the status check that the page demands before a host is emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StatusCheck {
+    MayEmpty,
+    Unsafe,
+    RestoredMemberIsSilent,
+}
+
+impl StatusCheck {
+    /// Reads the output of `lockctl status` as an operator does.
+    fn of(output: &str, restored: Member) -> StatusCheck {
+        let address = restored.endpoint().to_string();
+        let row = output.lines().find(|line| line.split_whitespace().nth(1) == Some(&address));
+        if output.contains("unsafe:") {
+            StatusCheck::Unsafe
+        } else if row.is_none_or(|row| row.contains("unreachable")) {
+            StatusCheck::RestoredMemberIsSilent
+        } else {
+            StatusCheck::MayEmpty
+        }
+    }
+}
+
+/// Repeats the status check until it has this result.
+pub(super) async fn await_check(restored: Member, expected: StatusCheck) -> Checked<()> {
+    let until = Instant::now() + DEADLINE;
+    loop {
+        let output = run("lockctl status || true").await?;
+        if StatusCheck::of(&output, restored) == expected {
+            return Ok(());
+        }
+        if Instant::now() > until {
+            return wrong(format!("the status check misleads the operator: expected {expected:?}\n{output}"));
+        }
+        sleep(POLL).await;
+    }
+}
 
 impl Sequence {
     /// Runs the command of the timer on one host, and copies the file to the operator's machine.
@@ -125,6 +164,10 @@ impl Sequence {
             self.update_lists()?;
         }
         self.restore_and_start(first, has_file).await?;
+        // Behind a partition, the check must warn. This operator continues, so only the wait prevents two holders.
+        let is_cut_off = reached.len() < self.members.len();
+        await_check(first, if is_cut_off { StatusCheck::RestoredMemberIsSilent } else { StatusCheck::MayEmpty })
+            .await?;
         let others: Vec<_> = reached.iter().copied().filter(|member| *member != first).collect();
         self.start_empty(&others, first).await
     }

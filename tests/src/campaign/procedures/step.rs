@@ -19,7 +19,7 @@ pub(super) const FIXED: [(&str, &str); 8] = [
     ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
 /// Bound of a step's number. Each size of a cluster divides it.
-const NUMBERS: u64 = 60;
+pub(super) const NUMBERS: u64 = 60;
 
 /// What a step does. The choices for the setup come first, then the procedures, then the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
