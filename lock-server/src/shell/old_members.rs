@@ -57,7 +57,7 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
             "another cluster serves at {address}, so keep that one: stop the members of this restored cluster, and then \
              start them empty; if that address belongs to an unrelated cluster, stop its member there instead"
         ),
-        // The answer can be seconds old, and a member may have joined the other restore since.
+        // A joining member can make either restore active before the operator acts, so both steps have a condition.
         Advice::KeepThisRestore(kept) => write!(
             f,
             "a second restore waits at {address}, so keep this one (cluster {kept}) unless its state is older: if the \
@@ -65,8 +65,8 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
         ),
         Advice::KeepOtherRestore(kept) => write!(
             f,
-            "a second restore waits at {address}, so keep that one (cluster {kept}) unless its state is older: stop all \
-             members of this one, and then start them empty"
+            "a second restore waits at {address}, so keep that one (cluster {kept}) unless its state is older: if this \
+             one still waits for members, stop all its members, and then start them empty"
         ),
         Advice::AwaitPrimary => write!(
             f,
