@@ -155,7 +155,10 @@ fn an_outage_without_a_majority_is_reported() {
 #[test]
 fn an_outage_that_a_patient_primary_outlasts_is_reported() {
     let (server, _client, primary) = with_short_lease();
+    // With the default lease, the ticks after the outage add seconds of service time.
+    let _other = server.connect();
     let backups = [(primary + 1) % 3, (primary + 2) % 3];
+    // This pause raises the primary's patience.
     signal(&server, &backups[..1], Signal::STOP);
     sleep(FAULT / 2);
     signal(&server, &backups[..1], Signal::CONT);

@@ -61,7 +61,9 @@ struct Sample {
 pub(crate) struct OutageDetector {
     /// The last sample in which the cluster served.
     served: Option<Sample>,
-    /// The first sample after a pause of this member, until the member trusts its role again.
+    /// Monotonic time until which this member distrusts its role after a pause.
+    doubt_until_ms: Option<i64>,
+    /// During that time, the sample since which the cluster seems to serve again.
     resumed: Option<Sample>,
     /// Monotonic time of the last sample. `None` before the first one.
     sampled_ms: Option<i64>,
@@ -76,7 +78,7 @@ impl OutageDetector {
             let progress = Progress { moment, shortest_lease_ms: None, oldest_session_op: None, tick_cap_ms: 0 };
             Sample { at: Clocks { monotonic_ms, real_ms }, progress }
         });
-        OutageDetector { served, resumed: None, sampled_ms: None }
+        OutageDetector { served, doubt_until_ms: None, resumed: None, sampled_ms: None }
     }
 
     pub(crate) fn served(&self) -> Option<Served> {
@@ -86,9 +88,9 @@ impl OutageDetector {
 
     /// This member begins to serve. It has executed no new op yet, so the sessions are those of the outage.
     pub(crate) fn begin_serving(&mut self, progress: Progress, at: Clocks) -> Option<Outage> {
-        (self.resumed, self.sampled_ms) = (None, Some(at.monotonic_ms));
+        (self.doubt_until_ms, self.resumed, self.sampled_ms) = (None, None, Some(at.monotonic_ms));
         let now = Sample { at, progress };
-        between(self.served.replace(now)?, now, progress)
+        between(self.served.replace(now)?, now, progress, 1)
     }
 
     /// Called several times a second. Returns an outage if this member has stayed the primary during it.
@@ -96,30 +98,34 @@ impl OutageDetector {
         let now = Sample { at, progress };
         let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
         if previous_ms.is_some_and(|previous_ms| at.monotonic_ms.abs_diff(previous_ms) >= OUTAGE_MIN_MS) {
-            self.resumed = Some(now);
+            self.doubt_until_ms = Some(at.monotonic_ms + DOUBT_MS);
+            self.resumed = None;
         }
-        let is_in_doubt = self.resumed.is_some_and(|resumed| at.monotonic_ms < resumed.at.monotonic_ms + DOUBT_MS);
-        if is_in_doubt {
+        if standing == Standing::Behind {
+            self.resumed = None;
+            return None;
+        }
+        if self.doubt_until_ms.is_some_and(|until_ms| at.monotonic_ms < until_ms) {
+            self.resumed.get_or_insert(now);
             return None;
         }
         let end = self.resumed.take().unwrap_or(now);
-        if standing == Standing::Behind {
-            return None;
-        }
         let before = self.served.replace(now)?;
         if standing != Standing::Primary {
             return None;
         }
         // Clients can have ended their sessions in the first ops after the outage, so the earlier sessions count.
-        between(before, end, before.progress)
+        // Two ticks can span the outage: one that has waited for its commit, and the overdue one after it.
+        between(before, end, before.progress, 2)
     }
 }
 
 /// The outage between two samples in which the cluster served. `sessions` describes the sessions of that time.
-fn between(before: Sample, after: Sample, sessions: Progress) -> Option<Outage> {
+/// More service time than that of `spanning_ticks` shows that the cluster has served in between.
+fn between(before: Sample, after: Sample, sessions: Progress, spanning_ticks: u64) -> Option<Outage> {
     let elapsed_ms = after.at.monotonic_ms.abs_diff(before.at.monotonic_ms);
     let service_ms = after.progress.moment.service_us.saturating_sub(before.progress.moment.service_us) / 1000;
-    let missed_ms = if service_ms > sessions.tick_cap_ms { service_ms } else { 0 };
+    let missed_ms = if service_ms > spanning_ticks * sessions.tick_cap_ms { service_ms } else { 0 };
     let duration_ms = elapsed_ms.checked_sub(missed_ms).filter(|duration_ms| *duration_ms >= OUTAGE_MIN_MS)?;
     Some(Outage {
         start_ms: after.at.real_ms.saturating_sub(duration_ms),
@@ -225,11 +231,12 @@ mod tests {
 
     #[test]
     fn a_primary_that_outwaits_its_silent_backups_reports_that_time_together_with_its_own_pause() {
-        for paused_ms in [0, 1_500] {
+        for paused_ms in [0, 1_500, 2_500] {
             let mut member = Member::new(Primary, true);
             member.pause(paused_ms);
             member.run(Behind, 2_900 - paused_ms);
-            member.run(Primary, 100);
+            member.tick(2_250);
+            member.run(Primary, 1_000);
             assert_eq!(member.take_over(), [(10_000, 13_000)]);
         }
     }
