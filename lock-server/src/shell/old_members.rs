@@ -50,6 +50,9 @@ impl fmt::Display for OldMembers {
     }
 }
 
+/// The members cannot compare the states of two restores.
+const UNLESS_OLDER: &str = "but if the restores printed different times after 'the state is from', keep the later one";
+
 fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &RunningMember) -> fmt::Result {
     match advice {
         Advice::KeepActive => write!(
@@ -60,13 +63,13 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
         // A joining member can make either restore active before the operator acts, so both steps have a condition.
         Advice::KeepThisRestore(kept) => write!(
             f,
-            "a second restore waits at {address}, so keep this one (cluster {kept}) unless its state is older: if the \
-             other one still waits for members, stop all its members, and then start them empty"
+            "a second restore waits at {address}, so keep this one (cluster {kept}): if the other one still waits \
+             for members, stop all its members, and then start them empty; {UNLESS_OLDER}"
         ),
         Advice::KeepOtherRestore(kept) => write!(
             f,
-            "a second restore waits at {address}, so keep that one (cluster {kept}) unless its state is older: if this \
-             one still waits for members, stop all its members, and then start them empty"
+            "a second restore waits at {address}, so keep that one (cluster {kept}): if this one still waits for \
+             members, stop all its members, and then start them empty; {UNLESS_OLDER}"
         ),
         Advice::AwaitPrimary => write!(
             f,
@@ -77,8 +80,8 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
         Advice::KeepIfMajorityReturns => write!(
             f,
             "the member at {address} runs in another cluster; if a majority of that cluster still has its data, stop \
-             the members of this restored cluster, and start that majority; otherwise stop the member at {address}, and \
-             start it empty"
+             the members of this restored cluster, start that majority, and when it serves, start the restored \
+             members empty; otherwise stop the member at {address}, and start it empty"
         ),
     }
 }
