@@ -5,7 +5,7 @@
 //! switches a bug on for all of its members, and other tests are not affected.
 #![forbid(unsafe_code)]
 
-/// Defines the enum `Mutant`, the lists `ALL` and `MUTANTS`, and `is`, `switch_on` and `with`.
+/// Defines the enum `Mutant`, the lists `ALL` and `MUTANTS`, and `is`, `switch_on`, `switch_on_in_process` and `with`.
 ///
 /// A bug with a name can be selected on the simulator's command line. If the enum is followed by
 /// `also FUNCTION;`, each switch calls this function too.
@@ -44,8 +44,19 @@ macro_rules! known_bugs {
         $visibility const MUTANTS: &[(&str, Mutant)] = &[$($(($name, Mutant::$bug),)?)*];
 
         #[cfg(any(test, feature = "mutants"))]
+        static BUG_OF_PROCESS: ::std::sync::OnceLock<Mutant> = ::std::sync::OnceLock::new();
+
+        #[cfg(any(test, feature = "mutants"))]
         ::std::thread_local! {
-            static BUG: ::std::cell::Cell<Option<Mutant>> = const { ::std::cell::Cell::new(None) };
+            static BUG: ::std::cell::Cell<Option<Mutant>> = ::std::cell::Cell::new(BUG_OF_PROCESS.get().copied());
+        }
+
+        /// Lets all threads begin with this bug. A program for tests calls it once, before it runs any core.
+        /// It does not call the function after `also`.
+        #[cfg(any(test, feature = "mutants"))]
+        #[allow(dead_code, reason = "not every crate's bugs are tested in real processes")]
+        $visibility fn switch_on_in_process(bug: Mutant) {
+            assert!(BUG_OF_PROCESS.set(bug).is_ok(), "a process has at most one known bug");
         }
 
         /// Switches the bug on for this thread. `None` switches it off.
