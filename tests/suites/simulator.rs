@@ -155,6 +155,23 @@ fn s14_two_crashed_hosts_that_reach_the_third_late_serve_again() {
 }
 
 #[test]
+fn during_short_pauses_the_views_settle_and_holders_keep_their_locks() {
+    let options = Options { scenario: Some(Scenario::ShortPauses), ..Options::default() };
+    for seed in 1..=short_or_long(6, 120) {
+        let counters = expect_whole_with(seed, options.clone()).counters;
+        assert!(counters.get("short pauses") >= 10, "seed {seed} has too few pauses");
+    }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn a_patience_that_never_rises_is_caught() {
+    let options = Options { mutant: Some("ignores-pauses".to_owned()), ..Options::default() };
+    let mut violations = (1..=12).filter_map(|seed| run(seed, &options).failure);
+    assert!(violations.any(|violation| violation.rule == "the views settle during short pauses"));
+}
+
+#[test]
 fn l40_users_pass_locks_under_faults_and_no_ticket_works_twice() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     // Every fifth seed has transfers.

@@ -25,6 +25,7 @@ impl Plan {
             Plan::draw(dice, seed, &Options { members: Some(3), workload, durability, ..Options::default() });
         (plan.spares, plan.witness, plan.timing) = (0, (false, false), Timing::default());
         (plan.faults, plan.fault_every_us) = (vec![Fault::HangPrimary], (HALF_US, HALF_US));
+        plan.short_pauses = None;
         (plan.unsafe_us, plan.bootstraps_in_peace, plan.majority_first) = (2 * HALF_US - 1, true, false);
         (plan.snapshot_every_bytes, plan.part_bytes) = (256 << 10, 64 << 10);
         plan.log_capacity_bytes = plan.medium.choose_log_size(4 << 20);

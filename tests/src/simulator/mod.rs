@@ -15,7 +15,8 @@
 //! faults cause a loss that the guarantees exclude, the run ends and reports it ([`Outcome::excluded_loss`]).
 //!
 //! Each seed draws its own set of faults (`plan.rs`). In some runs, disks or links stay slow after the
-//! other faults, and the cluster must serve in spite of that (`slowness.rs`).
+//! other faults, and the cluster must serve in spite of that (`slowness.rs`). In others, members pause
+//! briefly again and again (`short_pauses.rs`).
 //!
 //! # Limits of this implementation
 //!
@@ -49,6 +50,7 @@ mod ring;
 mod scenarios;
 mod scrubs;
 mod shell;
+mod short_pauses;
 mod slowness;
 mod store;
 mod store_losses;

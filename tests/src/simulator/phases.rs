@@ -41,6 +41,7 @@ impl World {
         }
         self.unsafe_now = true;
         self.set_slowness(self.plan.slowness);
+        self.begin_short_pauses();
         let wait = self.dice.spread(self.plan.fault_every_us);
         self.schedule(wait, Event::Fault);
         if self.plan.workload == Workload::Locks {

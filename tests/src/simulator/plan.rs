@@ -8,6 +8,7 @@ use rsm::{Kind, Timing};
 use super::Options;
 use super::dice::{Dice, MILLION};
 use super::medium_plan::{Durability, MediumPlan};
+use super::short_pauses::ShortPauses;
 use super::slowness::Slowness;
 use super::workload::locks::LockPlan;
 
@@ -193,6 +194,8 @@ pub(crate) struct Plan {
     pub(crate) majority_first: bool,
     /// Slow disks and links, which outlast the other faults.
     pub(crate) slowness: Option<Slowness>,
+    /// Short, repeated pauses of members during the other faults.
+    pub(crate) short_pauses: Option<ShortPauses>,
 }
 
 /// Largest number of parts of a large snapshot. With more parts it would never be finished.
@@ -248,6 +251,7 @@ impl Plan {
             group_us: (0, dice.spread((1, 2_000))),
             majority_first: dice.chance(500_000),
             slowness: None,
+            short_pauses: None,
         };
         plan.log_capacity_bytes = plan.medium.choose_log_size(plan.log_capacity_bytes);
         plan.faults.extend(MediumPlan::draw_faults(&mut media));
@@ -274,6 +278,7 @@ impl Plan {
             plan.faults = vec![Fault::RollingRestart];
         }
         plan.draw_slowness(seed);
+        plan.draw_short_pauses(seed);
         plan
     }
 

@@ -1,4 +1,4 @@
-//! Fixed sequences of faults that random seeds rarely draw. Each runs in a quiet cluster of three with lock clients.
+//! Fixed sequences of faults that random seeds rarely draw. Each runs in a quiet cluster with lock clients.
 
 use super::damage;
 use super::dice::Dice;
@@ -24,6 +24,8 @@ pub enum Scenario {
     UnprovenTail,
     /// In the mode `ring`, two hosts crash, and reach the third only 7 s after their start.
     LateMirror,
+    /// Members pause for 0.4 to 1.6 s again and again. The seed chooses the length and the members.
+    ShortPauses,
 }
 
 impl Scenario {
@@ -32,6 +34,7 @@ impl Scenario {
         match name {
             "ignores-flush-note" => Some(Scenario::DamagedTail),
             "ring-gives-up-early" => Some(Scenario::LateMirror),
+            "ignores-pauses" => Some(Scenario::ShortPauses),
             _ => None,
         }
     }
@@ -42,12 +45,23 @@ impl Scenario {
         if self == Scenario::LateMirror {
             (plan.medium.durability, plan.medium.unit_bytes) = (Durability::Ring, 8);
         }
+        if self == Scenario::ShortPauses {
+            plan.prepare_pause_scenario(seed);
+        }
         plan
     }
 }
 
 impl World {
     pub(crate) fn play(&mut self, scenario: Scenario) -> Check {
+        match scenario {
+            Scenario::ShortPauses => self.endure_short_pauses(),
+            Scenario::DamagedTail | Scenario::UnprovenTail | Scenario::LateMirror => self.restart_backups(scenario),
+        }
+    }
+
+    /// Both backups of a cluster of three lose their process or their host, and start without the primary.
+    fn restart_backups(&mut self, scenario: Scenario) -> Check {
         self.pass(STEP_US)?;
         let primary = self.serving().ok_or_else(|| Violation::new("a quiet cluster serves", self.describe()))?;
         let backups = [(primary + 1) % 3, (primary + 2) % 3];
@@ -72,7 +86,7 @@ impl World {
         self.pass(AWAY_US)
     }
 
-    fn pass(&mut self, time_us: u64) -> Check {
+    pub(crate) fn pass(&mut self, time_us: u64) -> Check {
         self.run_until(self.now + time_us, |_| false).map(drop)
     }
 }

@@ -21,6 +21,7 @@ use super::network::Network;
 use super::plan::{Plan, Workload};
 use super::ring::Pair;
 use super::scenarios::Scenario;
+use super::short_pauses::Victims;
 use super::slowness::Slowness;
 use super::trace::Trace;
 use super::workload::asking::{Asking, Client, address_of};
@@ -57,6 +58,8 @@ pub(crate) enum Event {
     Timeout { client: usize, tag: Tag },
     /// A fault happens.
     Fault,
+    /// The next pause of a series begins.
+    ShortPause(Victims),
     /// An event of the lock service.
     Lock(LockEvent),
     /// The next member of a rolling restart.
@@ -257,6 +260,7 @@ impl World {
             Event::Answer { client, tag, answer } => return self.on_answer(client, tag, answer),
             Event::Timeout { client, tag } => self.on_timeout(client, tag),
             Event::Fault => return self.on_fault(),
+            Event::ShortPause(victims) => self.on_short_pause(victims),
             Event::Lock(event) => return self.on_lock(event),
             Event::Roll(next) => return self.on_roll(next),
         }
