@@ -1,4 +1,6 @@
 //! The lock server with break points, for the lab; see [`lock_server::command_line`].
+//!
+//! With `PLUMERIA_TEST_IGNORES_PAUSES=1`, it has the known bug of a patience that never rises.
 
 use std::process::ExitCode;
 
@@ -7,5 +9,9 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "mutants")]
+    if std::env::var("PLUMERIA_TEST_IGNORES_PAUSES").is_ok_and(|value| value == "1") {
+        rsm::mutant::switch_on_in_process(rsm::mutant::Mutant::IgnoresPauses);
+    }
     lock_server::command_line()
 }

@@ -23,6 +23,10 @@ pub enum Fault {
     StopPrimary,
     /// All members are stopped for longer than the clients' lease.
     StopAll,
+    /// One member at a time is stopped for less than a second, again and again. Most often it is the primary.
+    ShortPauses,
+    /// All members are stopped together for less than a second, again and again.
+    ShortPausesAll,
     /// No majority runs for longer than the clients' lease. The others are killed, or stopped if that lost their logs.
     NoMajority,
     /// A client is stopped.
@@ -111,6 +115,11 @@ impl Fault {
         matches!(self, Fault::StopAll | Fault::NoMajority)
     }
 
+    /// Whether members pause briefly again and again.
+    pub(crate) fn is_short_pauses(self) -> bool {
+        matches!(self, Fault::ShortPauses | Fault::ShortPausesAll)
+    }
+
     /// Whether the operator replaces the cluster by a restored one.
     pub(crate) fn is_restore(self) -> bool {
         matches!(self, Fault::Restore | Fault::RestoreAlone | Fault::RestoreTwice)
@@ -126,6 +135,8 @@ impl Fault {
     pub(crate) fn goes_with(self, other: Fault) -> bool {
         let excludes = |one: Fault, other: Fault| match one {
             _ if one.is_restore() => true,
+            // A second fault could end views and leases, which these pauses must not do.
+            _ if one.is_short_pauses() => true,
             // A slow hand-over can time out, and then the member stops while it is the primary.
             Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks) || other.is_outage(),
             // The member list needs a majority, and so does the return of a member without its log.

@@ -16,6 +16,7 @@
 //! - In rounds with TLS, a crowd of clients never exceeds its quota (`crowd.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
 //!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
+//! - During short, repeated pauses, the views settle and a holder keeps its lock (`short_pauses.rs`).
 //! - After the faults, all members get in sync with the same state, and every client is granted a
 //!   lock. No member may have ended without reason or logged an error (`round.rs`).
 //!
@@ -69,6 +70,7 @@ mod report;
 mod reservers;
 mod restores;
 mod round;
+mod short_pauses;
 mod space;
 mod stores;
 

@@ -11,6 +11,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use lock_client::MemberStatus;
+use lock_protocol::ViewSummary;
 use rsm::Durability;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -28,7 +29,7 @@ use crate::simulator::dice::{Dice, MILLION};
 const FLAP_MS: (u64, u64) = (50, 500);
 /// Longest wait for each condition of a rolling restart.
 const BACK_MAX: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(50);
+pub(super) const POLL: Duration = Duration::from_millis(50);
 /// Smallest cluster in which a member may lose its store.
 const MEMBERS_MIN: usize = 3;
 
@@ -152,6 +153,9 @@ impl<'a> Scene<'a> {
         let first = *self.dice.pick(&among);
         if first.is_restore() {
             return self.restore(first).await;
+        }
+        if first.is_short_pauses() {
+            return self.endure_short_pauses(first).await;
         }
         let others: Vec<Fault> = among.iter().copied().filter(|other| first.goes_with(*other)).collect();
         if first.is_lasting() && self.dice.chance(MILLION / 3 * 2) {
@@ -444,10 +448,15 @@ impl<'a> Scene<'a> {
         self.cluster.launch(id)
     }
 
+    /// Latest view that a member reports.
+    pub(super) async fn latest_view(&self) -> Option<ViewSummary> {
+        let statuses = self.cluster.statuses().await;
+        statuses.into_values().filter_map(|status| status.view).max_by_key(|view| view.id)
+    }
+
     /// Primary of the latest known view.
     pub(super) async fn primary(&self) -> Option<u64> {
-        let statuses = self.cluster.statuses().await;
-        let latest = statuses.into_values().filter_map(|status| status.view).max_by_key(|view| view.id)?;
+        let latest = self.latest_view().await?;
         self.cluster.live().contains(&latest.primary).then_some(latest.primary).filter(|id| !self.stopped.contains(id))
     }
 

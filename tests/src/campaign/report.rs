@@ -80,7 +80,7 @@ pub struct Report {
     pub runs: Runs,
     /// Locks that the probe acquired.
     pub probed: u64,
-    /// Passed checks that a new client is served during and after a lasting fault.
+    /// Passed checks that a client is served during short pauses, or during and after a lasting fault.
     pub endured: u64,
     /// Sessions that clients opened.
     pub sessions: u64,

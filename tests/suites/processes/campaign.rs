@@ -40,3 +40,31 @@ fn no_restore_gives_a_lock_two_holders() {
         assert!(stdout.contains("no violation found") && stdout.contains(fault), "{stdout}");
     }
 }
+
+/// A round whose only step is this fault.
+fn round_of_short_pauses(fault: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
+    command.args(["--rounds=1", "--round-seconds=5", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
+    command.args(["--seed=3", "--members=3", "--witness=false", "--tls=false", "--network-threads=0", "--loopback"]);
+    command.args(["--only", fault, "--evidence", concat!(env!("CARGO_TARGET_TMPDIR"), "/campaign-failures")]);
+    command
+}
+
+#[test]
+fn during_short_pauses_the_views_settle_and_a_holder_keeps_its_lock() {
+    for fault in test_size::short_or_long(&["short-pauses"][..], &["short-pauses", "short-pauses-all"]) {
+        let stdout = expect_success(&mut round_of_short_pauses(fault));
+        assert!(stdout.contains("no violation found") && stdout.contains(fault), "{stdout}");
+    }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+#[ignore = "slow, so tests/scripts/long runs it"]
+fn a_patience_that_never_rises_is_caught() {
+    let _turn = plumeria_tests::lab::Turn::wait();
+    let mut command = round_of_short_pauses("short-pauses");
+    let output = command.env("PLUMERIA_TEST_IGNORES_PAUSES", "1").output().expect("the program starts");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("VIOLATED: ") && stdout.contains("the views do not settle"), "{stdout}");
+}
