@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The earliest time at which a message counts as recent.
     fn recently(&self, now: Micros) -> Micros {
-        now.saturating_sub(self.settings.timing.suspect) + 1
+        now.saturating_sub(self.patience()) + 1
     }
 
     /// How many in-sync members of a view were heard at `since` or later. This primary counts as

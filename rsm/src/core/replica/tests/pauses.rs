@@ -3,7 +3,7 @@
 use super::script::Script;
 use crate::core::replica::random::Random;
 use crate::mutant::Mutant;
-use crate::{Input, MemberId};
+use crate::{Change, Input, MemberId};
 
 const QUIET_MS: [u64; 3] = [250; 3];
 
@@ -116,6 +116,21 @@ fn restarts_and_hand_overs_do_not_raise_the_patience() {
         assert_eq!(script.primary(), Some(to));
     }
     assert_eq!(patience_ms(&script), QUIET_MS);
+}
+
+#[test]
+fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member_hangs() {
+    for (further_ms, is_made) in [(300, true), (3_000, false)] {
+        let mut script = Script::serving(3, None);
+        pause(&mut script, &[2], 800);
+        script.pause(2);
+        script.run(500);
+        let tag = script.change(1, Change::Remove { member: MemberId(3) });
+        script.run(further_ms);
+        script.resume(2);
+        script.run_until("the change is answered", |script| script.changes.contains_key(&tag));
+        assert_eq!(script.changes[&tag].is_ok(), is_made, "{:?}", script.changes);
+    }
 }
 
 #[test]
