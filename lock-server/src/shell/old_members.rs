@@ -107,6 +107,11 @@ impl OldMemberWatch {
         Some(OldMembers { running: self.running.lock().clone(), ..awaited })
     }
 
+    /// Whether this restored cluster stands still, and the last answers have shown an active cluster.
+    pub(crate) fn is_beside_active_cluster(&self) -> bool {
+        matches!(self.last(), Some(OldMembers { running: Some(RunningMember { advice: Advice::KeepActive, .. }), .. }))
+    }
+
     /// Like [`OldMembers::awaited`], with new answers.
     pub(crate) async fn ask(&self) -> Option<OldMembers> {
         let (pulse, status) = (*self.pulse.borrow(), self.handle.status());

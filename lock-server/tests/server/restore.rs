@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use lock_protocol::{
     BackupAnswer, BackupHeader, BackupRequest, ClientIdentity, FencingToken, KeepAlive, Marked, MemberChange, Open,
-    Period, Refusal, RequestNumber, SessionId, SetMark,
+    Period, Query, Refusal, RequestNumber, SessionId, SetMark,
 };
 use rustix::process::Signal;
+use test_cluster::wait::until_async;
 
 use crate::cluster::{Client, Cluster, call, context, damage, dial, name, output, run, signal, token};
 
@@ -378,6 +379,23 @@ fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() 
         start_empty(&mut cluster, 3);
         assert!(!job(&cluster, "a").await.1);
         catch_up(&cluster, 3).await;
+    });
+}
+
+#[test]
+fn a_restore_that_stands_still_answers_queries_only_until_the_old_cluster_serves_again() {
+    run(async {
+        let mut cluster = restored_on(&[3]).await;
+        cluster.spawn(3);
+        until_reported(&cluster, 3, "'lockctl members remove 1 2'").await;
+        let restored = dial(&cluster.endpoints[2]).await.expect("it listens");
+        let ask =
+            async || call(restored.query(context(), Query::Kept { after: None, limit: 1 })).await.expect("an answer");
+        until_async("it answers", async || ask().await.is_ok()).await;
+
+        cluster.spawn(1);
+        cluster.spawn(2);
+        until_async("it refuses", async || matches!(ask().await, Err(Refusal::NotPrimary { hint: None }))).await;
     });
 }
 

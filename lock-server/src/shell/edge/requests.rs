@@ -225,6 +225,11 @@ impl Service {
     pub(super) async fn submit_encoded(&self, lane: Lane, command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
+        // Rule 8 of a restore. The client tries its other endpoints. It gets no hint, because the active cluster may
+        // be an unrelated one.
+        if self.edge.old_members.is_beside_active_cluster() {
+            return Err(Refusal::NotPrimary { hint: None });
+        }
         let ops = Ops { lane, commands: vec![commands::within_limit(command)?], frees: lane == Lane::Release };
         let (send, answer) = oneshot::channel();
         let mut replies =
