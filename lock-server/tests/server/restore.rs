@@ -117,7 +117,10 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         let before = files(&cluster.data_dir(2));
         let from = format!("restored from {}\n", cluster.data_dir(2).display());
         for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
-            assert_says(&restore_elsewhere(sources).expect("restored"), &[&from, "restored: 2;", "served for 5m"]);
+            assert_says(
+                &restore_elsewhere(sources).expect("restored"),
+                &[&from, "restored: 2;", "served for 5m\nthat is longer than --max-lease"],
+            );
         }
         assert!(files(&cluster.data_dir(2)) == before, "the source has changed");
     });

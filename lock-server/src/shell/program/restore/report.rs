@@ -71,11 +71,15 @@ impl Report<'_> {
 
     fn wait(&self) -> String {
         let plan = self.plan;
-        let wait = humantime::format_duration(plan.machine.waits_after_restore().unwrap_or_default());
-        let text = format!(
-            "fencing tokens begin above {}; clients can connect after the member has served for {wait}\n",
-            plan.op
+        let wait = plan.machine.waits_after_restore().unwrap_or_default();
+        let mut text = format!(
+            "fencing tokens begin above {}; clients can connect after the member has served for {}\n",
+            plan.op,
+            humantime::format_duration(wait)
         );
+        if wait.as_secs() > self.request.max_lease.as_secs() {
+            text += "that is longer than --max-lease, because the sources have such a lease, reservation or wait\n";
+        }
         if plan.members.len() > 1 { text + &self.begin_of_wait() } else { text }
     }
 
