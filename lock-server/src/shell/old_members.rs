@@ -109,7 +109,9 @@ impl OldMemberWatch {
 
     /// Whether this restored cluster stands still, and the last answers have shown an active cluster.
     pub(crate) fn is_beside_active_cluster(&self) -> bool {
-        matches!(self.last(), Some(OldMembers { running: Some(RunningMember { advice: Advice::KeepActive, .. }), .. }))
+        let Some(OldMembers { running: Some(running), .. }) = self.last() else { return false };
+        // A backup whose primary is silent shows a cluster that is presumed to be active.
+        matches!(running.advice, Advice::KeepActive | Advice::AwaitPrimary)
     }
 
     /// Like [`OldMembers::awaited`], with new answers.

@@ -29,8 +29,9 @@
 //! 7. **A restore that stands still advises to keep an active cluster. Without one, all such restores name the one with
 //!    the lowest cluster id.** None of them has opened a session, so the others can be emptied without the loss of a
 //!    lock. The id does not show which state is the newest.
-//! 8. **A restore that stands still beside an active cluster answers no query and no operator's op.** Calls without a
-//!    session would otherwise read and change a state that no client uses.
+//! 8. **A restore that stands still beside an active cluster neither reads nor changes its lock table for a caller.**
+//!    Calls without a session would otherwise use a state that no client has. The rule lapses while the other cluster
+//!    does not answer, or changes its view.
 //!
 //! # Limits
 //!
