@@ -103,7 +103,8 @@ impl<M: StateMachine> Replica<M> {
     /// Checks that the others can continue without this primary.
     fn check_others_continue(&self, now: Micros, view: &View) -> Result<(), String> {
         let left = view.voters().count() - 1;
-        let alive = self.heard_from(self.recently(now), view) - 1;
+        // No later answer is awaited before the hand-over, so a raised patience must not count here.
+        let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
                 "without it only {alive} of {left} members would be up and in sync, which is no majority"
