@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from transcript import differences, matches, steps_of
+from shown_output import matches
+from transcript import differences, steps_of
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 # The transcript of this page needs an HTTP service.

@@ -11,19 +11,14 @@
 
 import re
 import shutil
-import socket
 from dataclasses import dataclass
 from pathlib import Path
 
 from launcher import PATIENCE, spawn
 from servers import clean_environment
+from shown_output import USER, matches
 
 HERE = Path(__file__).parent
-USER = "reader"
-DURATION = r"\b\d+(\.\d+)? ?(µs|ms|s|m|h|d)( \d+[smh])?\b"
-NUMBER = r"\b[0-9a-f]{12,}\b|\d+(\.\d+)*"
-# lockctl prints this line if a request takes more than a second, which any request can on a busy machine.
-WAIT_REPORT = "lockctl: waiting for "
 SHOW_STATUS = "echo $?"
 
 
@@ -92,16 +87,3 @@ def script_of(command: str, index: int) -> str:
     if re.fullmatch(r"lockctl run .*\./.*&", command):
         command = f'STARTED_FILE="$RESULTS/{index}.started" {command} await_job {index}'
     return f'{{ {command}\n}} &> "$RESULTS/{index}.output"\nrecord_status {index}\n'
-
-
-def matches(shown: str, printed: str) -> bool:
-    """Wherever the command has printed the name of this host or user, the page can have any name."""
-    marked = re.sub(rf"\b{re.escape(socket.gethostname())}\b|\b{USER}(?=@)", "<name>", printed)
-    pattern = re.escape(normalized(marked)).replace("<name>", r"\S+")
-    return re.fullmatch(pattern, normalized(shown)) is not None
-
-
-def normalized(output: str) -> str:
-    output = re.sub(NUMBER, "<number>", re.sub(DURATION, "<duration>", output))
-    lines = (" ".join(line.split()) for line in output.splitlines())
-    return "\n".join(line for line in lines if line and not line.startswith(WAIT_REPORT))
