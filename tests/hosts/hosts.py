@@ -12,6 +12,7 @@ from pathlib import Path
 
 from builds import CHECKOUT, PROGRAMS, TARGET
 from launcher import until
+from shown_output import assert_shown
 
 # The script `download` fills this folder.
 CACHE = TARGET / "hosts"
@@ -243,6 +244,11 @@ class Case(unittest.TestCase):
             host.wait_for_boot()
             host.run(FIRST_BOOT)
         return list(added.values())
+
+    def expect_shown(self, page: str, after: str, printed: str) -> None:
+        """Compares output with the block after these words in docs/operate. The test continues after a mismatch."""
+        with self.subTest(page=page, after=after):
+            assert_shown(f"operate/{page}", after, printed)
 
     def remove_hosts(self) -> None:
         for host in self.hosts.values():

@@ -17,6 +17,11 @@ def sample(page: str, containing: str) -> str:
     return found[0]
 
 
+def commands(page: str, containing: str) -> str:
+    """Returns the commands of a sample that also has their output."""
+    return "".join(re.findall(r"^\$ (.*\n)", sample(page, containing), re.MULTILINE))
+
+
 def replaced(text: str, old: str, new: str) -> str:
     assert old in text, f"{old!r} is missing in {text}"
     return text.replace(old, new)
@@ -48,7 +53,8 @@ class Deployment(Case):
 
     def deploy(self, packages: str = "new/plumeria_*.deb") -> list[Host]:
         *members, _ = self.add_servers(1, 2, 3, OPERATOR, packages=packages)
-        self.assertIn("3 of 3 members in sync", self.operate(sample("operate/deploy", "scp -r")))
+        self.deployment_output = self.operate(sample("operate/deploy", "scp -r"))
+        self.assertIn("3 of 3 members in sync", self.deployment_output)
         self.hosts[OPERATOR].export("LOCK_CONFIG=~/locks/operator/lockctl.toml", ADMIN)
         return members
 
@@ -61,5 +67,8 @@ class Deployment(Case):
     def token(self) -> int:
         return int(self.operate("lockctl --connect-timeout 3m run orders/1 -- printenv LOCK_TOKEN").split()[-1])
 
+    def status(self) -> str:
+        return self.hosts[OPERATOR].attempt("lockctl status", ADMIN)[1]
+
     def wait_for_status(self, text: str) -> None:
-        wait_until(f"status says {text}", lambda: text in self.hosts[OPERATOR].attempt("lockctl status", ADMIN)[1])
+        wait_until(f"status says {text}", lambda: text in self.status())

@@ -1,7 +1,7 @@
-"""docs/operate: deploy.md, members.md, security.md and addresses.md."""
+"""docs/operate: deploy.md, members.md, security.md, monitoring.md and addresses.md."""
 
 from hosts import ADMIN, wait_until
-from manual import OPERATOR, Deployment, replaced, sample
+from manual import OPERATOR, Deployment, commands, replaced, sample
 
 CONFIG = "/etc/plumeria/plumeria.toml"
 PID = "systemctl show --value --property MainPID plumeria"
@@ -30,27 +30,35 @@ class Members(Deployment):
 
     def test_three_hosts_are_operated_under_a_holder(self) -> None:
         first, second, third = self.deploy()
+        self.expect_shown("deploy", "`setup` lists the folders", self.deployment_output)
+        self.expect_shown("deploy", "`lockctl init` ends when", self.deployment_output)
         holder = self.hold()
         self.assertIn("exists already", self.operate("lockctl init locks/bootstrap-code"))
-        self.assertIn("by lockctl init", first.run(sample("operate/deploy", "check-config"), ADMIN))
+        settings = first.run(sample("operate/deploy", "check-config"), ADMIN)
+        self.assertIn("by lockctl init", settings)
+        self.expect_shown("deploy", "check-config", settings)
         first.run("test $(stat -c %a:%G /etc/plumeria/tls/member-1.key) = 640:plumeria")
         first.run("test ! -e /etc/plumeria/lockctl.toml -a -s /usr/share/doc/plumeria/examples/alerts.yaml")
         wrong_folder = "scp -r locks/member-2 10.0.0.1:; ssh 10.0.0.1 sudo sh member-2/install"
         self.assertIn("has another member", self.hosts[OPERATOR].fails(wrong_folder, ADMIN))
 
-        self.assertIn("locks/nightly: for a client", self.operate(sample("operate/security", "--client nightly")))
+        self.check_probes_promotion_and_log()
+
+        self.follow("security", "--client nightly")
         self.assertEqual(self.operate(sample("operate/security", "LOCK_CREDENTIALS")), "mine\n")
         rules = sample("operate/security", "[[rule]]") + '[[rule]]\nclient = "operator"\nmay = ["acquire"]\n'
         for host in (third, second, first):
             host.write("/etc/plumeria/rules.toml", rules)
             host.run(f"echo 'access-rules = \"/etc/plumeria/rules.toml\"' >> {CONFIG}")
-            self.operate(sample("operate/members", "systemctl restart").replace(".3", f".{host.number}"))
+            restart = sample("operate/members", "systemctl restart").replace(".3", f".{host.number}")
+            self.expect_shown("members", "systemctl restart", self.operate(restart))
+        self.check_rules_and_quota()
         second.run("systemctl is-active plumeria-backup.timer; systemctl start plumeria-backup")
         second.eventually("curl -s 10.0.0.2:7111/metrics | grep '^plumeria_backup_age_seconds.* [0-9]*$'")
 
         validity = "curl -sf 10.0.0.1:7111/metrics | grep '^plumeria_certificate.*\"end\"'"
         before = first.run(validity)
-        self.assertIn("locks/member-2: exists and is kept", self.operate(sample("operate/security", "rm -r")))
+        self.follow("security", "rm -r")
         wait_until("the certificate is renewed", lambda: first.run(validity) != before)
         first.run(f"grep access-rules {CONFIG}")
 
@@ -60,18 +68,49 @@ class Members(Deployment):
         self.operate("lockctl members wait")
 
         fourth, _ = self.add_servers(4, 9)
-        self.assertIn("4 of 4 members in sync", self.operate(sample("operate/members", "members add")))
-        self.assertIn("is without member 4", self.operate(sample("operate/members", "members remove")))
+        self.assertIn("4 of 4 members in sync", self.follow("members", "members add 4"))
+        self.assertIn("is without member 4", self.follow("members", "members remove 4"))
         fourth.eventually("systemctl is-failed plumeria")
 
         second.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")
         self.operate("lockctl members wait")
         third.crash()
-        self.assertIn("lists member 3", self.operate(sample("operate/members", "members replace")))
+        self.assertIn("lists member 3", self.follow("members", "members replace 3"))
         third.boot()
         third.eventually("systemctl is-failed plumeria && journalctl -u plumeria | grep 'it was replaced'")
         self.assertIn("10.0.0.9:7101", self.operate("lockctl members"))
         holder.assert_was_held()
+        self.follow("members", "rm -r locks/operator")
+
+    def follow(self, page: str, containing: str) -> str:
+        """Runs a sample, and compares its output with the next block. Returns the output."""
+        printed = self.operate(sample(f"operate/{page}", containing))
+        self.expect_shown(page, containing, printed)
+        return printed
+
+    def repeat_until_done(self, containing: str, after: str) -> None:
+        """Runs a command of members.md that an election can interrupt, and compares the output of its success."""
+        self.hosts[OPERATOR].eventually(f"{commands('operate/members', containing).strip()} > printed", ADMIN)
+        self.expect_shown("members", after, self.operate("cat printed"))
+
+    def check_probes_promotion_and_log(self) -> None:
+        operator = self.hosts[OPERATOR]
+        operator.eventually("lockctl members promote 1; curl -s 10.0.0.1:7111/readyz | grep ^primary", ADMIN)
+        # Without a terminal, curl also prints its progress.
+        probes = commands("operate/monitoring", "/healthz").replace("curl", "curl --no-progress-meter")
+        self.expect_shown("monitoring", "## Health", self.operate(probes))
+
+        self.repeat_until_done("members promote 2", after="### Change the primary")
+        self.operate("lockctl members wait")
+        log = "journalctl -u plumeria --output cat"
+        self.hosts[1].eventually(f"{log} | grep 'serving on' | tail -n 1 | grep backup")
+        self.expect_shown("monitoring", "## Logs", self.hosts[1].run(log))
+
+    def check_rules_and_quota(self) -> None:
+        refusal = self.hosts[OPERATOR].fails(commands("operate/security", "run deploy"), ADMIN)
+        self.expect_shown("security", "exits with 77", refusal)
+        usage = self.operate("lockctl --credentials locks/nightly/credentials run backup/db -- lockctl usage")
+        self.expect_shown("security", "## Quotas", usage)
 
     def test_the_package_is_upgraded_under_a_holder_and_purged(self) -> None:
         members = self.deploy("former/plumeria_*.deb")
@@ -84,6 +123,8 @@ class Members(Deployment):
             self.operate("lockctl members wait")
         holder.assert_was_held()
         self.assertGreater(self.token(), token)
+        self.hosts[OPERATOR].install()
+        self.repeat_until_done("upgrade --yes", after="Step 5 prints")
 
         host = members[2]
         host.run('systemctl start plumeria-backup; apt remove --yes plumeria; test -n "$(ls /var/lib/plumeria)"')

@@ -14,9 +14,9 @@ class Recovery(Deployment):
         self.assertIn("ran", self.operate(JOB))
         self.last_token = self.token()
 
-    def restore(self, host: Host, containing: str) -> None:
-        command = replaced(sample(PAGE, containing), '"$MAX_LEASE"', "1s")
-        host.run(command.replace("cat plumeria.backup", "cat /var/lib/plumeria-backup/plumeria.backup"), ADMIN)
+    def restore(self, host: Host, containing: str, max_lease: str = "1s") -> str:
+        command = replaced(sample(PAGE, containing), '"$MAX_LEASE"', max_lease)
+        return host.run(command.replace("cat plumeria.backup", "cat /var/lib/plumeria-backup/plumeria.backup"), ADMIN)
 
     def assert_has_recovered(self) -> None:
         self.wait_for_status("3 of 3 members in sync")
@@ -29,7 +29,7 @@ class Recovery(Deployment):
         for host in lost:
             host.crash()
         survivor.run(sample(PAGE, "install -d"), ADMIN)
-        self.restore(survivor, "restore --config")
+        self.expect_shown("backup", "restore --config", self.restore(survivor, "restore --config"))
         self.wait_for_status("lockctl members remove 2 3")
         self.operate("lockctl members remove 2 3")
         for host in lost:
@@ -56,7 +56,10 @@ class Recovery(Deployment):
 
         for host in self.members:
             host.run(sample(PAGE, "install -d"), ADMIN)
-        self.restore(first, "restore - ")
+        # The wait must last until all members have joined, so that the status shows it.
+        self.restore(first, "restore - ", max_lease="30s")
         for host in others:
             host.run(sample(PAGE, "{} + &&"), ADMIN)
+        self.wait_for_status("3 of 3 members in sync")
+        self.expect_shown("backup", "it shows the remaining time", self.status())
         self.assert_has_recovered()

@@ -5,13 +5,44 @@ Numbers, durations, hexadecimal ids, the names of host and user, and the widths 
 
 import re
 import socket
+from pathlib import Path
 
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 # A test sets the variable USER of its programs to this name.
 USER = "reader"
 DURATION = r"\b\d+(\.\d+)? ?(µs|ms|s|m|h|d)( \d+[smh])?\b"
 NUMBER = r"\b[0-9a-f]{12,}\b|\d+(\.\d+)*"
 # lockctl prints this line if a request takes more than a second, which any request can on a busy machine.
 WAIT_REPORT = "lockctl: waiting for "
+
+
+def assert_shown(page: str, after: str, printed: str) -> None:
+    """Asserts that `printed` has the lines of `block_after`, in order. Other lines can lie between them."""
+    shown = block_after(page, after)
+    remaining = iter(comparable(printed).splitlines())
+    for line in comparable(shown).splitlines():
+        if line.startswith("$ "):
+            continue
+        is_printed = any(matches(line, candidate) for candidate in remaining)
+        assert is_printed, f"The output lacks: {line}\ndocs/{page}.md has:\n{shown}\nThe output is:\n{printed}"
+
+
+def block_after(page: str, after: str) -> str:
+    """Returns the first `text` block or quoted message that follows these words in docs/`page`.md."""
+    parts = (DOCS / f"{page}.md").read_text().split(after)
+    assert len(parts) == 2, f"docs/{page}.md has {after!r} {len(parts) - 1} times"
+    found = re.search(r"^```text\n(.+?)^```|^> `(.+?)`$", parts[1], re.DOTALL | re.MULTILINE)
+    assert found, f"docs/{page}.md has no output after {after!r}"
+    return found[1] or found[2]
+
+
+def comparable(output: str) -> str:
+    # Any member in the table of `lockctl status` can be the primary.
+    output = re.sub(r"  (primary|backup) +(?=yes)", "  <role>  ", output)
+    # The end of a time span has a date only if the span includes midnight.
+    output = re.sub(r" to \d{4}-\d\d-\d\d ", " to ", output)
+    # `matches` ignores such a line, but a block can be about it.
+    return output.replace(WAIT_REPORT, "waiting for ")
 
 
 def matches(shown: str, printed: str) -> bool:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from shown_output import matches
+from shown_output import assert_shown, block_after, matches
 from transcript import differences, steps_of
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
@@ -57,3 +57,12 @@ def test_numbers_and_widths_may_differ_but_words_and_lines_may_not() -> None:
     assert not matches(shown, "waits   5m 3s  token 74\n")
     assert not matches(shown, shown + shown)
     assert not matches(shown, "")
+
+
+def test_the_output_must_have_all_lines_of_a_text_block_in_order() -> None:
+    place = ("operate/members", "members remove 4")
+    first, second = block_after(*place).splitlines(keepends=True)
+    assert_shown(*place, f"{first}another line\n{second}")
+    for wrong in ("", first, second + first):
+        with pytest.raises(AssertionError, match="The output lacks"):
+            assert_shown(*place, wrong)
