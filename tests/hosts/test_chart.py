@@ -130,7 +130,9 @@ class Chart(Case):
         self.install(install)
         holder = self.hold()
         self.break_member(1)
-        self.assertRegex(self.node.fails(forbid), "not ready: plumeria-1.*forceRevision=2")
+        refusal = self.node.fails(forbid)
+        self.assertRegex(refusal, "not ready: plumeria-1.*forceRevision=2")
+        self.expect_shown("kubernetes", "ends with this refusal", re.sub(r".*execution error at \S+ ", "", refusal))
         self.sh(f"{forbid.strip()},updates.forceRevision=2")
         self.assert_waits(3)
         self.assertIn("forceRevision=3", self.node.fails(UPGRADE))
@@ -153,6 +155,8 @@ class Chart(Case):
 
     def test_the_surviving_volume_becomes_the_new_cluster(self) -> None:
         self.install(samples("Install")[0])
+        self.assert_in_sync()
+        self.expect_shown("kubernetes", "## Operate the members", self.sh(samples("Operate the members")[0]))
         self.assertTrue(self.has_run("report"))
         before = self.token()
         self.break_member(1)
@@ -164,7 +168,10 @@ class Chart(Case):
         self.repair(3)
         # Volume 3 is read, too. The second installation finds the marker.
         install = replaced(install, "{1,3}", "{1}")
-        self.assertIn("/member-3/data has the state", self.sh(f"{install}\n{report}"))
+        log = self.sh(f"{install}\n{report}")
+        self.assertIn("/member-3/data has the state", log)
+        # Volume 3 can have later entries than the survivor. The page's example has lost that volume.
+        self.expect_shown("kubernetes", "lines of the log", log.replace(", with entries of another directory", ""))
         self.assertRegex(self.sh(f"{uninstall}\n{install}\n{report}"), "(?s)restored before.*marks restored: 1;")
         self.assertIn("data-plumeria-1 exists", self.node.fails(finish.splitlines()[-1]))
         self.assertIn("data-plumeria-1 exists", self.node.fails(f"{uninstall}\n{install.partition(' --set')[0]}"))
