@@ -8,6 +8,7 @@ from pathlib import Path
 from deployment import MEMBERS, Deployment
 
 CHECKOUT = Path(__file__).resolve().parents[2]
+PAGE = CHECKOUT / "docs/operate/addresses.md"
 METHODS = ["roundrobin", "leastconn", "source"]
 PORTS = {name: port for port, name in enumerate([*METHODS, "nginx", "service"], 7201)}
 
@@ -23,8 +24,7 @@ def start(deployment: Deployment, name: str) -> None:
 
 
 def sample(language: str, old: str, new: str) -> str:
-    page = (CHECKOUT / "docs/operate/addresses.md").read_text()
-    (text,) = re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
+    text = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
     assert old in text, f"the manual has no '{old}'"
     return str(text).replace(old, new)
 

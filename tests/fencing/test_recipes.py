@@ -12,6 +12,9 @@ from plumeria.sql import create_table
 from recipes import RECIPES, RETRY, SHELL
 from servers import until
 
+# The sections of the guide that show the error of a late write, by the kind of store.
+HEADINGS = {"valkey": "Redis and Valkey", "s3": "S3"}
+
 
 def prepare_for_psql(store):
     if not shutil.which("psql"):
@@ -56,6 +59,8 @@ def test_a_paused_holder_loses_no_update(store, race, kind, pause, overlap):
     if not can_block:
         refusals = ("LockLost", "the fence", "greater token", "PreconditionFailed")
         assert any(refusal in first.output for refusal in refusals), first.output
+    if kind in HEADINGS and pause == "write":
+        assert block(HEADINGS[kind], "text") in first.output, first.output
 
 
 @pytest.mark.parametrize(
@@ -115,6 +120,7 @@ def test_a_paused_script_loses_no_update(store, start, pause, overlap):
     until(lambda: "no rows returned for \\gset" in first.output, "the refusal")
     (second.log.parent / f"continue-{second.process.pid}").touch()
     check(store, first, second, True)
+    assert block("Shell", "text") in first.output, first.output
 
 
 @pytest.mark.parametrize("store", ["valkey"], indirect=True)

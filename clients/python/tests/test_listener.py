@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import re
 import time
+from pathlib import Path
 
 import pytest
 from opentelemetry.sdk.metrics import MeterProvider
@@ -141,3 +143,30 @@ print('"plumeria.prefix": "orders/"' in reader.get_metrics_data().to_json())
 """
     program = script(example("docs/guides/observing.md", "otel") + end)
     assert program.finish() == ["True"]
+
+
+def test_the_guide_shows_the_metrics_and_the_warning_of_a_stuck_lock(script):
+    end = """
+from opentelemetry import metrics
+from opentelemetry.exporter.prometheus import PrometheusMetricReader
+from opentelemetry.sdk.metrics import MeterProvider
+from prometheus_client import generate_latest
+metrics.set_meter_provider(MeterProvider([PrometheusMetricReader()]))
+def use():
+    with client.lock("orders/42"):
+        pass
+waiter = threading.Thread(target=use)
+with client.lock("orders/42"):
+    waiter.start()
+    input()
+    print(generate_latest().decode())
+waiter.join()
+"""
+    guide = "docs/guides/observing.md"
+    page = (Path(__file__).parents[3] / guide).read_text()
+    metrics, warning = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
+    program = script(example(guide, "otel") + end)
+    assert program.process.stderr.readline() == warning
+    program.go_on()
+    printed = [re.sub(r'otel_scope_\w+=".*?",', "", it) for it in program.finish()]
+    assert set(metrics.splitlines()) <= set(printed), "\n".join(printed)
