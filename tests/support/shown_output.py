@@ -41,6 +41,8 @@ def comparable(output: str) -> str:
     output = re.sub(r"  (primary|backup) +(?=yes)", "  <role>  ", output)
     # The end of a time span has a date only if the span includes midnight.
     output = re.sub(r" to \d{4}-\d\d-\d\d ", " to ", output)
+    # A start in the history has a date if a record is from another day, and a tilde if it is an estimate.
+    output = re.sub(r"(?m)^ *~?(\d{4}-\d\d-\d\d )?(?=\d\d:\d\d:\d\d )", "", output)
     # `matches` ignores such a line, but a block can be about it.
     return output.replace(WAIT_REPORT, "waiting for ")
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import pytest
 from builds import CHECKOUT, TARGET
 from launcher import PATIENCE, spawn, until
 from servers import LockCluster, clean_environment, lock_cluster
-from shown_output import matches
+from shown_output import assert_shown, matches
 from workers import UNSHARE
 
 # This command runs until the test ends it.
@@ -32,7 +33,7 @@ def block(guide: str, containing: str) -> str:
     return found
 
 
-def assert_shown(guide: str, containing: str, printed: str) -> None:
+def assert_block(guide: str, containing: str, printed: str) -> None:
     assert matches(block(guide, containing), printed), f"{guide}.md does not show:\n{printed}"
 
 
@@ -71,6 +72,8 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def test_the_command_of_the_image_names_its_token_and_serves_a_lock(tmp_path: Path) -> None:
+    if not shutil.which("unshare") or not shutil.which("ip"):
+        pytest.skip("no unshare or no ip")
     if subprocess.run([*UNSHARE, "true"]).returncode != 0:
         pytest.skip("no right to create namespaces")
     command, shown = block("containers", "$ lockctl").removeprefix("$ ").split("\n", 1)
@@ -84,7 +87,7 @@ def test_the_command_of_the_image_names_its_token_and_serves_a_lock(tmp_path: Pa
     words = [*UNSHARE, "bash", "-ec", script]
     printed = subprocess.check_output(words, cwd=tmp_path, env=variables, text=True, timeout=PATIENCE)
     assert matches(shown, printed), printed
-    assert_shown("containers", "Ctrl-C", "\n".join((tmp_path / "log").read_text().splitlines()[-3:]))
+    assert_block("containers", "Ctrl-C", "\n".join((tmp_path / "log").read_text().splitlines()[-3:]))
 
 
 def test_a_dead_teller_retains_its_locks_until_an_audit_recovers_it(terminal: Terminal) -> None:
@@ -100,9 +103,11 @@ def test_a_dead_teller_retains_its_locks_until_an_audit_recovers_it(terminal: Te
     until(lambda: "dead session" in terminal.run("lockctl sessions"), "the end of the lease")
     # The name of the group ends with a random id.
     printed = re.sub(r"bank/\w+", "bank/5f929942", terminal.run("lockctl sessions"))
-    assert_shown("recovery-groups", "$ lockctl sessions", printed)
-    assert "sum 1000" in terminal.run(f"{command} audit")
-    assert "retains" not in terminal.run("lockctl sessions")
+    assert_shown("guides/recovery-groups", "## If no client of the group is left", printed)
+    # The example has a lease of 2 s, so a pause of the machine can end an audit.
+    until(lambda: terminal.start("audit", f"{command} audit").wait(PATIENCE) == 0, "a complete audit")
+    assert "sum 1000" in terminal.output("audit")
+    until(lambda: "retains" not in terminal.run("lockctl sessions"), "the end of the recovery")
 
 
 def test_a_watch_shows_the_change_of_the_leader(terminal: Terminal) -> None:
@@ -114,7 +119,7 @@ def test_a_watch_shows_the_change_of_the_leader(terminal: Terminal) -> None:
     terminal.await_output("watch", "app1:8080")
     first.terminate()
     terminal.await_output("watch", "app2:8080")
-    assert_shown("leaders", "granted", "\n".join(terminal.output("watch").splitlines()[-3:]))
+    assert_block("leaders", "granted", "\n".join(terminal.output("watch").splitlines()[-3:]))
 
 
 def test_why_follows_a_chain_of_jobs(terminal: Terminal) -> None:
@@ -124,7 +129,7 @@ def test_why_follows_a_chain_of_jobs(terminal: Terminal) -> None:
     terminal.await_lock("schema", "waits")
     terminal.start("release", f"lockctl run --name release deploy/web -- {WORK}")
     terminal.await_lock("deploy/web", "waits")
-    assert_shown("shell", "$ lockctl why deploy/web", terminal.run("lockctl why deploy/web"))
+    assert_block("shell", "$ lockctl why deploy/web", terminal.run("lockctl why deploy/web"))
 
 
 def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal: Terminal) -> None:
@@ -132,8 +137,8 @@ def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal
     os.mkfifo(terminal.folder / "silence")
     (terminal.folder / "import.sh").write_text("#!/bin/sh\necho started\nread -r line < silence\n")
     (terminal.folder / "import.sh").chmod(0o755)
-    terminal.start("grace", "lockctl run --lease 6s --outage-grace 10m a -- ./import.sh")
-    plain = terminal.start("plain", "lockctl run --lease 6s b -- ./import.sh")
+    terminal.start("grace", "lockctl run --outage-grace 10m a -- ./import.sh")
+    plain = terminal.start("plain", "lockctl run b -- ./import.sh")
     terminal.await_output("grace", "started")
     terminal.await_output("plain", "started")
     terminal.cluster.kill()
@@ -141,5 +146,8 @@ def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal
     terminal.await_output("grace", "paused")
     terminal.cluster.start()
     terminal.await_output("grace", "continued")
-    assert_shown("outages", "paused the command", terminal.output("grace").partition("started\n")[2])
-    assert_shown("outages", "SIGTERM", terminal.output("plain").partition("started\n")[2])
+    assert_block("outages", "paused the command", terminal.output("grace").partition("started\n")[2])
+    # The page's third line appears only if enough of the lease is left when the command has ended.
+    shown = block("outages", "SIGTERM").splitlines()[:2]
+    printed = terminal.output("plain").partition("started\n")[2].splitlines()[:2]
+    assert matches("\n".join(shown), "\n".join(printed)), printed

@@ -107,7 +107,7 @@ def test_the_history_shows_an_outage_that_exceeds_a_lease(server: LockCluster) -
 def test_the_http_service_becomes_ready(server: LockCluster, tmp_path: Path) -> None:
     if not shutil.which("curl"):
         pytest.skip("no curl")
-    address = f"{server.host}:7180"
+    address = f"{server.host}:{free_ports(1)[0]}"
     with background(lockctl(server, f"serve --listen {address}"), tmp_path):
         await_shown("operate/http-service", "reached the cluster", lambda: output("curl", "-s", f"{address}/readyz"))
 
