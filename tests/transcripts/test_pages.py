@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from shown_output import assert_shown, block_after, matches
+from shown_output import DOCS, assert_shown, block_after, matches
 from transcript import differences, steps_of
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
 # The transcript of this page needs an HTTP service.
 EXCLUDED = DOCS / "reference/http.md"
 PAGES = [
