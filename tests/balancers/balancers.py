@@ -24,6 +24,7 @@ def start(deployment: Deployment, name: str) -> None:
 
 
 def sample(language: str, old: str, new: str) -> str:
+    # The configuration is the first block of its language. A later `text` block has output.
     text = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
     assert old in text, f"the manual has no '{old}'"
     return str(text).replace(old, new)
