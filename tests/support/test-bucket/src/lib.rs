@@ -47,7 +47,7 @@ pub fn program() -> Option<PathBuf> {
 }
 
 impl S3Server {
-    /// Starts a server with its data below `files`, and waits until it serves. This takes about 3 s.
+    /// Starts a server with its data below `files`, and waits until it accepts uploads. This takes about 18 s.
     ///
     /// # Panics
     /// The program is missing or does not start.
@@ -75,6 +75,9 @@ impl S3Server {
         server.wait_for("s3", "GET /status");
         // The filer needs no signature, and each of its folders below /buckets is a bucket.
         server.wait_for("filer", &format!("POST /buckets/{BUCKET}/"));
+        // A master that has a volume delays uploads and further volumes until 15 s after its start. That can use up
+        // a client's retries. This request waits instead, and creates the 7 volumes that the first upload would.
+        server.wait_for("master", &format!("GET /vol/grow?collection={BUCKET}&count=7"));
         server
     }
 
