@@ -19,7 +19,8 @@ jobs:
         # The long suites run each night, and on request.
         script: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["run", "full"]' || '["run"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    # On two slow cores with empty caches, .ci/full needs several hours.
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
         with:
