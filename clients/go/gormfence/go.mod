@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/gormfence
 go 1.19
 
 require (
-	example.org/plumeria/clients/go v0.1.8
+	example.org/plumeria/clients/go v0.1.9
 	gorm.io/gorm v1.30.0
 )
 
