@@ -36,8 +36,8 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
 /// change, or the member's refusal. Needs a tokio runtime.
 ///
 /// The refusal is [`Refusal::Unknown`] if the connection broke or no answer came. Look at the list of
-/// members before you repeat such a change: a repeated [`MemberChange::Replace`] replaces the new
-/// store, too.
+/// members before you repeat such a change: a repeated [`MemberChange::Replace`] is harmless only
+/// while the new member is running or has not started yet, and only with a primary of version 0.1.9 or later.
 ///
 /// # Errors
 /// The endpoint is not an address, or the member could not be reached.

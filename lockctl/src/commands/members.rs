@@ -25,12 +25,15 @@ const NOT_TAKEN: &str = "no primary took the change";
 /// Checks the action, and asks the primary to make its changes, one at a time. Prints the resulting view, and what the
 /// operator must do next.
 pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8, Failure> {
+    // The view before a replacement. The primary answers with the same one if there is nothing to change.
+    let mut view_before = None;
     match action {
         MembersAction::Add { id, address, .. } => check_address(*id, address, &all_members(common).await?)?,
         MembersAction::Replace { id, address } => {
             let cluster = all_members(common).await?;
             check_removal(&[*id], &cluster)?;
             check_address(*id, address, &cluster)?;
+            view_before = cluster.status.view.map(|view| view.id);
         }
         MembersAction::Remove { ids } => check_removal(ids, &all_members(common).await?)?,
         MembersAction::Promote { .. } => {}
@@ -41,7 +44,7 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
         let primary;
         (view, primary) = make(&change, common).await?;
         if !common.json {
-            ignore_closed_pipe(print(&report(&change, view)))?;
+            ignore_closed_pipe(print(&report(&change, view_before, view)))?;
         }
         if let MemberChange::Remove { member } | MemberChange::Replace { member, .. } = change
             && is_restored(&primary, common).await
@@ -255,10 +258,14 @@ fn changes_of(action: &MembersAction) -> Vec<MemberChange> {
     }
 }
 
-fn report(change: &MemberChange, view: u64) -> String {
+fn report(change: &MemberChange, view_before: Option<u64>, view: u64) -> String {
     match change {
         MemberChange::Promote { member } => format!("member {member} is the primary of view {view}\n"),
         MemberChange::Remove { member } => format!("view {view} is without member {member}; its process stops\n"),
+        MemberChange::Replace { member, address } if view_before == Some(view) => format!(
+            "view {view} lists member {member}\nnothing changed, because it is already running or expected at \
+             {address}; 'lockctl members' shows whether it is in sync\n"
+        ),
         MemberChange::Add { member, .. } | MemberChange::Replace { member, .. } => format!(
             "view {view} lists member {member}\nstart it with an empty directory; 'lockctl members' shows when it is in sync\n"
         ),

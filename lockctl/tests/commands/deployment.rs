@@ -214,6 +214,7 @@ fn one_server_grows_to_three_while_a_client_with_one_variable_keeps_its_lock() {
         deployment.start(id);
         deployment.expect(&format!("members wait {id}"), 0, "serving");
     }
+    deployment.expect(&format!("members replace 3 {}", deployment.0.endpoints[2]), 0, "nothing changed");
     deployment.expect("members promote 3", 0, "member 3 is the primary");
     drop(holder.0.stdin.take());
     assert_eq!(exit_of(&mut holder.0), Some(0));

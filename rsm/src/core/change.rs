@@ -1,9 +1,9 @@
 //! Changes of the members that an operator asks for (S12).
 //!
 //! A change is made completely by one decided view, or not at all. If an operator repeats a change
-//! that was made, it is refused, so repeating is safe. There is one exception: when the new store
-//! of a [`Change::Replace`] is listed, repeating the change declares this store lost, too. After
-//! [`ChangeError::Unknown`], look at the list of members first.
+//! that was made, it is refused, so repeating is safe. The exception is [`Change::Replace`], which the
+//! core cannot tell from the loss of the new store. [`Handle::change`](crate::Handle::change) knows
+//! whether that store is running, and does not pass such a repetition on.
 
 use crate::core::limits::ADDRESS_MAX_BYTES;
 use crate::{Kind, MemberId};

@@ -122,6 +122,13 @@ impl View {
         self.slot(member).is_some_and(|slot| slot.incarnation == incarnation)
     }
 
+    /// Whether the view lists the member at another address than its `configured` one. That is how a member recognizes
+    /// that an operator has changed all addresses at once, which leaves the old ones in the view.
+    #[doc(hidden)]
+    pub fn has_moved(&self, member: MemberId, configured: &str) -> bool {
+        self.slot(member).is_some_and(|slot| slot.address != configured)
+    }
+
     /// Whether the view lists this incarnation of the member as in sync.
     pub fn is_in_sync(&self, member: MemberId, incarnation: Incarnation) -> bool {
         self.slot(member).is_some_and(|slot| slot.incarnation == incarnation && slot.standing == SlotState::InSync)
@@ -245,7 +252,7 @@ impl View {
     /// # Errors
     /// The change is impossible in this view. The error is one line for the operator.
     pub fn changed(&self, change: &Change) -> Result<View, String> {
-        change.check()?;
+        self.check_address(change)?;
         let member = change.member();
         let mut slots = self.slots.clone();
 
@@ -257,7 +264,7 @@ impl View {
                 return Err(format!("the cluster has no member {member}"));
             }
             (Change::Add { address, kind, .. }, Err(index)) => {
-                self.check_addition(address, *kind)?;
+                self.check_addition(*kind)?;
                 // The slot has no store until the new member joins.
                 let (address, kind) = (address.clone(), *kind);
                 let incarnation = Incarnation::NONE;
@@ -288,12 +295,20 @@ impl View {
         Ok(next)
     }
 
-    /// Checks that a member with this address and kind may be added.
-    fn check_addition(&self, address: &str, kind: Kind) -> Result<(), String> {
-        if let Some(other) = self.slots.iter().find(|slot| slot.address == address) {
+    /// Checks that the address in a change is valid, and that no other member has it. This is not part of
+    /// [`View::is_well_formed`], because earlier versions have stored views in which two members share an address.
+    pub(crate) fn check_address(&self, change: &Change) -> Result<(), String> {
+        change.check()?;
+        if let Change::Add { member, address, .. } | Change::Replace { member, address } = change
+            && let Some(other) = self.slots.iter().find(|slot| slot.address == *address && slot.member != *member)
+        {
             return Err(format!("member {} has the address {address}", other.member));
         }
+        Ok(())
+    }
 
+    /// Checks that a member of this kind may be added.
+    fn check_addition(&self, kind: Kind) -> Result<(), String> {
         // Witnesses must be a minority even after all learners have become voters.
         if kind == Kind::Witness {
             let witnesses = self.slots.iter().filter(|slot| slot.kind == Kind::Witness).count() + 1;

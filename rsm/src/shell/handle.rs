@@ -248,6 +248,9 @@ impl Handle {
     /// that made the change. When this method returns, the member's status already shows that view.
     /// An added member is a learner first, and becomes a voter when it has caught up.
     ///
+    /// Replacing a member that is already running or expected at that address changes nothing, and
+    /// returns the current view. A script can therefore repeat a replacement.
+    ///
     /// # Errors
     /// [`ChangeError`]: the change was not made, or it is unknown whether it was.
     pub async fn change(&self, change: Change) -> Result<u64, ChangeError> {
@@ -256,11 +259,38 @@ impl Handle {
         {
             return Err(ChangeError::Refused(format!("'{address}' is not an address: {problem}")));
         }
+        let status = self.status();
+        if let Some(view) = &status.view
+            && self.is_repeated_replacement(view, &change)
+        {
+            // The replica must not get the change even to reject it, because it could be serving by then.
+            if !status.serving {
+                return Err(ChangeError::ViewChanging);
+            }
+            if !status.is_primary {
+                return Err(ChangeError::NotPrimary { hint: view.slot(view.primary).map(|slot| slot.address.clone()) });
+            }
+            return Ok(view.number);
+        }
+
         let (reply, answer) = oneshot::channel();
         if !self.shared.inbox.request(Request::Change(change, reply)) {
             return Err(ChangeError::ViewChanging);
         }
         answer.await.unwrap_or(Err(ChangeError::Unknown))
+    }
+
+    /// Whether the change replaces a member that is already running or expected at that address.
+    ///
+    /// An open connection counts as running, because a member that installs a large snapshot can be silent for a
+    /// while. If its host has in fact just died, little is lost: an empty store at that address joins by itself.
+    fn is_repeated_replacement(&self, view: &crate::View, change: &Change) -> bool {
+        let Change::Replace { member, address } = change else { return false };
+        let Some(slot) = view.slot(*member) else { return false };
+        let is_expected = slot.incarnation == crate::Incarnation::NONE;
+        let is_running =
+            *member == self.member() || self.is_connected(Identity { member: *member, incarnation: slot.incarnation });
+        slot.address == *address && (is_expected || is_running)
     }
 
     /// Stops the member cleanly. A primary first hands over, which takes up to a second. Then the

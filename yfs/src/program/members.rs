@@ -29,29 +29,27 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 const KNOWN_AFTER: Duration = REFRESH_INTERVAL.saturating_mul(3);
 
 pub(super) async fn run(command: MembersCommand) -> ExitCode {
-    let start =
-        |id, address| format!("member {id} has the address {address}; start it there with an empty directory\n");
-    let (access, change, accepts_loss, done) = match command {
+    let (access, change, accepts_loss) = match command {
         MembersCommand::Add(MemberFlags { id, address, access }) => {
-            (access, MemberChange::Add(id, address.to_string()), false, start(id, address))
+            (access, MemberChange::Add(id, address.to_string()), false)
         }
         MembersCommand::Replace { member: MemberFlags { id, address, access }, loss } => {
-            (access, MemberChange::Replace(id, address.to_string()), loss.accept_data_loss, start(id, address))
+            (access, MemberChange::Replace(id, address.to_string()), loss.accept_data_loss)
         }
-        MembersCommand::Remove { id, loss, access } => {
-            (access, MemberChange::Remove(id), loss.accept_data_loss, format!("member {id} is removed\n"))
-        }
+        MembersCommand::Remove { id, loss, access } => (access, MemberChange::Remove(id), loss.accept_data_loss),
     };
     match Box::pin(make(&access, &change, accepts_loss)).await {
-        Ok(()) => PROGRAM.print(&done),
+        Ok(report) => PROGRAM.print(&report),
         Err(line) => PROGRAM.complain(&line),
     }
 }
 
-/// Changes the members. Unless `accepts_loss` is set, it first checks that no extent loses its last copy.
-async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<(), String> {
+/// Changes the members, and returns a line for the operator. Unless `accepts_loss` is set, it first checks that no
+/// extent loses its last copy.
+async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<String, String> {
     let ((endpoints, tls), store) = (access.store()?, access.client()?);
     let copies = Copies::new(&endpoints, tls);
+    let mut is_repeated = false;
     match *change {
         MemberChange::Remove(id) => {
             let members = copies.wait_for_details(&store).await?.members;
@@ -70,7 +68,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
         // lost member, so it must not serve. Unlike a removal, it does not wait for the others to copy from it.
         MemberChange::Replace(id, ref address) => {
             // The primary ignores a repeated replacement, so that case needs no checks.
-            let is_repeated = copies.wait_for_details(&store).await?.members.contains(&(id, address.clone()));
+            is_repeated = copies.wait_for_details(&store).await?.members.contains(&(id, address.clone()));
             if !is_repeated {
                 let reports = copies.refresh().await?;
                 if reports.iter().any(|(status, _)| status.member == id && status.is_serving) {
@@ -85,7 +83,18 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
         MemberChange::Add(..) => {}
     }
     // The outer error is a failed request. The inner one is the primary's reason for refusing the change.
-    store.change_members(change).await.map_err(|error| error.to_string())?
+    store.change_members(change).await.map_err(|error| error.to_string())??;
+
+    Ok(match change {
+        MemberChange::Remove(id) => format!("member {id} is removed\n"),
+        MemberChange::Replace(id, address) if is_repeated => format!(
+            "member {id} has the address {address} already, so nothing changed; if its data is lost, start it there \
+             with an empty directory\n"
+        ),
+        MemberChange::Add(id, address) | MemberChange::Replace(id, address) => {
+            format!("member {id} has the address {address}; start it there with an empty directory\n")
+        }
+    })
 }
 
 /// Returns an error unless a member other than `leaving` has read each extent without damage. An extent that is written

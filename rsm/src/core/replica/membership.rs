@@ -68,7 +68,7 @@ impl<M: StateMachine> Replica<M> {
 
         let removes_this_member = self.removes_this_member(&change);
         let checked = if removes_this_member {
-            self.check_others_continue(now, &view)
+            view.check_address(&change).and_then(|()| self.check_others_continue(now, &view))
         } else {
             self.admissible(now, &view, &change).map(drop)
         };
