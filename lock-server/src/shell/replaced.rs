@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rsm::NodeSettings;
 
-use crate::core::restore::other_clusters::{Answer, against_start};
+use crate::core::restore::other_clusters::{Answer, Starter};
 use crate::shell::probe::ask_all;
 
 const FILE: &str = "replaced";
@@ -23,16 +23,17 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
 
     // A member without a stored view belongs to no cluster yet.
     let own = rsm::stored_view(dir)?;
-    let others = node.members.iter().filter(|(member, ..)| *member != node.member);
-    let addresses = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
+    let configured = node.members.iter().map(|(member, endpoint, _)| (*member, endpoint.to_string())).collect();
+    let starter = Starter { member: node.member, name: &node.cluster, view: &own, configured };
+    let addresses = starter.addresses().into_iter().filter_map(|address| address.parse().ok()).collect();
     // An ordinary restart does not wait for the answer of a host that is down.
     let is_enough = |answer: &Answer| answer.cluster == own.cluster && answer.is_active();
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
-    let other = against_start(&own, &node.cluster, &answers)?;
+    let other = starter.obstacle(&answers)?;
 
     // The record keeps this member stopped even if the other cluster does not answer at a later start.
     let finding = format!("cluster {} serves at {}", other.cluster, other.address);
-    if other.has_replaced(&node.cluster)
+    if starter.is_replaced_by(other)
         && let Err(error) = record(dir, &finding)
     {
         tracing::error!(%error, "the other cluster cannot be recorded: stop this member, or it can start later");
@@ -41,11 +42,16 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
         return Some(line);
     }
 
-    // Without a record, the other cluster can be a restore that stands still, which must not cost this member's data.
+    // Without a record, the other cluster can be a mistake or a drill, which must not cost this member's data.
+    let drill_advice = if starter.is_current(&other.address) {
+        ""
+    } else {
+        "; that address may belong to a retired host, so if a restore drill runs there, stop the drill"
+    };
     Some(format!(
         "another cluster could grant the same locks as the one in {} ({finding}): keep that directory, and check with \
          'lockctl status' which cluster is the right one; if the other one is a mistaken restore that still waits \
-         for members, stop its members",
+         for members, stop its members{drill_advice}",
         dir.display()
     ))
 }

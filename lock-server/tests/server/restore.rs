@@ -471,6 +471,48 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
 }
 
 #[test]
+fn old_members_notice_a_restore_at_an_address_that_only_their_stored_view_has() {
+    run(async {
+        let mut cluster = restored_on(&[3]).await;
+        cluster.spawn(3);
+        for member in [1, 2] {
+            until_reported(&cluster, 3, "lockctl members remove").await;
+            change(&cluster, 3, MemberChange::Remove { member }).await.expect("removed");
+        }
+        job(&cluster, "b").await;
+        // As in a cluster that has grown from one member, the hosts list only "1" and "1,2".
+        cluster.spares.extend([2, 3]);
+        for id in [1, 2] {
+            assert!(is_kept_out(&mut cluster, id).await, "member {id}");
+            assert!(cluster.data_dir(id).join("replaced").exists(), "member {id}");
+        }
+    });
+}
+
+#[test]
+fn a_drill_on_a_retired_host_delays_a_start_only_while_it_runs() {
+    run(async {
+        let mut cluster = Cluster::start(2).await;
+        job(&cluster, "a").await;
+        let (_, file) = backup(&cluster, cluster.primary().await).await;
+        (1..=2).for_each(|id| cluster.kill(id));
+        let mut drill = Cluster::stopped(1);
+        restore(&drill, 1, &[&file]).expect("restored");
+        drill.spawn(1);
+        job(&drill, "b").await;
+
+        cluster.endpoints.push(drill.endpoints[0].clone());
+        for id in [1, 2] {
+            assert!(is_kept_out(&mut cluster, id).await, "member {id}");
+            assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
+        }
+        assert_says(&cluster.logged(1), &["stop the drill"]);
+        drill.kill(1);
+        assert!(!job(&cluster, "a").await.1);
+    });
+}
+
+#[test]
 fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_view() {
     run(async {
         let mut cluster = Cluster::start(2).await;
@@ -478,7 +520,9 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
         (1..=2).for_each(|id| cluster.kill(id));
         // As after a removal, the configuration has an address that the view lacks.
         cluster.endpoints.push(Cluster::stopped(1).endpoints[0].clone());
-        for (name, at, starts) in [("other", 3, true), ("plumeria", 3, false), ("other", 2, false)] {
+        for (name, at, starts) in
+            [("other", 3, true), ("plumeria", 3, false), ("other", 2, false), ("plumeria", 2, false)]
+        {
             let mut other = Cluster::stopped(1);
             other.endpoints[0] = cluster.endpoints[at - 1].clone();
             other.extra[0].push(format!("--name={name}"));
@@ -493,7 +537,7 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
             assert_eq!(!waits(), starts, "{name} at the address of member {at}");
             cluster.kill(1);
             let has_record = fs::remove_file(cluster.data_dir(1).join("replaced")).is_ok();
-            assert_eq!(has_record, name == "plumeria", "{name} at the address of member {at}");
+            assert_eq!(has_record, name == "plumeria" && at == 2, "{name} at the address of member {at}");
         }
     });
 }

@@ -19,11 +19,12 @@
 //! an operator acts. A restore that stands still can be a mistake, so it must not cost another cluster any data.
 //!
 //! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
-//! 5. **A member with a store does not start while another cluster is active at a configured address**, unless its own
-//!    cluster is active, too. If the primary of a cluster with its name confirms that, it records it and stays
-//!    stopped until an operator acts. Otherwise a restart of the new cluster would let the old one form. A running
-//!    member never stops for another cluster. A restore that stands still keeps a member out only if their views
-//!    list different addresses, and leaves no record.
+//! 5. **A member with a store does not start while another cluster is active at a configured or stored address**,
+//!    unless its own cluster is active, too. If the primary of a cluster with its name confirms that, and the address
+//!    is current, it records it and stays stopped until an operator acts. Otherwise a restart of the new cluster would
+//!    let the old one form. The stored addresses are the current ones, unless the member's own address has changed. A
+//!    running member never stops for another cluster. A restore that stands still keeps a member out only if their
+//!    views list different addresses, and leaves no record.
 //! 6. **While the wait stands still and an awaited member runs in another cluster, no member is removed or replaced.**
 //!    That would end rule 3 although the other cluster can have a majority. No message advises it.
 //! 7. **A restore that stands still advises to keep an active cluster. Without one, all such restores name the one with
@@ -38,7 +39,8 @@
 //! - Rule 3 does not cover old members that the operator has removed or replaced, or that have other addresses than
 //!   the new cluster. The later rules need an answer within a second. So old members that never reach the new cluster
 //!   can still form the old one, and so can those that are just opening their stores during their removal.
-//! - An unrelated cluster with the same name counts as a replacement if it answers at a configured address.
+//! - An unrelated cluster with the same name counts as a replacement if it answers at a current address.
+//! - These rules are frozen: they get bug fixes, but no additions (see `docs/internals/decisions.md`).
 //! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore needs a token floor
 //!   again, or a source.
 //! - Locks that waited for the recovery of a dead holder's data are free like all others. Recover this data before you

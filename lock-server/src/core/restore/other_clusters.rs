@@ -4,10 +4,10 @@
 //! *stands still* while the members that have not joined could form another cluster.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{MemberStatus, Role};
-use rsm::{ClusterId, View};
+use rsm::{ClusterId, MemberId, View};
 
 /// Begins the reason that a primary reports while its wait stands still. Only this text shows that state to other
 /// programs, also to those of other versions.
@@ -65,12 +65,6 @@ impl Answer {
         self.activity >= Activity::Presumed
     }
 
-    /// Whether this cluster has certainly replaced a member's cluster of this name. A cluster of another name can be
-    /// an unrelated one, to which an outdated address leads for a while.
-    pub(crate) fn has_replaced(&self, name: &str) -> bool {
-        self.activity == Activity::Confirmed && self.name.as_deref() == Some(name)
-    }
-
     fn may_be_named(&self, name: &str) -> bool {
         self.name.as_ref().is_none_or(|reported| reported == name)
     }
@@ -84,13 +78,60 @@ pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'
     answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
 }
 
-/// The most certain answer that forbids the start of a member with this stored view and cluster name (rule 5).
-pub(crate) fn against_start<'a>(own: &View, name: &str, answers: &'a [Answer]) -> Option<&'a Answer> {
-    if answers.iter().any(|answer| answer.cluster == own.cluster && answer.is_active()) {
-        return None;
+/// A member that is about to start with its data (rule 5).
+pub(crate) struct Starter<'a> {
+    pub(crate) member: MemberId,
+    /// Name of its cluster.
+    pub(crate) name: &'a str,
+    /// The last view that it has stored.
+    pub(crate) view: &'a View,
+    /// The addresses in its setting `cluster`.
+    pub(crate) configured: BTreeMap<MemberId, String>,
+}
+
+impl Starter<'_> {
+    /// The addresses to ask. Either list can be outdated, so they come from both.
+    pub(crate) fn addresses(&self) -> BTreeSet<&String> {
+        let stored = self.view.slots.iter().map(|slot| (&slot.member, &slot.address));
+        let others = stored.chain(&self.configured).filter(|(member, _)| **member != self.member);
+        others.map(|(_, address)| address).collect()
     }
-    let forbids = |answer: &&Answer| could_serve_beside(answer, own) && is_related(answer, own, name);
-    answers.iter().filter(forbids).max_by_key(|answer| (answer.has_replaced(name), answer.activity))
+
+    /// The most certain answer that forbids the start.
+    pub(crate) fn obstacle<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
+        if answers.iter().any(|answer| answer.cluster == self.view.cluster && answer.is_active()) {
+            return None;
+        }
+        let forbids = |answer: &&Answer| could_serve_beside(answer, self.view) && self.is_related(answer);
+        answers.iter().filter(forbids).max_by_key(|answer| (self.is_replaced_by(answer), answer.activity))
+    }
+
+    /// Whether this other cluster has certainly replaced the member's own. One with another name can be unrelated, and
+    /// one at an outdated address can be a restore drill on a retired host.
+    pub(crate) fn is_replaced_by(&self, answer: &Answer) -> bool {
+        answer.activity == Activity::Confirmed
+            && answer.name.as_deref() == Some(self.name)
+            && self.is_current(&answer.address)
+    }
+
+    /// Whether a member should be at this address. The view decides, unless all addresses were changed at once.
+    pub(crate) fn is_current(&self, address: &str) -> bool {
+        let has_moved = self.configured.get(&self.member).is_some_and(|own| self.view.has_moved(self.member, own));
+        if has_moved { self.is_configured(address) } else { self.is_stored(address) }
+    }
+
+    /// A cluster of another name counts only where both lists expect a member, because a retired host can be reused.
+    fn is_related(&self, answer: &Answer) -> bool {
+        answer.may_be_named(self.name) || (self.is_stored(&answer.address) && self.is_configured(&answer.address))
+    }
+
+    fn is_stored(&self, address: &str) -> bool {
+        self.view.slots.iter().any(|slot| slot.address == address)
+    }
+
+    fn is_configured(&self, address: &str) -> bool {
+        self.configured.values().any(|configured| configured == address)
+    }
 }
 
 /// Whether the answer is of another cluster that can grant locks while a majority of this view serves.
@@ -102,11 +143,6 @@ fn could_serve_beside(answer: &Answer, own: &View) -> bool {
     let own_addresses: BTreeSet<&String> = own.slots.iter().map(|slot| &slot.address).collect();
     let has_same_members = own_addresses == answer.listed.iter().collect();
     answer.is_active() || (answer.activity == Activity::StandsStill && !has_same_members)
-}
-
-/// A cluster of another name counts only at an address of the view, because a removed member's host can get a new use.
-fn is_related(answer: &Answer, own: &View, name: &str) -> bool {
-    answer.may_be_named(name) || own.slots.iter().any(|slot| slot.address == answer.address)
 }
 
 /// An awaited member that runs in another cluster. It forbids a removal even if it is inactive, because the start of
@@ -148,7 +184,7 @@ pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<Runn
 
 #[cfg(test)]
 mod tests {
-    use rsm::{Kind, MemberId, Slot};
+    use rsm::{Kind, Slot};
 
     use super::Activity::{Confirmed, Inactive, Presumed, StandsStill};
     use super::*;
@@ -224,10 +260,29 @@ mod tests {
     }
 
     #[test]
+    fn both_lists_can_delay_a_start_but_only_the_current_one_proves_a_replacement() {
+        let slot = |(id, address): (u64, &str)| Slot::before_restore(MemberId(id), address.into(), Kind::Replica);
+        let slots = [(1, "own:1"), (2, "stored:1")].map(slot).into();
+        let view = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
+        for (own, current) in [("own:1", "stored:1"), ("moved:1", "configured:1")] {
+            let configured = [(MemberId(1), own.into()), (MemberId(2), "configured:1".into())].into();
+            let starter = Starter { member: MemberId(1), name: "locks", view: &view, configured };
+            assert_eq!(Vec::from_iter(starter.addresses()), ["configured:1", "stored:1"]);
+            for address in starter.addresses() {
+                let named = |name| Answer { address: address.clone(), ..answer(OTHER, name, Confirmed) };
+                assert!(starter.obstacle(&[named("locks")]).is_some(), "{own} {address}");
+                assert!(starter.obstacle(&[named("unrelated")]).is_none(), "{own} {address}");
+                assert_eq!(starter.is_replaced_by(&named("locks")), address == current, "{own} {address}");
+            }
+        }
+    }
+
+    #[test]
     fn a_start_is_refused_by_another_active_cluster_unless_the_own_one_is_active() {
         let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
         let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
-        let found = |answers: &[Answer]| against_start(&own, "locks", answers).map(|answer| answer.activity);
+        let starter = Starter { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
+        let found = |answers: &[Answer]| starter.obstacle(answers).map(|answer| answer.activity);
         let other = |activity| answer(OTHER, "locks", activity);
         assert_eq!(found(&[other(Inactive)]), None);
         assert_eq!(found(&[other(StandsStill)]), None);
