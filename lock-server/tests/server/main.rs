@@ -21,6 +21,7 @@ mod operations;
 mod probes;
 mod reservations;
 mod restore;
+mod retired_hosts;
 mod service;
 mod session_owner;
 mod setup;

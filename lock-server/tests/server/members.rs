@@ -9,7 +9,7 @@ use lock_protocol::{MemberChange, MemberStatus, Refusal, Role};
 const LONG: Duration = Duration::from_secs(60);
 
 /// Asks the current primary until the change is made or finally refused.
-async fn change(cluster: &Cluster, change: MemberChange) -> Result<u64, Refusal> {
+pub(crate) async fn change(cluster: &Cluster, change: MemberChange) -> Result<u64, Refusal> {
     let started = Instant::now();
     loop {
         let primary = cluster.primary().await;
@@ -23,7 +23,7 @@ async fn change(cluster: &Cluster, change: MemberChange) -> Result<u64, Refusal>
 }
 
 /// Waits until the status of a member has this property.
-async fn status_with(cluster: &Cluster, id: usize, what: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
+pub(crate) async fn status_with(cluster: &Cluster, id: usize, what: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
     let started = Instant::now();
     loop {
         match cluster.status(id).await {
@@ -34,7 +34,7 @@ async fn status_with(cluster: &Cluster, id: usize, what: impl Fn(&MemberStatus) 
     }
 }
 
-fn in_sync(members: &[u64]) -> impl Fn(&MemberStatus) -> bool {
+pub(crate) fn in_sync(members: &[u64]) -> impl Fn(&MemberStatus) -> bool {
     move |status| status.serving && status.view.as_ref().is_some_and(|view| view.in_sync == members)
 }
 

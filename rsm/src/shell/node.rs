@@ -447,7 +447,7 @@ fn links(
 ) -> Links {
     let spawn = move |link: Link| drop(runtime.spawn(until_the_end(link.run(), ended.clone())));
     let mut links = Links::new(Arc::clone(context), Box::new(spawn));
-    for (member, endpoint, _) in settings.members.iter().filter(|(member, ..)| *member != settings.member) {
+    for (member, endpoint, _) in &settings.members {
         links.add(*member, endpoint.clone());
     }
     if let Some(view) = view {

@@ -5,6 +5,8 @@
 //! A frame ends with the sender's time, and with an *echo*: the last time that the sender has received
 //! from the receiver. The sender has read its clock after the receiver sent the echoed time, and before
 //! the frame arrived. So a pause or a slow link makes a measurement less exact, but never wrong.
+//!
+//! An echo also shows which process receives this member's messages, if two claim the same id (see `peers.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +41,8 @@ pub(crate) struct PeerClock {
     /// Arrival of that time, with the precision of [`MEASURE_INTERVAL_US`].
     last_arrived: Mutex<Option<Instant>>,
     measurement: Mutex<Option<Measurement>>,
+    /// The lowest and the highest time sent on the link's present connection. The own clock can step backwards.
+    sent_us: Mutex<Option<(u64, u64)>>,
 }
 
 #[derive(Clone, Copy)]
@@ -80,7 +84,23 @@ impl PeerClock {
     pub(super) fn readings(&self) -> (u64, u64) {
         // The echo is read first, so that the time is not earlier than its arrival.
         let echo_us = self.last_us.load(Ordering::Acquire);
-        (time_of_day_us(), echo_us)
+        let time_us = time_of_day_us();
+        let mut sent_us = self.sent_us.lock();
+        let (lowest, highest) = sent_us.unwrap_or((time_us, time_us));
+        *sent_us = Some((lowest.min(time_us), highest.max(time_us)));
+        (time_us, echo_us)
+    }
+
+    /// Notes that the link's connection has closed.
+    pub(super) fn forget_sent(&self) {
+        *self.sent_us.lock() = None;
+    }
+
+    /// Whether the sender of a frame has received one on the link's present connection. A version without echoes cannot
+    /// show that, and gets the benefit of the doubt.
+    pub(super) fn is_echoed_by(&self, readings: &Readings) -> bool {
+        let Some(echo_us) = readings.echo_us else { return true };
+        self.sent_us.lock().is_some_and(|(lowest, highest)| (lowest..=highest).contains(&echo_us))
     }
 
     /// Notes the end of a frame from this member.

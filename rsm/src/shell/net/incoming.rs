@@ -157,11 +157,17 @@ impl Incoming {
 
     async fn deliver_messages(&self, connection: Connection, from: Identity) -> Result<(), PeerError> {
         let (mut messages, clock) = (wire::messages(connection), self.context.clocks.of(from.member));
+        let peer = self.context.peers.get(from.member);
         while let Some(message) = messages.next().await {
             match message {
                 Ok(_) if self.is_outdated(from) => break,
                 Ok((cluster, message, readings)) => {
                     clock.note(&readings);
+                    if let Some(peer) = &peer
+                        && clock.is_echoed_by(&readings)
+                    {
+                        peer.on_reached(from.incarnation);
+                    }
                     self.context.deliver(cluster, from, message);
                 }
                 Err(error) if is_gone(&error) => return Ok(()),
@@ -245,6 +251,10 @@ struct Delivery<'a> {
 
 impl MemberService for Delivery<'_> {
     async fn deliver(self, _: context::Context, envelopes: Vec<Envelope>) {
+        // A version that delivers its messages in calls has no echoes, see `PeerClock::is_echoed_by`.
+        if let Some(peer) = self.context.peers.get(self.from.member) {
+            peer.on_reached(self.from.incarnation);
+        }
         for Envelope { cluster, message, .. } in envelopes {
             self.context.deliver(cluster, self.from, message);
         }

@@ -8,6 +8,7 @@
 //! Messages have no answers, see `outbox.rs`. A member of an earlier release gets its messages in
 //! calls: all waiting messages in one call, and a few calls may be unanswered at the same time.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::Arc;
@@ -83,6 +84,16 @@ impl LinkContext {
         *self.identity.lock()
     }
 
+    /// Opens a connection to a member beside that of its link. `None` after any failure, because the link logs those.
+    pub(crate) async fn dial_aside(&self, member: MemberId, endpoint: &Endpoint) -> Option<wire::Connection> {
+        let cluster = self.cluster.lock().0;
+        // Without an incarnation, the end of this connection does not mean that the process has ended.
+        let hello = Hello { role: Role::Peer, cluster, sender: self.identity().member.0, secret: Incarnation::NONE.0 };
+        let tls = self.tls.as_ref().map(|tls| (tls, Expected::Member(member.0)));
+        let (connection, _, found) = wire::dial_with(tls, endpoint, &hello, TIMEOUT_MAX).await.ok()?;
+        (found == member.0).then_some(connection)
+    }
+
     /// Queues a message of another member for the replica thread.
     pub(crate) fn deliver(&self, cluster: ClusterId, from: Identity, message: Message) {
         if !self.break_points.is_armed(BreakPoint::Partition) {
@@ -101,6 +112,8 @@ pub(crate) struct Links {
     spawn: Spawn,
     /// The last view whose members have links.
     followed: u64,
+    /// This member's address in its configuration.
+    own_address: Option<Endpoint>,
 }
 
 /// One link. [`Link::run`] is its task.
@@ -119,7 +132,8 @@ pub(crate) struct Link {
     call_timeout: Duration,
     outbox: Arc<Outbox>,
     refused_reported: Option<Instant>,
-    last_problem: String,
+    /// The problem that was last logged for each address.
+    last_problems: BTreeMap<Endpoint, String>,
 }
 
 /// Why a connection ended.
@@ -128,17 +142,23 @@ enum Broken {
     ByPeer,
     /// This member closed it.
     ByUs(&'static str),
+    /// This member closed it, because the other one now answers at its listed address.
+    FormerAddress,
     /// This member stops.
     Ended,
 }
 
 impl Links {
     pub(crate) fn new(context: Arc<LinkContext>, spawn: Spawn) -> Self {
-        Links { context, outboxes: Vec::new(), spawn, followed: 0 }
+        Links { context, outboxes: Vec::new(), spawn, followed: 0, own_address: None }
     }
 
-    /// Adds an address of a member, and starts a link if the member is new.
+    /// Adds an address of a member, and starts a link if it is another member that has none.
     pub(crate) fn add(&mut self, to: MemberId, endpoint: Endpoint) {
+        if to == self.context.identity().member {
+            self.own_address = Some(endpoint);
+            return;
+        }
         let Some(peer) = self.context.peers.add(to, endpoint) else { return };
         let outbox = Arc::<Outbox>::default();
         self.outboxes.push((to, Arc::clone(&outbox)));
@@ -153,7 +173,7 @@ impl Links {
             call_timeout: CALL_TIMEOUT_MIN,
             outbox,
             refused_reported: None,
-            last_problem: String::new(),
+            last_problems: BTreeMap::new(),
         });
     }
 
@@ -162,8 +182,11 @@ impl Links {
         if view.number <= self.followed {
             return;
         }
-        self.followed = view.number;
         let me = self.context.identity().member;
+        if self.followed == 0 && self.own_address.as_ref().is_some_and(|own| view.has_moved(me, &own.to_string())) {
+            self.context.peers.presume_moved();
+        }
+        self.followed = view.number;
         for slot in view.slots.iter().filter(|slot| slot.member != me) {
             match slot.address.parse() {
                 Ok(endpoint) => self.add(slot.member, endpoint),
@@ -172,6 +195,12 @@ impl Links {
                 }
             }
         }
+        self.context.peers.follow(view);
+    }
+
+    /// See [`Peers::is_stray`].
+    pub(crate) fn is_stray(&self, store: Identity) -> bool {
+        self.context.peers.is_stray(store)
     }
 
     /// Sends a message, or drops it.
@@ -226,10 +255,11 @@ impl Link {
     pub(crate) async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
         loop {
-            match self.dial().await {
+            let (endpoint, address_count) = self.peer.endpoint(self.attempt);
+            match self.dial(&endpoint, address_count).await {
                 Ok((connection, incarnation)) => {
                     let since = Instant::now();
-                    let broken = self.use_connection(connection, incarnation).await;
+                    let broken = self.use_connection(connection, &endpoint, incarnation).await;
                     match broken {
                         Broken::Ended => return,
                         Broken::ByPeer => {
@@ -237,17 +267,20 @@ impl Link {
                             self.unreachable();
                         }
                         Broken::ByUs(why) => tracing::info!(to = %self.to, why, "connection closed"),
+                        Broken::FormerAddress => {
+                            tracing::info!(to = %self.to, %endpoint, "leaving a former address");
+                            self.attempt += 1;
+                        }
                     }
                     if since.elapsed() >= STABLE {
                         backoff = BACKOFF_MIN;
                         continue;
                     }
                 }
-                Err((endpoint, problem)) => {
+                Err(problem) => {
                     self.attempt += 1;
                     // A member whose version is too old is not reported as such after it is gone. That is known when
                     // each address had its turn since the member last answered.
-                    let (_, address_count) = self.peer.endpoint(0);
                     if self.attempt > self.answered_attempt + address_count {
                         self.context.revisions.on_gone(self.to);
                     }
@@ -267,49 +300,81 @@ impl Link {
     }
 
     /// Sends messages on a new connection until it breaks or must be closed, and returns the reason.
-    async fn use_connection(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
+    async fn use_connection(
+        &self,
+        connection: wire::Connection,
+        endpoint: &Endpoint,
+        incarnation: Incarnation,
+    ) -> Broken {
+        self.peer.set_connection(Some(endpoint.clone()));
         self.outbox.drop_heartbeats();
         let outdated = self.context.revisions.exceeded(connection.revision());
         let broken = tokio::select! {
             broken = self.serve(connection, incarnation) => broken,
             () = outdated => Broken::ByUs("its version is too old"),
             () = self.peer.reconnect.notified() => Broken::ByUs("the wait for the mirror has ended"),
+            () = Box::pin(self.until_superseded(endpoint)) => Broken::FormerAddress,
         };
         self.outbox.disconnect();
+        self.context.clocks.of(self.to).forget_sent();
+        self.peer.set_connection(None);
         self.context.revisions.on_gone(self.to);
         broken
     }
 
-    /// Connects to the member's address whose turn it is, and adapts the timeouts to the time that this takes.
-    /// Returns the connection with the incarnation that this member has named in its hello. The error has the address
-    /// and the problem.
-    async fn dial(&mut self) -> Result<(wire::Connection, Incarnation), (Endpoint, String)> {
-        let (endpoint, endpoints) = self.peer.endpoint(self.attempt);
+    /// Waits until `endpoint` is not a current address of the member, and the member answers at the listed one. A
+    /// retired host could otherwise keep this link, and the real member would get no messages.
+    async fn until_superseded(&self, endpoint: &Endpoint) {
+        loop {
+            tokio::time::sleep(BACKOFF_MAX).await;
+            if let Some(listed) = self.peer.instead_of(endpoint)
+                && self.context.dial_aside(self.to, &listed).await.is_some()
+            {
+                return;
+            }
+        }
+    }
+
+    /// Connects to one of the member's addresses, and adapts the timeouts to the time that this takes.
+    /// Returns the connection with the incarnation that this member has named in its hello.
+    async fn dial(
+        &mut self,
+        endpoint: &Endpoint,
+        address_count: usize,
+    ) -> Result<(wire::Connection, Incarnation), String> {
         let Identity { member, incarnation } = self.context.identity();
         let cluster = self.context.cluster.lock().0;
         let hello = Hello { role: Role::Peer, cluster, sender: member.0, secret: incarnation.0 };
         let tls = self.context.tls.as_ref().map(|tls| (tls, Expected::Member(self.to.0)));
         let began = Instant::now();
-        match wire::dial_with(tls, &endpoint, &hello, self.dial_timeout).await {
+        match wire::dial_with(tls, endpoint, &hello, self.dial_timeout).await {
             Ok((_, _, found)) if found != self.to.0 => {
-                let problem =
-                    format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to);
-                Err((endpoint, problem))
+                Err(format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to))
             }
-            Ok((mut connection, _, _)) => {
+            Ok((mut connection, their_cluster, _)) => {
+                // An empty store that learned the view would ask to join, and a primary before 0.1.9 would accept it.
+                if their_cluster == 0
+                    && let Some(listed) = self.peer.instead_of(endpoint)
+                {
+                    return Err(format!(
+                        "an empty member {0} answers there, but the cluster lists it at {listed}: stop it if that \
+                         host is retired, or run 'members replace {0} {endpoint}' if the member has moved",
+                        self.to
+                    ));
+                }
                 // If this process is killed, the other member must notice that before the system has closed the
                 // connections of all clients.
                 connection.close_first();
                 self.answered_attempt = self.attempt;
                 self.context.revisions.on_answered(self.to, connection.revision());
                 if let Some(problem) = self.context.revisions.why_outdated(self.to) {
-                    return Err((endpoint, problem));
+                    return Err(problem);
                 }
                 tracing::info!(to = %self.to, %endpoint, "connected");
                 self.refused = 0;
                 self.dial_timeout = began.elapsed().clamp(DIAL_TIMEOUT_MIN, TIMEOUT_MAX);
                 self.call_timeout = (2 * began.elapsed()).clamp(CALL_TIMEOUT_MIN, TIMEOUT_MAX);
-                self.last_problem.clear();
+                self.last_problems.clear();
                 Ok((connection, incarnation))
             }
             Err(error) => {
@@ -319,10 +384,10 @@ impl Link {
                 self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
                 // One of several addresses may be outdated. The process is gone only if none of
                 // them answers.
-                if self.refused >= endpoints {
+                if self.refused >= address_count {
                     self.refused();
                 }
-                Err((endpoint, error.to_string()))
+                Err(error.to_string())
             }
         }
     }
@@ -390,9 +455,9 @@ impl Link {
 
     /// Logs a problem once, not at each attempt.
     fn note(&mut self, endpoint: &Endpoint, problem: String) {
-        if problem != self.last_problem {
+        if self.last_problems.get(endpoint) != Some(&problem) {
             tracing::warn!(to = %self.to, %endpoint, problem, "cannot connect, trying again");
-            self.last_problem = problem;
+            self.last_problems.insert(endpoint.clone(), problem);
         }
     }
 }

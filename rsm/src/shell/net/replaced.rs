@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tarpc::client;
 use tokio::sync::watch;
-use wire::{Endpoint, Expected, Hello, Role};
+use wire::Endpoint;
 
 use crate::shell::net::link::{LinkContext, MemberServiceClient, far_deadline};
-use crate::{Identity, Incarnation, MemberId, Message, Status, View};
+use crate::{Identity, MemberId, Message, Status, View};
 
 /// First [`wire::REVISION`] with the call `serving_view`.
 const REVISION_MIN: u32 = 6;
@@ -51,12 +51,8 @@ async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
 
 /// `None` after any failure. The link to the same member logs those.
 async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoint) -> Option<View> {
-    let cluster = context.cluster.lock().0;
-    // Without an incarnation, the end of this connection does not mean that the process has ended.
-    let hello = Hello { role: Role::Peer, cluster, sender: context.identity().member.0, secret: Incarnation::NONE.0 };
-    let tls = context.tls.as_ref().map(|tls| (tls, Expected::Member(member.0)));
-    let (connection, _, found) = wire::dial_with(tls, endpoint, &hello, TIMEOUT).await.ok()?;
-    if found != member.0 || connection.revision() < REVISION_MIN {
+    let connection = context.dial_aside(member, endpoint).await?;
+    if connection.revision() < REVISION_MIN {
         return None;
     }
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));

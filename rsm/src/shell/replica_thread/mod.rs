@@ -211,11 +211,19 @@ impl<S: RecordStore> ReplicaThread<S> {
         goes_on && ending == Ending::Running
     }
 
+    /// Whether this member is the primary, and must not list this store because it may run on a retired host. Other
+    /// members only answer such a request with their view.
+    fn ignores_join_of(&self, store: crate::Identity) -> bool {
+        let is_primary = self.replica.view().is_some_and(|view| view.primary == self.replica.identity().member);
+        is_primary && self.links.is_stray(store)
+    }
+
     /// Handles a request.
     fn take(&mut self, request: Request) {
         self.inbox.taken(&request);
         match request {
             Request::Message { from, message: Message::Ring(message), .. } => self.on_ring_message(from, message),
+            Request::Message { from, message: Message::Join { .. }, .. } if self.ignores_join_of(from) => {}
             Request::Message { cluster, from, message, .. } => {
                 self.watch_incoming(&message);
                 self.catch_up.on_heard(&message);
