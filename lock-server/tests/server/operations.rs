@@ -232,14 +232,40 @@ fn reports(manager: &UnixDatagram, expected: impl Fn(&str) -> bool) -> Vec<Strin
     received
 }
 
-#[test]
-fn the_service_manager_gets_a_report_of_each_change() {
-    let mut cluster = Cluster::stopped(1);
-    let name = format!("plumeria-test-{}", std::process::id());
+/// Plays the service manager of a cluster, with a watchdog.
+fn manage(cluster: &mut Cluster) -> UnixDatagram {
+    let name = format!("plumeria-test-{}", cluster.endpoints[0]);
     let address = SocketAddr::from_abstract_name(&name).expect("a name");
     let manager = UnixDatagram::bind_addr(&address).expect("bound");
     manager.set_read_timeout(Some(DEADLINE)).expect("set");
     cluster.environment = vec![("NOTIFY_SOCKET".into(), format!("@{name}")), ("WATCHDOG_USEC".into(), "200000".into())];
+    manager
+}
+
+#[test]
+fn a_member_that_waits_for_an_operator_lets_the_boot_continue_and_feeds_the_watchdog() {
+    let mut cluster = Cluster::stopped(1);
+    let manager = manage(&mut cluster);
+    let record = cluster.data_dir(1).join("replaced");
+    std::fs::create_dir_all(cluster.data_dir(1)).expect("created");
+    std::fs::write(&record, "").expect("written");
+    cluster.spawn(1);
+
+    let reason = reports(&manager, |_| true).remove(0);
+    assert_eq!(reports(&manager, |_| true), ["READY=1"]);
+    assert!(reason.contains("STATUS=waiting to start: this member stays stopped"), "{reason}");
+    for _ in 0..3 {
+        let heard = reports(&manager, |said| said.contains("STATUS="));
+        assert!(heard.iter().any(|said| said == "WATCHDOG=1"), "{heard:?}");
+    }
+    std::fs::remove_file(record).expect("removed");
+    reports(&manager, |said| said.starts_with("STATUS=primary in view "));
+}
+
+#[test]
+fn the_service_manager_gets_a_report_of_each_change() {
+    let mut cluster = Cluster::stopped(1);
+    let manager = manage(&mut cluster);
     cluster.spawn(1);
 
     assert_eq!(reports(&manager, |said| said == "READY=1").len(), 1, "READY=1 is not the first report");

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use rsm::Handle;
+use tokio::sync::Notify;
 use wire::Endpoint;
 
 #[cfg(feature = "break-points")]
@@ -27,6 +28,9 @@ use crate::{EXIT_FAULT, EXIT_USAGE, Member, MemberSettings, Program, ServeError,
 
 /// Pause before the next attempt to start.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Longest time for which a fault that can disappear by itself holds up the host's boot. One that lasts longer, such as
+/// a full disk, probably needs an operator.
+const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Time between two log lines about attempts that fail.
 const RETRY_LINE_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause between two checks of the member's status.
@@ -155,26 +159,47 @@ impl Program {
 }
 
 /// Starts the member. Repeats this as long as the fault can disappear by itself.
+///
+/// A member that waits for an operator reports that it is ready, because the rest of the boot would wait for it, too.
 async fn repeat<T>(
     manager: &ServiceManager,
     mut obstacle: impl AsyncFnMut() -> Option<String>,
     mut start: impl AsyncFnMut() -> Result<T, ServeError>,
 ) -> Result<T, ServeError> {
-    let mut last_line: Option<Instant> = None;
-    loop {
-        let error = match obstacle().await {
-            Some(line) => line,
-            None => match start().await {
-                Err(error) if error.is_temporary() => error.to_string(),
-                result => return result,
-            },
-        };
-        if last_line.is_none_or(|last| last.elapsed() >= RETRY_LINE_INTERVAL) {
-            tracing::warn!("{error}; the member starts as soon as this is possible");
-            last_line = Some(Instant::now());
+    let needs_operator = Notify::new();
+    let release_boot = async {
+        needs_operator.notified().await;
+        manager.ready();
+        // The watchdog runs from now on, also while a later attempt opens a large store.
+        manager.feed_watchdog().await
+    };
+
+    let attempts = async {
+        let began = Instant::now();
+        let mut last_line: Option<Instant> = None;
+        loop {
+            let (reason, is_lasting) = match obstacle().await {
+                Some(line) => (line, true),
+                None => match start().await {
+                    Err(error) if error.is_temporary() => (error.to_string(), began.elapsed() >= BOOT_DELAY_MAX),
+                    result => return result,
+                },
+            };
+            if last_line.is_none_or(|last| last.elapsed() >= RETRY_LINE_INTERVAL) {
+                tracing::warn!("{reason}; the member starts as soon as this is possible");
+                last_line = Some(Instant::now());
+            }
+            manager.waiting(&reason);
+            if is_lasting {
+                needs_operator.notify_one();
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        manager.waiting(&error);
-        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+
+    tokio::select! {
+        result = attempts => result,
+        never = release_boot => match never {},
     }
 }
 

@@ -7,9 +7,9 @@
 //!
 //! | report | when |
 //! |---|---|
-//! | `READY=1` | The member listens and has read its store. |
+//! | `READY=1` | The member listens and has read its store, or it cannot start until an operator acts. |
 //! | `STATUS=` | Its role or view changes. `systemctl status` shows this text. |
-//! | `WATCHDOG=1` | Repeatedly, while its replica thread works. |
+//! | `WATCHDOG=1` | Repeatedly, while its replica thread works or it waits for that operator. |
 //! | `STOPPING=1` | It gets SIGTERM or SIGINT. |
 
 use std::convert::Infallible;
@@ -55,14 +55,24 @@ impl ServiceManager {
         ServiceManager { socket, sign_of_life: watchdog_timeout().map(|timeout| timeout / 2) }
     }
 
-    /// Reports that the member listens and has opened its store.
+    /// Reports that the member listens and has opened its store, or that the boot must not wait for that.
     pub(crate) fn ready(&self) {
         self.send("READY=1");
     }
 
-    /// Reports why the member cannot start yet, and asks for more time.
+    /// Reports why the member cannot start yet, and asks for more time. The script `install` that
+    /// `lock-server setup` writes recognizes the first words.
     pub(crate) fn waiting(&self, line: &str) {
-        self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={line}", START_EXTENSION.as_micros()));
+        self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=waiting to start: {line}", START_EXTENSION.as_micros()));
+    }
+
+    /// Gives signs of life while the member has no replica thread yet.
+    pub(crate) async fn feed_watchdog(&self) -> Infallible {
+        let Some(interval) = self.sign_of_life else { return std::future::pending().await };
+        loop {
+            self.send("WATCHDOG=1");
+            tokio::time::sleep(interval.min(INTERVAL)).await;
+        }
     }
 
     /// Reports that the member stops on request.

@@ -43,14 +43,17 @@ fi
 systemctl reset-failed plumeria.service 2> /dev/null || true
 systemctl enable --now --no-block plumeria.service plumeria-backup.timer
 property() { systemctl show --value --property "$1" plumeria.service; }
+# The unit is also active while its member waits for an operator.
+waiting='waiting to start: '
 seconds=0 said=
-until state=$(systemctl is-active plumeria.service); do
+until state=$(systemctl is-active plumeria.service) && ! property StatusText | grep -q "^$waiting"; do
     if [ "$state" = failed ]; then
         journalctl --sync
         echo "install: the member has not started: $(journalctl --identifier lock-server --lines 1 --output cat)" >&2
         exit 1
     fi
     reason=$(property StatusText)
+    reason=${reason#"$waiting"}
     if [ -z "$reason" ] && [ "$(property SubState)" = auto-restart ]; then
         reason="it has ended with status $(property ExecMainStatus), and 'journalctl -u plumeria' has the cause"
     fi

@@ -53,11 +53,11 @@ journalctl) tail -n 2 "$HOME.log" ;;
 systemctl)
     case $1 in
     start | enable) start "$2" ;;
-    stop) stop TERM ;;
+    stop | disable) stop TERM ;;
     kill) stop KILL ;;
     restart) stop TERM && start ;;
     is-active) is_running || { echo failed && exit 3; } ;;
-    reset-failed) ;;
+    reset-failed | show) ;;
     *) echo "systemctl $1 is not imitated" >&2 && exit 1 ;;
     esac
     ;;
