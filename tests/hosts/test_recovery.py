@@ -1,10 +1,13 @@
 """docs/operate/backup.md."""
 
+import time
+
 from hosts import ADMIN, Host
 from manual import OPERATOR, Deployment, replaced, sample
 
 PAGE = "operate/backup"
 JOB = "lockctl --connect-timeout 3m run --lease 2s --once-per 365d orders/report -- echo ran"
+WATCHDOG_SECONDS = 30
 
 
 class Recovery(Deployment):
@@ -36,12 +39,46 @@ class Recovery(Deployment):
             host.boot()
         for host in lost:
             host.eventually("journalctl --boot -u plumeria | grep 'another cluster'")
-            host.fails("systemctl is-active plumeria")
+            host.eventually("systemctl is-active multi-user.target")
+            host.fails("ss -ltn | grep :7101")
         for member, host in enumerate(lost, 2):
             self.operate(f"lockctl members add {member} 10.0.0.{member}:7101")
             host.run(sample(PAGE, "install -d") + sample(PAGE, "{} + &&"), ADMIN)
             self.operate(f"lockctl members wait {member}")
         self.assert_has_recovered()
+
+    def test_a_member_that_stays_stopped_lets_its_host_boot_and_starts_when_the_record_is_deleted(self) -> None:
+        host = self.members[2]
+        host.run("systemctl stop plumeria; touch /var/lib/plumeria/replaced")
+        host.reboot()
+        host.eventually("systemctl is-active multi-user.target")
+        self.assertIn("waiting to start: this member stays stopped", host.run("systemctl status --full plumeria"))
+        time.sleep(WATCHDOG_SECONDS + 5)
+        host.run("rm /var/lib/plumeria/replaced")
+        self.wait_for_status("3 of 3 members in sync")
+        self.assertEqual(host.run("systemctl show --value --property NRestarts plumeria"), "0\n")
+
+    def test_a_restore_on_the_hosts_of_an_earlier_drill_has_the_latest_marks(self) -> None:
+        spares = self.add_servers(4, 5, 6)
+        later_job = replaced(JOB, "orders/report", "orders/later")
+        self.operate("lockctl snapshot save plumeria.backup; mkdir drill; cp -r locks plumeria.backup drill")
+        self.assertIn("ran", self.operate(later_job))
+        self.operate("lockctl snapshot save --overwrite plumeria.backup")
+
+        def restore_on_spares(directory: str) -> None:
+            for host in spares:
+                host.run(sample(PAGE, "disable --now"), ADMIN)
+            self.operate(f"cd {directory}\n" + sample(PAGE, "lock-server setup") + sample(PAGE, "scp -r"))
+            spares[0].run(replaced(sample(PAGE, "restore - "), '"$MAX_LEASE"', "1s"), ADMIN)
+            self.operate(f"lockctl --config {directory}/locks/operator/lockctl.toml members wait --timeout 3m")
+
+        restore_on_spares("drill")
+        spares[0].run("systemctl start plumeria-backup")
+        for host in self.members:
+            host.crash()
+        restore_on_spares(".")
+        self.assert_has_recovered()
+        self.assertNotIn("ran", self.operate(later_job).splitlines())
 
     def test_after_the_loss_of_all_data_only_the_backup_of_the_timer_brings_a_cluster(self) -> None:
         first, *others = self.members
