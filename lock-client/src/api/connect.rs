@@ -62,9 +62,10 @@ pub struct Builder {
 
 impl Builder {
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
+        let program = std::env::args_os().next().unwrap_or_default();
         Builder {
             endpoints,
-            name: std::env::args().next().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned(),
+            name: program.to_string_lossy().rsplit('/').next().unwrap_or_default().to_owned(),
             lease: DEFAULT_LEASE,
             lock_delay: Duration::ZERO,
             recovery: None,
