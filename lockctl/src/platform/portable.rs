@@ -1,6 +1,6 @@
 //! The fallback, which needs only what macOS and the BSDs have in common.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -111,11 +111,14 @@ fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     ps.args(["-A", "-o", "pgid=", "-o", "stat=", "-o", "pid=", "-o", "ucomm="]);
     ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut ps = ps.spawn()?;
-    let processes = ps.stdout.take().map(io::read_to_string).transpose();
+    let mut listing = Vec::new();
+    let read = ps.stdout.take().map(|mut output| output.read_to_end(&mut listing)).transpose();
     // If the caller of `lockctl` ignores SIGCHLD, the status of `ps` is lost. So only its output is
     // used.
     ps.wait().ok();
-    let processes = processes?.unwrap_or_default();
+    read?;
+    // The name of a process can contain any bytes.
+    let processes = String::from_utf8_lossy(&listing);
     match in_group(&processes, getpgrp()).is_empty() {
         false => Ok(in_group(&processes, group)),
         true => Err(io::Error::other("it does not show this process")),
@@ -173,7 +176,7 @@ pub(crate) fn caller() -> Option<Pid> {
 /// The file name of a process's program. `ps` prints a path on macOS.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     let output = Command::new(PS).args(["-o", "comm=", "-p", &pid.to_string()]).output().ok()?;
-    Some(Path::new(str::from_utf8(&output.stdout).ok()?.trim()).file_name()?.to_str()?.to_owned())
+    Some(Path::new(String::from_utf8_lossy(&output.stdout).trim()).file_name()?.to_str()?.to_owned())
 }
 
 /// Processes of which nothing is known.

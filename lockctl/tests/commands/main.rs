@@ -7,6 +7,7 @@ mod command_line;
 mod completions;
 mod deployment;
 mod earlier_release;
+mod encodings;
 mod history;
 mod http;
 mod job;

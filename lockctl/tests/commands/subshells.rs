@@ -17,7 +17,7 @@ echo 0 > count
 "#;
 
 /// Runs the script in dash and in bash, and compares its standard output.
-fn check(script: &str, expected: &str) {
+pub(crate) fn check(script: &str, expected: &str) {
     let (server, _client) = Server::serving();
     let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a folder");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());

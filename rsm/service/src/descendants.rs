@@ -67,8 +67,9 @@ fn children(parent: Pid) -> Vec<Pid> {
 
 /// The number of a process's group. `None` if the process has ended.
 fn group_of_running(process: Pid) -> Option<i32> {
-    // The file has the form `PID (NAME) STATE PARENT GROUP ...`, and the name can contain any character.
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The file has the form `PID (NAME) STATE PARENT GROUP ...`, and the name can contain any bytes.
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     match fields[..] {
         ["Z" | "X", ..] => None,

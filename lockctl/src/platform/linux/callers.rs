@@ -9,6 +9,7 @@ use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 
+use super::read_lossy;
 use crate::platform::processes::{self, Process, Processes, STANDARD_INPUT, Unread};
 
 /// PF_FORKNOEXEC among the flags of `/proc/PID/stat`.
@@ -23,7 +24,7 @@ pub(crate) fn caller() -> Option<Pid> {
 
 /// The name of the program that a process executes, at most 15 bytes.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
-    Some(fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
+    Some(read_lossy(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
 }
 
 /// The processes of this machine.
@@ -32,7 +33,7 @@ pub(crate) struct RunningProcesses;
 impl Processes for RunningProcesses {
     /// A process that is gone or invisible has no parent.
     fn process(&self, pid: Pid) -> Process {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let stat = read_lossy(format!("/proc/{pid}/stat")).unwrap_or_default();
         let variable = |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let variables = strings(pid, "environ").iter().filter_map(variable).collect();
         Process { arguments: strings(pid, "cmdline"), variables, ..parse_stat(&stat).unwrap_or_default() }
@@ -50,7 +51,7 @@ impl Processes for RunningProcesses {
         }
 
         // A shell accepts scripts in any encoding.
-        fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|_| Unread::default())
+        read_lossy(file).map_err(|_| Unread::default())
     }
 }
 
@@ -68,17 +69,18 @@ fn locate(pid: Pid, path: &str) -> PathBuf {
 
 /// Reads a file in `/proc/PID` in which a zero byte ends each string.
 fn strings(pid: Pid, file: &str) -> Vec<String> {
-    let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    let strings = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
-    strings.map(|string| String::from_utf8_lossy(string).into_owned()).collect()
+    let text = read_lossy(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    text.strip_suffix('\0').unwrap_or(&text).split('\0').map(str::to_owned).collect()
 }
 
 /// Finds a file that the process has open by the last part of its path. This finds the script of a
-/// shell even after `cd`.
+/// shell even after `cd`, and even if [`read_lossy`] has replaced bytes in its path.
 fn open_file(pid: Pid, path: &str) -> Option<PathBuf> {
-    let name = Path::new(path).file_name()?;
+    let name = Path::new(path).file_name()?.to_string_lossy();
     let mut open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
-    open.find(|link| fs::read_link(link).is_ok_and(|file| file.file_name() == Some(name)))
+    open.find(|link| {
+        fs::read_link(link).is_ok_and(|file| file.file_name().unwrap_or_default().to_string_lossy() == name)
+    })
 }
 
 /// Reads `PID (NAME) STATE PARENT GROUP SESSION TERMINAL FOREGROUND FLAGS FAULTS FAULTS_OF_CHILDREN ...`. The name can

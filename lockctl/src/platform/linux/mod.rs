@@ -9,7 +9,7 @@ mod process;
 mod signals;
 mod sockets;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program_name};
 pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
@@ -20,6 +20,12 @@ pub(crate) use self::sockets::{bind, connect, socket_names};
 
 /// The directory that lists the open files of this process.
 pub(crate) const OPEN_FILES: &str = "/proc/self/fd";
+
+/// Reads a file in `/proc`. The names of processes, sockets and mounts can contain any bytes, so invalid UTF-8 is
+/// replaced instead of making the whole file unreadable.
+fn read_lossy(path: impl AsRef<Path>) -> std::io::Result<String> {
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
+}
 
 /// This program, even if its file was replaced.
 pub(crate) fn this_program() -> PathBuf {

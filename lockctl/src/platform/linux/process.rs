@@ -8,6 +8,7 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, pidfd_open, pidfd_send_signal, waitid,
 };
 
+use super::read_lossy;
 use crate::platform::command_processes::{Process, group_of};
 use crate::platform::processes::pid;
 
@@ -99,7 +100,7 @@ impl Process {
 
 /// The children of a process at present. There are none unless the kernel [`lists_children`].
 pub(super) fn children(parent: Pid) -> Vec<Pid> {
-    let lists = threads(parent).filter_map(|it| fs::read_to_string(format!("/proc/{parent}/task/{it}/children")).ok());
+    let lists = threads(parent).filter_map(|it| read_lossy(format!("/proc/{parent}/task/{it}/children")).ok());
     lists.collect::<String>().split_whitespace().filter_map(pid).collect()
 }
 

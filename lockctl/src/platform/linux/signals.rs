@@ -7,6 +7,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::{Pid, Signal};
 use rustix_libc_wrappers::process::SignalExt;
 
+use super::read_lossy;
 use crate::platform::processes::Sender;
 
 /// Whether this system names the sender of a signal.
@@ -22,7 +23,7 @@ pub(crate) struct SignalSource {
 
 impl SignalSource {
     pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
-        let status = std::fs::read_to_string("/proc/self/status")?;
+        let status = read_lossy("/proc/self/status")?;
         let ignored = ignored(&status).ok_or_else(|| io::Error::other("the kernel does not show ignored signals"))?;
         // The Rust runtime ignores SIGPIPE, whatever the caller did. `lockctl` itself uses SIGURG.
         let ignored = ignored & !bit(Signal::PIPE) & !bit(Signal::URG);
@@ -42,7 +43,7 @@ impl SignalSource {
 
 /// Whether this process ignores the signal.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = read_lossy("/proc/self/status").unwrap_or_default();
     ignored(&status).is_some_and(|mask| mask & bit(signal) != 0)
 }
 

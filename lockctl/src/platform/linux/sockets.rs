@@ -4,6 +4,8 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
+use super::read_lossy;
+
 /// Listens on the socket with this name. Fails with [`io::ErrorKind::AddrInUse`] if another process
 /// does.
 pub(crate) fn bind(name: &str) -> io::Result<UnixListener> {
@@ -19,7 +21,7 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
 /// The names of all sockets that begin with `prefix`.
 pub(crate) fn socket_names(prefix: &str) -> Vec<String> {
     // The option `subset=pid` of `/proc`, which systemd's `ProcSubset` sets, hides `/proc/net`.
-    names_in(&std::fs::read_to_string("/proc/self/net/unix").unwrap_or_default(), prefix)
+    names_in(&read_lossy("/proc/self/net/unix").unwrap_or_default(), prefix)
 }
 
 /// Each line ends with a socket's address. The address of a socket without a file begins with an at
