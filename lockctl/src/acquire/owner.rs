@@ -29,7 +29,8 @@ impl Owner {
     pub(crate) fn find(named: Option<Pid>) -> Result<(Self, Option<Doubt>), Failure> {
         let Some(pid) = named else {
             let owning = caller::owner(platform::caller(), &RunningProcesses).map_err(Failure::usage)?;
-            return Ok((Owner::new(owning.processes), owning.doubt));
+            let doubt = if platform::check_visible().is_ok() { owning.doubt } else { Some(Doubt::OtherNamespace) };
+            return Ok((Owner::new(owning.processes), doubt));
         };
         match WatchedProcess::open(pid) {
             Ok(Some(_)) if pid == getpid() => Ok((Owner(vec![pid]), Some(Doubt::OwnProcess))),

@@ -6,9 +6,14 @@
 //! A second socket, whose address ends with `/held`, shows that the process has the lock and does not wait for it.
 //! Both sides accept only processes of the same user, as reported by the kernel.
 //!
+//! The containers of a pod share these addresses but not their PIDs, so `LOCK` also depends on the PID namespace. The
+//! host uses *plain* addresses, without a namespace. Versions up to 0.1.8 use those in containers as well, and `lockctl`
+//! can be upgraded while a script runs. So a plain address belongs to the namespace of the process that listens on it.
+//!
 //! Only Linux has sockets without files. On other systems, `platform` uses files in `/tmp`.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::net;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -58,14 +63,40 @@ fn prefix() -> String {
 
 /// The part of an address after the owner. It is a hash because a name can be longer than an
 /// address.
-fn suffix(name: &LockName) -> String {
+fn suffix(name: &LockName, namespace: Option<u64>) -> String {
     let mut hasher = DefaultHasher::new();
     name.as_str().hash(&mut hasher);
+    if let Some(namespace) = namespace {
+        namespace.hash(&mut hasher);
+    }
     format!("/{:016x}", hasher.finish())
 }
 
 fn address(owner: &Owner, name: &LockName) -> String {
-    format!("{}{owner}{}", prefix(), suffix(name))
+    format!("{}{owner}{}", prefix(), suffix(name, platform::pid_namespace()))
+}
+
+/// Connects to the background process of an owner in this PID namespace, if there is one.
+fn connect(owner: &Owner, name: &LockName) -> io::Result<Option<net::UnixStream>> {
+    let namespace = platform::pid_namespace();
+    if namespace.is_some()
+        && let Some(stream) = connect_to(&address(owner, name))?
+    {
+        return Ok(Some(stream));
+    }
+    // The connection itself releases the lock, so it would be too late to check the credentials of the peer.
+    let plain = format!("{}{owner}{}", prefix(), suffix(name, None));
+    if platform::namespaces_of_sockets(&plain).get(&plain).copied() != namespace {
+        return Ok(None);
+    }
+    connect_to(&plain)
+}
+
+fn connect_to(address: &str) -> io::Result<Option<net::UnixStream>> {
+    match platform::connect(address) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(None),
+        stream => stream.map(Some),
+    }
 }
 
 fn is_of_this_user(stream: &UnixStream) -> bool {
@@ -125,10 +156,7 @@ impl ReleaseCall {
 /// Asks the background process to release a lock. Returns `None` if no process holds it for this
 /// owner.
 pub(crate) async fn release(owner: &Owner, name: &LockName) -> io::Result<Option<Released>> {
-    let stream = match platform::connect(&address(owner, name)) {
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
-        stream => stream?,
-    };
+    let Some(stream) = connect(owner, name)? else { return Ok(None) };
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
     if !is_of_this_user(&stream) {
@@ -142,14 +170,28 @@ pub(crate) async fn release(owner: &Owner, name: &LockName) -> io::Result<Option
 
 /// The owners for which processes of this user hold the lock, or wait for it.
 pub(crate) fn owners(name: &LockName) -> Vec<Owner> {
-    let prefix = prefix();
-    owners_in(&platform::socket_names(&prefix), &prefix, &suffix(name))
+    listed(name, "")
 }
 
 /// The owners for which processes of this user hold the lock.
 pub(crate) fn holders(name: &LockName) -> Vec<Owner> {
-    let prefix = prefix();
-    owners_in(&platform::socket_names(&prefix), &prefix, &(suffix(name) + HELD))
+    listed(name, HELD)
+}
+
+/// The owners in the addresses of this lock that end with `mark`.
+fn listed(name: &LockName, mark: &str) -> Vec<Owner> {
+    let (prefix, namespace) = (prefix(), platform::pid_namespace());
+    let mut addresses = platform::socket_names(&prefix);
+    let mut owners = owners_in(&addresses, &prefix, &(suffix(name, namespace) + mark));
+
+    // Waiters poll this list, and looking for listeners reads every process. So the host leaves that to `connect`.
+    let plain_suffix = suffix(name, None) + mark;
+    if namespace.is_some() && addresses.iter().any(|address| address.ends_with(&plain_suffix)) {
+        let listeners = platform::namespaces_of_sockets(&prefix);
+        addresses.retain(|address| listeners.get(address).copied() == namespace);
+        owners.extend(owners_in(&addresses, &prefix, &plain_suffix));
+    }
+    owners
 }
 
 fn owners_in(addresses: &[String], prefix: &str, suffix: &str) -> Vec<Owner> {

@@ -1,5 +1,6 @@
 //! The fallback, which needs only what macOS and the BSDs have in common.
 
+use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -249,6 +250,16 @@ pub(crate) fn socket_names(prefix: &str) -> Vec<String> {
     let files = fs::read_dir(SOCKETS).into_iter().flatten().flatten();
     let names = files.filter_map(|file| Some(file.file_name().to_str()?.replace('-', "/")));
     names.filter(|name| name.starts_with(prefix) && !is_abandoned(&socket_file(name))).collect()
+}
+
+/// `None`, because only Linux has PID namespaces.
+pub(crate) fn pid_namespace() -> Option<u64> {
+    None
+}
+
+/// Empty. See [`pid_namespace`].
+pub(crate) fn namespaces_of_sockets(_: &str) -> HashMap<String, u64> {
+    HashMap::new()
 }
 
 #[cfg(test)]

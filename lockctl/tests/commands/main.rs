@@ -5,6 +5,7 @@ use test_cluster::fake;
 mod any;
 mod command_line;
 mod completions;
+mod containers;
 mod deployment;
 mod earlier_release;
 mod encodings;

@@ -77,6 +77,11 @@ pub(crate) enum Doubt {
          name a process that stays, and copy $BASHPID into a variable before you use it in $(...)"
     )]
     OwnProcess,
+    #[error(
+        "the lock ends with the parent process of lockctl, which may be a subshell, because /proc belongs to another \
+         PID namespace: pass --pid $$ to hold it for the script"
+    )]
+    OtherNamespace,
 }
 
 /// Why `lockctl acquire` has no process to hold the lock for.

@@ -7,9 +7,9 @@ use std::{fs, io};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, getpid, getppid, pidfd_open};
 
-use super::read_lossy;
+use super::{check_visible, read_lossy};
 use crate::platform::processes::{self, Process, Processes, STANDARD_INPUT, Unread};
 
 /// PF_FORKNOEXEC among the flags of `/proc/PID/stat`.
@@ -33,6 +33,11 @@ pub(crate) struct RunningProcesses;
 impl Processes for RunningProcesses {
     /// A process that is gone or invisible has no parent.
     fn process(&self, pid: Pid) -> Process {
+        // In the `/proc` of another PID namespace, the same number belongs to an unrelated process.
+        if check_visible().is_err() {
+            let parent = if pid == getpid() { getppid() } else { None };
+            return Process { parent, ..Process::default() };
+        }
         let stat = read_lossy(format!("/proc/{pid}/stat")).unwrap_or_default();
         let variable = |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let variables = strings(pid, "environ").iter().filter_map(variable).collect();
