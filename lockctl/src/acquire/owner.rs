@@ -28,7 +28,8 @@ impl Owner {
     /// The process that was named, or else the one that `lockctl` was called for.
     pub(crate) fn find(named: Option<Pid>) -> Result<(Self, Option<Doubt>), Failure> {
         let Some(pid) = named else {
-            let owning = caller::owner(platform::caller(), &RunningProcesses).map_err(Failure::usage)?;
+            let parent = caller::real_parent(getpid(), &RunningProcesses);
+            let owning = caller::owner(parent, &RunningProcesses).map_err(Failure::usage)?;
             let doubt = if platform::check_visible().is_ok() { owning.doubt } else { Some(Doubt::OtherNamespace) };
             return Ok((Owner::new(owning.processes), doubt));
         };

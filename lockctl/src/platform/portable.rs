@@ -168,19 +168,14 @@ impl SignalSource {
     }
 }
 
-/// The process that called `lockctl` can be a shell that ends at once, and its program is unknown.
-/// So the caller has to name a process.
-pub(crate) fn caller() -> Option<Pid> {
-    None
-}
-
 /// The file name of a process's program. `ps` prints a path on macOS.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     let output = Command::new(PS).args(["-o", "comm=", "-p", &pid.to_string()]).output().ok()?;
     Some(Path::new(String::from_utf8_lossy(&output.stdout).trim()).file_name()?.to_str()?.to_owned())
 }
 
-/// Processes of which nothing is known.
+/// Processes of which nothing is known. The parent of `lockctl` could be a shell that exits at once, so the caller of
+/// `acquire` has to name a process.
 pub(crate) struct RunningProcesses;
 
 impl Processes for RunningProcesses {

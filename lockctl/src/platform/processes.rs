@@ -32,6 +32,11 @@ pub(crate) struct Process {
     /// It exists, and has not ended.
     pub(crate) is_running: bool,
     pub(crate) parent: Option<Pid>,
+    /// The leader of its Unix session. `None` if that process is outside this PID namespace.
+    pub(crate) session: Option<Pid>,
+    /// The addresses of its stack and its arguments, which a fork inherits and each `exec` chooses anew. `None` if the
+    /// kernel hides them, as it does from other users.
+    pub(crate) layout: Option<[u64; 3]>,
     /// It has executed no program since it was forked.
     pub(crate) is_fork: bool,
     /// It has waited for the end of a child, possibly before it executed its current program.

@@ -18,6 +18,7 @@ mod not_run;
 mod once;
 mod one_address;
 mod operating;
+mod orphans;
 mod outages;
 mod program;
 mod reservations;

@@ -17,14 +17,17 @@
 //!
 //! A shell forks for `$(...)`, for a pipeline and for `( ... )`. The kernel marks processes that
 //! have executed no program since they were forked. Such a process belongs to the shell that forked
-//! it. In all forks of a shell, `$$` is the process number of the shell.
+//! it. In all forks of a shell, `$$` is the process number of the shell. The search
+//! never continues to a process that has only adopted the caller, see `adoption`.
 
+mod adoption;
 mod flow;
 mod rule;
 mod tokens;
 
 use rustix::process::Pid;
 
+pub(crate) use crate::acquire::caller::adoption::real_parent;
 use crate::acquire::caller::flow::{AfterCall, after_call};
 use crate::acquire::caller::rule::{Calls, ends_with_call};
 use crate::acquire::caller::tokens::{Token, file_name, tokens_with_sourced};
@@ -101,7 +104,11 @@ pub(crate) enum NoCaller {
 #[derive(Debug)]
 struct Program {
     processes: Vec<Pid>,
+    /// The process that started it. `None` if that has exited or is not visible.
     parent: Option<Pid>,
+    is_adopted: bool,
+    /// Its first process is a subshell that has outlived its script.
+    is_subshell: bool,
     name: String,
     /// What a shell executes. An error if the program is not a shell.
     script: Result<Script, Unread>,
@@ -150,15 +157,17 @@ impl Program {
         let is_shell = SHELLS.contains(&name.as_str());
         while is_shell
             && process.is_fork
-            && let Some(parent) = process.parent
+            && let Some(parent) = real_parent(processes[0], all)
         {
             process = all.process(parent);
             processes.insert(0, parent);
         }
-        let parent = process.parent;
+        let parent = real_parent(processes[0], all);
+        let is_adopted = parent.is_none() && process.parent.is_some();
+        let is_subshell = is_shell && process.is_fork;
         let script =
             if is_shell { script(process, |path| all.file(processes[0], path)) } else { Err(Unread::default()) };
-        Program { processes, parent, name, script }
+        Program { processes, parent, is_adopted, is_subshell, name, script }
     }
 
     /// Whether it may acquire a lock for its own work. That is assumed of a program whose script is unknown.
@@ -188,6 +197,11 @@ pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning,
             Ok(script) => script.passes_lock_on(&calls),
             Err(unread) => (program.is_wrapper(), unread.is_pipe.then_some(Doubt::Piped)),
         };
+        // An adopted shell has no caller to pass the lock to, so it keeps the lock if further commands may follow. A
+        // subshell runs only a part of the script, so the end of the text says nothing about that.
+        if program.is_adopted && (program.is_subshell || doubt == Some(Doubt::Outlives)) {
+            return Ok(Owning { processes: program.processes, doubt: earlier_doubt });
+        }
         earlier_doubt = earlier_doubt.or(doubt);
         if !passes_on {
             return Ok(Owning { processes: program.processes, doubt: earlier_doubt });
@@ -205,7 +219,7 @@ pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning,
 pub(crate) fn owners(lockctl: Pid, all: &impl Processes) -> Vec<Vec<Pid>> {
     let mut owners = Vec::new();
     let mut child = lockctl;
-    let mut next = all.process(lockctl).parent;
+    let mut next = real_parent(lockctl, all);
     while let Some(caller) = next {
         let program = Program::of(caller, all);
         let mut processes = program.processes.clone();
@@ -352,6 +366,16 @@ mod tests {
         assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh; work"], &["bash", "./lock.sh"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["bash"], &["bash", "-euo", "pipefail", "-c", shell[2]]]), Ok(vec![1]));
         assert_eq!(owner_of(&[&["bash"], &["sudo", "-u", "x", "lockctl"], &["timeout", "9", "lockctl"]]), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_subshell_with_other_arguments_than_its_parent_was_adopted_and_keeps_the_lock() {
+        for adopter in [&["/sbin/init"][..], &["systemd", "--user"], &["sh", "entrypoint.sh"], &["lockctl", "run"]] {
+            for script in ["work.sh", "lock.sh"] {
+                let subshell = ["fork", "sh", script];
+                assert_eq!(owner_of(&[adopter, &subshell, &subshell]), Ok(vec![2, 3]), "{adopter:?} {script}");
+            }
+        }
     }
 
     #[test]

@@ -17,11 +17,6 @@ const FORKED: u64 = 0x40;
 /// Size of the largest script that is read. A shell can have any file as its standard input.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
-/// The process that called `lockctl`.
-pub(crate) fn caller() -> Option<Pid> {
-    getppid()
-}
-
 /// The name of the program that a process executes, at most 15 bytes.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     Some(read_lossy(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
@@ -97,11 +92,19 @@ fn parse_stat(stat: &str) -> Option<Process> {
     Some(Process {
         is_running: !matches!(fields[0], "Z" | "X"),
         parent: processes::pid(fields[1]),
+        session: processes::pid(fields[3]),
+        layout: layout(&fields),
         is_fork: flags & FORKED != 0,
         // Each child has page faults. The kernel adds them to this field when the process waits for the child.
         has_had_children: fields.get(8).is_some_and(|faults| *faults != "0"),
         ..Process::default()
     })
+}
+
+/// Reads `startstack`, `arg_start` and `arg_end` from the fields after the name. A hidden address is shown as 0.
+fn layout(fields: &[&str]) -> Option<[u64; 3]> {
+    let address = |index: usize| fields.get(index)?.parse().ok().filter(|address| *address != 0);
+    Some([address(25)?, address(45)?, address(46)?])
 }
 
 /// A process whose end can be waited for.

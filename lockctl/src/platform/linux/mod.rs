@@ -12,7 +12,7 @@ mod sockets;
 
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program_name};
+pub(crate) use self::callers::{RunningProcesses, WatchedProcess, program_name};
 pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
 pub(crate) use self::descendants::{find, find_quickly};
 pub(crate) use self::namespaces::{namespaces_of_sockets, pid_namespace};
