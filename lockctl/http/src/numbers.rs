@@ -17,8 +17,14 @@ pub fn id_or_token(text: &str) -> Result<u64, String> {
     match whole_number(text) {
         Some(number) if has_all_digits(text) => Ok(number),
         Some(_) => Err(format!("this number may have been rounded; {remedy}")),
-        None => Err(format!("this is not a whole number from 0 to {}; {remedy}", u64::MAX)),
+        None if has_exponent(text) => Err(format!("this is not a whole number from 0 to {}; {remedy}", u64::MAX)),
+        None => Err(format!("this is not a whole number from 0 to {}", u64::MAX)),
     }
+}
+
+/// Whether the text is a number with an exponent. In a URL, an unescaped `+` arrives as a space.
+fn has_exponent(text: &str) -> bool {
+    text.contains(['e', 'E']) && text.replace(' ', "+").parse::<f64>().is_ok()
 }
 
 /// Parses `2500`, `2500.0` or `2.5e3`.
@@ -56,6 +62,16 @@ mod tests {
             assert_eq!(id_or_token(text), Ok(1_798_859_766_240_150), "{text}");
         }
         assert_eq!(id_or_token("18446744073709551615"), Ok(u64::MAX));
+    }
+
+    #[test]
+    fn only_a_number_with_an_exponent_gets_advice_about_exponents() {
+        for text in ["abc", "", "e", "deploy", "inf", "-1", "7.5"] {
+            assert!(!id_or_token(text).expect_err(text).contains("exponent"), "{text}");
+        }
+        for text in ["1e6", "1e999", "1.7988597662402e 15"] {
+            assert!(id_or_token(text).expect_err(text).contains("exponent"), "{text}");
+        }
     }
 
     #[test]
