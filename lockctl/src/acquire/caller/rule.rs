@@ -1,5 +1,5 @@
-//! The rule that `docs/guides/shell.md` promises: a lock belongs to the caller of a script if `lockctl
-//! acquire` is the script's last command, apart from an `||` clause.
+//! The rule that `lockctl acquire --help` and `docs/reference/lockctl.md` promise: a lock belongs to the caller of a
+//! script if `lockctl acquire` is the script's last command, apart from an `||` clause.
 
 use crate::acquire::caller::tokens::{Token, assignment, file_name, tokens};
 use crate::acquire::caller::{SHELLS, WRAPPERS};
