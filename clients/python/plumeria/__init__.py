@@ -11,6 +11,8 @@ that has lost its lock out of a database. `plumeria.testing.Cluster` starts a cl
 for your tests.
 """
 
+# First, because on a repeated import it restores the classes in `plumeria.errors`.
+from plumeria import _native  # noqa: F401
 from plumeria._async_client import AsyncClient
 from plumeria._async_locks import AsyncHeld, AsyncLock, AsyncLockSet
 from plumeria._client import Client

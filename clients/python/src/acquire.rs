@@ -27,7 +27,7 @@ use pyo3::prelude::*;
 
 use crate::confirm;
 use crate::context_mark::ContextMark;
-use crate::errors::{Closed, Deadlock, about, exception, warn};
+use crate::errors::{Class, about, exception, warn};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
@@ -302,7 +302,7 @@ fn add(
     // A close either waits for the block, or the block does not begin (B5).
     let may_begin = hold.block.is_none() || hold.lock().begin_block();
     this.get().holds().add(hold);
-    if may_begin { Ok(()) } else { Err(about(this.get().name(), Closed::new_err("the client is closed"))) }
+    if may_begin { Ok(()) } else { Err(about(this.get().name(), Class::Closed.new_err("the client is closed"))) }
 }
 
 /// Returns the lock if the caller holds it already. A nested acquire must not go to the cache,
@@ -320,7 +320,7 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     }
     if *mode == Mode::Exclusive && outer.lock().mode() == Mode::Shared {
         let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
-        return Err(about(name, Deadlock::new_err(message)));
+        return Err(about(name, Class::Deadlock.new_err(message)));
     }
     warn_of_shared_thread(this, &outer)?;
 
@@ -399,7 +399,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
             "because it blocks the event loop on which another task holds it; use AsyncClient"
         };
         let message = format!("this thread or task would wait forever for '{name}', {cause}");
-        return Err(about(name, Deadlock::new_err(message)));
+        return Err(about(name, Class::Deadlock.new_err(message)));
     }
     Ok(())
 }

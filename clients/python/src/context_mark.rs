@@ -12,15 +12,8 @@ use std::sync::{Arc, Weak};
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 
-static VARIABLE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-/// Creates the context variable, so that no later call runs an import.
-pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
-    let create = || py.import("contextvars")?.call_method1("ContextVar", ("reentrant_holds",)).map(Bound::unbind);
-    VARIABLE.get_or_try_init(py, create).map(drop)
-}
+use crate::interpreter::Interpreter;
 
 /// The value of the context variable. A hold can end in another context than it began, so it cannot remove its mark.
 #[pyclass(frozen, module = "plumeria._native")]
@@ -37,7 +30,7 @@ impl ContextMark {
         let mut marks = current_marks(py);
         marks.retain(|mark| mark.strong_count() > 0);
         marks.push(Arc::downgrade(&mark));
-        VARIABLE.get(py)?.call_method1(py, intern!(py, "set"), (Marks(marks),)).ok()?;
+        Interpreter::current(py).context_marks.call_method1(py, intern!(py, "set"), (Marks(marks),)).ok()?;
         Some(ContextMark(mark))
     }
 
@@ -48,7 +41,7 @@ impl ContextMark {
 }
 
 fn current_marks(py: Python<'_>) -> Vec<Weak<()>> {
-    let Some(variable) = VARIABLE.get(py) else { return Vec::new() };
+    let variable = &Interpreter::current(py).context_marks;
     let Ok(value) = variable.call_method1(py, intern!(py, "get"), (py.None(),)) else { return Vec::new() };
     value.cast_bound::<Marks>(py).map_or(Vec::new(), |marks| marks.get().0.clone())
 }

@@ -1,17 +1,20 @@
 //! The exception classes of `plumeria.errors`.
 
 use lock_binding::v2::{Error, ErrorKind};
-use pyo3::import_exception;
 use pyo3::prelude::*;
+use pyo3::types::PyType;
+
+use crate::interpreter::Interpreter;
 
 macro_rules! classes {
     ($($name:ident)+) => {
-        $(import_exception!(plumeria.errors, $name);)+
-
-        /// Imports all classes. An import at their first use would panic while the interpreter exits.
-        pub(crate) fn prepare(py: Python<'_>) {
-            $(py.get_type::<$name>();)+
+        /// Stands for the class of this name in the current interpreter.
+        #[derive(Clone, Copy)]
+        pub(crate) enum Class {
+            $($name),+
         }
+
+        const CLASS_NAMES: &[&str] = &[$(stringify!($name)),+];
     };
 }
 
@@ -20,21 +23,54 @@ classes! {
     TicketSpent TransferUnknown Unavailable UnavailableLimit UnavailableTimeout
 }
 
+impl Class {
+    pub(crate) fn new_err(self, message: impl Into<String>) -> PyErr {
+        Python::attach(|py| PyErr::from_type(self.get(py).clone(), message.into()))
+    }
+
+    /// Whether `error` has this class or a subclass.
+    pub(crate) fn matches(self, error: &Bound<'_, PyAny>) -> bool {
+        error.get_type().is_subclass(self.get(error.py())).unwrap_or(false)
+    }
+
+    fn get(self, py: Python<'_>) -> &Bound<'_, PyType> {
+        Interpreter::current(py).errors.0[self as usize].bind(py)
+    }
+}
+
+/// The classes of one interpreter, in the order of [`Class`].
+pub(crate) struct Classes(Vec<Py<PyType>>);
+
+impl Classes {
+    pub(crate) fn import(py: Python<'_>) -> PyResult<Self> {
+        let module = py.import("plumeria.errors")?;
+        let import = |name: &&str| Ok(module.getattr(*name)?.cast_into::<PyType>()?.unbind());
+        CLASS_NAMES.iter().map(import).collect::<PyResult<_>>().map(Classes)
+    }
+
+    /// Gives these classes to a second copy of the package, which results if a test runner or reloader clears
+    /// `sys.modules`. Both copies can stay in use, so the handlers of both must match.
+    pub(crate) fn reinstall(&self, py: Python<'_>) -> PyResult<()> {
+        let module = py.import("plumeria.errors")?;
+        CLASS_NAMES.iter().zip(&self.0).try_for_each(|(name, class)| module.setattr(*name, class))
+    }
+}
+
 /// Converts an error to its Python exception, with the attributes `ticket` and `name` if the error has them.
 ///
 /// Making an exception can start the garbage collector, so call this without a mutex.
 pub(crate) fn exception(error: Error) -> PyErr {
     let ticket = error.ticket();
-    let raise = if error.is_spent() {
-        TicketSpent::new_err
+    let class = if error.is_spent() {
+        Class::TicketSpent
     } else if ticket.is_some() {
         // A transfer got no answer. With its ticket, the program can get the lock back.
-        TransferUnknown::new_err
+        Class::TransferUnknown
     } else {
-        constructor_for_kind(&error)
+        class_for_kind(&error)
     };
 
-    let mut raised = raise(error.message().to_owned());
+    let mut raised = class.new_err(error.message());
     if let Some(ticket) = ticket {
         raised = with_attribute(raised, "ticket", ticket);
     }
@@ -45,18 +81,18 @@ pub(crate) fn exception(error: Error) -> PyErr {
 }
 
 /// Selects the exception class. A timeout or limit that also counts as "unavailable" has a class that matches both.
-fn constructor_for_kind(error: &Error) -> fn(String) -> PyErr {
+fn class_for_kind(error: &Error) -> Class {
     match error.kind() {
-        ErrorKind::Invalid => InvalidArgument::new_err,
-        ErrorKind::Timeout if error.is_unavailable() => UnavailableTimeout::new_err,
-        ErrorKind::Timeout => LockTimeout::new_err,
-        ErrorKind::Unavailable => Unavailable::new_err,
-        ErrorKind::Denied => Denied::new_err,
-        ErrorKind::Limit if error.is_unavailable() => UnavailableLimit::new_err,
-        ErrorKind::Limit => LimitReached::new_err,
-        ErrorKind::Lost => LockLost::new_err,
-        ErrorKind::Closed => Closed::new_err,
-        ErrorKind::Other => PlumeriaError::new_err,
+        ErrorKind::Invalid => Class::InvalidArgument,
+        ErrorKind::Timeout if error.is_unavailable() => Class::UnavailableTimeout,
+        ErrorKind::Timeout => Class::LockTimeout,
+        ErrorKind::Unavailable => Class::Unavailable,
+        ErrorKind::Denied => Class::Denied,
+        ErrorKind::Limit if error.is_unavailable() => Class::UnavailableLimit,
+        ErrorKind::Limit => Class::LimitReached,
+        ErrorKind::Lost => Class::LockLost,
+        ErrorKind::Closed => Class::Closed,
+        ErrorKind::Other => Class::PlumeriaError,
     }
 }
 

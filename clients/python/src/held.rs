@@ -9,7 +9,7 @@ use lock_client::Mode;
 use pyo3::prelude::*;
 
 use crate::confirm;
-use crate::errors::{NotHeld, exception, warn};
+use crate::errors::{Class, exception, warn};
 use crate::operation::Operation;
 
 /// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
@@ -36,7 +36,7 @@ impl Held {
     }
 
     pub(crate) fn get(&self) -> PyResult<&binding::Held> {
-        self.filled().ok_or_else(|| NotHeld::new_err("only an acquire makes a held lock"))
+        self.filled().ok_or_else(|| Class::NotHeld.new_err("only an acquire makes a held lock"))
     }
 }
 

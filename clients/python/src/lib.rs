@@ -8,7 +8,6 @@
 //! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the first 50 ms of
 //!   a wait, and for at most 1 s after a release. It then holds no mutex of this module. So no mutex
 //!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
-#![forbid(unsafe_code)]
 
 mod acquire;
 mod client;
@@ -20,6 +19,7 @@ mod errors;
 mod events;
 mod held;
 mod holds;
+mod interpreter;
 mod lock_objects;
 mod operation;
 mod owner;
@@ -53,9 +53,6 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::errors::prepare(module.py());
-        crate::context_mark::prepare(module.py())?;
-        crate::owner::prepare(module.py())?;
-        crate::site::prepare(module.py())
+        crate::interpreter::Interpreter::register(module.py())
     }
 }

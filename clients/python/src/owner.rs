@@ -7,18 +7,12 @@ use std::thread::{self, ThreadId};
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyWeakrefReference};
+use pyo3::types::PyWeakrefReference;
+
+use crate::interpreter::Interpreter;
 
 /// Id of a thread, greenlet or asyncio task.
 pub(crate) type Caller = u64;
-
-static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
-
-/// Imports what this file needs, so that no later call runs an import.
-pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
-    MODULES.import(py, "sys", "modules").map(drop)
-}
 
 pub(crate) struct Owner {
     /// Unlike Python's id of a thread, this one is unique.
@@ -49,7 +43,7 @@ impl Owner {
 /// The running greenlet, if gevent or eventlet has made its address the id of the thread. Without their patches, as
 /// under SQLAlchemy's asyncio, a hold belongs to the thread and outlives the greenlet.
 fn greenlet_with_id(py: Python<'_>, caller: Caller) -> Option<Py<PyWeakrefReference>> {
-    let module = MODULES.get(py)?.bind(py).get_item(intern!(py, "greenlet")).ok()??;
+    let module = Interpreter::current(py).modules.bind(py).get_item(intern!(py, "greenlet")).ok()??;
     let greenlet = module.call_method0(intern!(py, "getcurrent")).ok()?;
     if greenlet.as_ptr().addr() as Caller != caller {
         return None;

@@ -17,7 +17,7 @@ use lock_client::LockName;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
-use crate::errors::{LockLost, NotHeld, about, exception};
+use crate::errors::{Class, about, exception};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
@@ -59,7 +59,7 @@ impl Released {
 impl Released {
     /// A loss does not replace an exception that ends the task or the program, or that reports a loss.
     pub(crate) fn after(mut self, error: Option<&Bound<'_, PyAny>>) -> Self {
-        if error.is_some_and(|error| !error.is_instance_of::<PyException>() || error.is_instance_of::<LockLost>()) {
+        if error.is_some_and(|error| !error.is_instance_of::<PyException>() || Class::LockLost.matches(error)) {
             self.error = None;
         }
         self
@@ -130,7 +130,7 @@ pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
         Kind::Permit(_) => format!("no permit of '{name}' is held here; pass the permit to release()"),
         Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
     };
-    about(name, NotHeld::new_err(message))
+    about(name, Class::NotHeld.new_err(message))
 }
 
 /// Ends the holds that were made with these objects, one for each name.
@@ -140,7 +140,7 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
         match released.end_by_key(request, name, object) {
             Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
             Some(false) => {}
-            None => released.fail(about(name, NotHeld::new_err(format!("this is no held permit of '{name}'")))),
+            None => released.fail(about(name, Class::NotHeld.new_err(format!("this is no held permit of '{name}'")))),
         }
     }
     released
@@ -200,7 +200,7 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
         let advice = "the lock is still held, so give each use its own lock object";
         let message = format!("this release may mean a transferred use of '{name}' or a later one; {advice}");
-        released.fail(about(name, NotHeld::new_err(message)));
+        released.fail(about(name, Class::NotHeld.new_err(message)));
         return;
     }
 

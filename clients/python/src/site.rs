@@ -9,7 +9,8 @@
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
+
+use crate::interpreter::Interpreter;
 
 /// The instructions that look up `__enter__` or `__aenter__`, in CPython 3.10 to 3.14. With other
 /// names, no block counts as a `with` statement, and no deadlock is reported.
@@ -21,20 +22,9 @@ const ASYNC_FLAGS: u32 = 0x80 | 0x200;
 /// Length of an instruction in bytes.
 const INSTRUCTION_BYTES: usize = 2;
 
-static NAMES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-static GET_REFCOUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-/// Imports what this file needs, so that no later call runs an import.
-pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
-    NAMES.get_or_try_init(py, || py.import("opcode")?.getattr("opname").map(Bound::unbind))?;
-    GET_FRAME.get_or_try_init(py, || py.import("sys")?.getattr("_getframe").map(Bound::unbind))?;
-    references(py.None().bind(py)).map(drop)
-}
-
 /// The result of `sys.getrefcount`, which may include references of the call itself.
 pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
-    GET_REFCOUNT.import(object.py(), "sys", "getrefcount")?.call1((object,))?.extract()
+    Interpreter::current(object.py()).get_refcount.bind(object.py()).call1((object,))?.extract()
 }
 
 pub(crate) struct Site {
@@ -77,7 +67,7 @@ impl Site {
     }
 
     fn is_with_statement(&self, py: Python<'_>, offset: usize) -> PyResult<bool> {
-        let Some(names) = NAMES.get(py).map(|names| names.bind(py)) else { return Ok(false) };
+        let names = Interpreter::current(py).instruction_names.bind(py);
         let code = self.frame.bind(py).getattr("f_code")?.getattr("co_code")?;
         for at in (0..=offset).rev().step_by(INSTRUCTION_BYTES) {
             let name: String = names.get_item(code.get_item(at)?)?.extract()?;
@@ -91,7 +81,7 @@ impl Site {
 
 /// The innermost Python frame, which has called this module.
 pub(crate) fn calling_frame(py: Python<'_>) -> Option<Bound<'_, PyAny>> {
-    GET_FRAME.get(py)?.bind(py).call0().ok()
+    Interpreter::current(py).get_frame.bind(py).call0().ok()
 }
 
 /// The frames that cannot go on until the current call returns.
