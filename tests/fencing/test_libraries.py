@@ -71,6 +71,18 @@ def test_no_statement_of_node_follows_the_end_of_its_transaction(
     subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
 
 
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+def test_a_prisma_query_sees_its_tenant_or_is_rejected(
+    variables: dict[str, str],
+) -> None:
+    try:
+        command = node.command("prisma", "tenants.mjs")
+    except servers.Missing as missing:
+        pytest.skip(str(missing))
+    environment = servers.clean_environment(**variables)
+    subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+
+
 if wants_all():
 
     @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
@@ -133,3 +145,12 @@ def test_the_sample_of_the_page_is_in_the_tests(language: str) -> None:
     (sample,) = [block for block in blocks if re.search(r"fenced[(.]", block)]
     tested = (ROOT / "clients" / language / SAMPLES[language]).read_text()
     assert re.sub(r"import .*|\s", "", sample) in re.sub(r"\s", "", tested)
+
+
+def test_the_node_samples_of_the_reference_are_in_the_tests() -> None:
+    page = (ROOT / "docs/reference/fences.md").read_text()
+    samples = re.findall(r"```js\n(.*?)```", page, re.DOTALL)
+    for sample, file in zip(samples, ["tenants.mjs", "adapters.mjs"], strict=True):
+        tested = (ROOT / "clients/node/sqltest" / file).read_text()
+        tested = tested.replace("ignore", "() => {}")
+        assert re.sub(r"\s", "", sample) in re.sub(r"/\*\*.*?\*/|\s", "", tested)

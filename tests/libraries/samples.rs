@@ -43,7 +43,7 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/guides/testing.md", "python", Some(2), "tests/fencing/test_rolled_back.py"),
     ("docs/reference/fences.md", "sql", Some(2), "tests/fencing/test_table.py"),
     ("docs/reference/fences.md", "python", Some(1), "tests/fencing/test_fenced.py"),
-    ("docs/reference/fences.md", "js", Some(1), "clients/node/sqltest/adapters.mjs"),
+    ("docs/reference/fences.md", "js", Some(2), "tests/fencing/test_libraries.py"),
     ("docs/reference/libraries.md", "python", None, "clients/python/tests/test_guide.py"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];

@@ -43,6 +43,9 @@ const MESSAGES = {
   noGuard:
     'the fence cannot guard the statements of this client, so a failed block could commit; use pg or postgres.js ' +
     'in place of Bun.SQL, and Sequelize 5 or 6, and pass the client without a wrapper or extension that replaces its transactions',
+  otherTransaction:
+    "a query in the fenced block belongs to another transaction, as with Prisma's extension for row-level security; pass " +
+    'the client without that extension, and run all statements, including the one that sets the tenant, on the argument of the callback',
   oldSnapshot: 'the transaction has read before the fence; the adapter must begin a new one',
   wrongTable:
     'the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use ' +

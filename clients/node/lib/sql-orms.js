@@ -60,8 +60,9 @@ const isQuery = (statement) => /^(SELECT|SHOW)|RETURNING/.test(statement);
 /** @type {(db: any, gate: Gate) => Adapter} */
 function prisma(db, gate) {
   let hasGuard = false;
-  const $allOperations = (/** @type {any} */ { query, args }) => {
+  const $allOperations = (/** @type {any} */ { query, args, __internalParams }) => {
     hasGuard = true;
+    if (__internalParams?.transaction?.kind === 'batch' && !gate.isOwn) return Promise.reject(unsafe('otherTransaction'));
     return gate.admit(() => query(args));
   };
   return {
@@ -69,13 +70,46 @@ function prisma(db, gate) {
     transaction(body, { isolationLevel, timeout, maxWait }) {
       // Prisma spells 'read committed' as 'ReadCommitted'.
       const options = { timeout, maxWait, isolationLevel: isolationLevel?.replace(/(?:^| )(.)/g, (_, first) => first.toUpperCase()) };
-      return db.$extends({ query: { $allOperations } }).$transaction(body, options);
+      return db.$extends({ query: { $allOperations }, client: rejectOtherTransactions(gate) }).$transaction(body, options);
     },
     async run(tx, statement, values) {
       const result = await runInPrisma(tx, statement, values);
       // An extension that replaces `$transaction` can begin it on another client. The fence's first statement shows that.
       if (!hasGuard) throw unsafe('noGuard');
       return result;
+    },
+  };
+}
+
+/**
+ * When an extension such as our guard awaits a query of `tx`, Prisma moves it from any other transaction back into that
+ * of `tx`. The query would silently miss what the other one has set up, such as a tenant. The guard sees only a batch
+ * of the extension right before it, so this client extension checks each query before Prisma can move it.
+ * The fence's own statements need no such setup, and are exempt.
+ * @param {Gate} gate
+ */
+function rejectOtherTransactions(gate) {
+  /** @type {Map<number, number>} For each batch, how many queries at its start are from `tx`. */
+  const leading = new Map();
+  /** @type {(requested: any, own: any) => boolean} */
+  const canRunIn = ({ kind, id, index }, own) => {
+    if (kind !== 'batch') return id === own.id;
+    // A query misses nothing if all earlier ones in its batch move with it.
+    if (index > (leading.get(id) ?? 0)) return false;
+    leading.set(id, index + 1);
+    return true;
+  };
+  return {
+    /** @type {(this: any, own: unknown, ...rest: unknown[]) => unknown} Makes `tx`, also for a nested transaction. */
+    _createItxClient(own, ...rest) {
+      const tx = this._originalClient._createItxClient.call(this, own, ...rest);
+      const createQuery = tx._createPrismaPromise;
+      tx._createPrismaPromise = (/** @type {Function} */ send, /** @type {unknown} */ description) =>
+        createQuery((/** @type {unknown} */ requested) => {
+          if (!gate.isOwn && !canRunIn(requested, own)) throw unsafe('otherTransaction');
+          return send(requested);
+        }, description);
+      return tx;
     },
   };
 }

@@ -30,6 +30,8 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
 OLDEST = ("pg", "mysql2", "knex", "drizzle", "sequelize", "typeorm")
 APPLICATIONS = ("express",)
 EXPORTERS = ("prometheus", "otlp")
+# For tenants.mjs. It is not in schema.prisma, because users copy from that file.
+ORDER_MODEL = "model Order {\n  id Int @id\n  tenant String\n}\n"
 
 
 @functools.cache
@@ -75,7 +77,7 @@ def build() -> Path:
 
 @functools.cache
 def generate_prisma_clients(tests: Path) -> None:
-    schema = (tests / "schema.prisma").read_text()
+    schema = (tests / "schema.prisma").read_text() + ORDER_MODEL
     # Only migrations need the engine, which the program would download.
     variables = {"PRISMA_SCHEMA_ENGINE_BINARY": find("true"), "CHECKPOINT_DISABLE": "1"}
     for provider in ("postgresql", "mysql"):
