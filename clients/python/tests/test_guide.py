@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from support import Script, example, examples, until
 
+from plumeria import Client
+
 GUIDE = "docs/clients/python.md"
 CLIENT = "client = plumeria.Client()\n"
 
@@ -103,3 +105,31 @@ except plumeria.Unavailable:
 os._exit(0)
 """)
     assert program.finish() == ["1", "outage"]
+
+
+@pytest.mark.parametrize("call", ["extend()", "reacquire()", "owned()"])
+def test_the_replacement_of_a_redis_call_stops_a_leader_that_was_paused(
+    script: Callable[[str], Script], client: Client, name: str, call: str
+) -> None:
+    page = (Path(__file__).parents[3] / "docs/guides/coming-from-redis.md").read_text()
+    rows = re.findall(r"^\| (.*?) \| (?:`(.*?)`)?", page, re.MULTILINE)
+    replacement = next(new for old, new in rows if f"`{call}`" in old)
+    leader = script(f"""
+import logging
+logging.disable()
+lock = plumeria.Client(lease=2).lock(NAME)
+lock.acquire()
+while True:
+    try:
+        result = {replacement or None}
+    except plumeria.LockLost:
+        result = False
+    print("stops" if result is False else "leads")
+    input()
+""")
+    assert leader.line() == "leads"
+    leader.process.send_signal(signal.SIGSTOP)
+    with client.lock(name):
+        leader.process.send_signal(signal.SIGCONT)
+        leader.go_on()
+        assert leader.line() == "stops"
