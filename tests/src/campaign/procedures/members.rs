@@ -1,4 +1,6 @@
 //! The procedures that use `lock-server setup`, or change the members.
+//!
+//! The operator runs each change of the members a second time, as a repeated playbook does.
 
 use rsm::Durability;
 
@@ -47,6 +49,7 @@ impl Sequence {
         let member = self.new_member(index as u64 + 1, false).await?;
         self.members.insert(index, member);
         self.install(member, &self.commands("members", "members add", member)?).await?;
+        is_rejected(&format!("add {} {}", member.id, member.endpoint())).await?;
         if updates_lists {
             self.update_lists()?;
         }
@@ -58,18 +61,29 @@ impl Sequence {
         run(&self.commands("members", "members remove", member)?).await?;
         stops_by_itself(member).await?;
         self.update_lists()?;
-        self.renew_operator().await
+        self.renew_operator().await?;
+        is_rejected(&format!("remove {}", member.id)).await
     }
 
-    /// The old host returns afterwards.
-    pub(super) async fn replace_host(&mut self, number: usize) -> Checked<()> {
+    /// Replaces a member's host without updating `cluster` on the others. Returns the member on the old host.
+    pub(super) async fn retire_host(&mut self, number: usize) -> Checked<Member> {
         let (old, index) = (self.member(number), number % self.members.len());
         old.systemctl("kill").await?;
         let new = self.new_member(old.id, old.is_witness).await?;
         self.members[index] = new;
         self.install(new, &self.commands("members", "members replace", new)?).await?;
-        self.update_lists()?;
         self.renew_operator().await?;
+        // A primary before 0.1.9 would declare the new store lost.
+        if self.stage != Stage::Earlier {
+            run(&format!("lockctl --connect-timeout 1m members replace {} {}", new.id, new.endpoint())).await?;
+        }
+        Ok(old)
+    }
+
+    /// The old host returns afterwards.
+    pub(super) async fn replace_host(&mut self, number: usize) -> Checked<()> {
+        let old = self.retire_host(number).await?;
+        self.update_lists()?;
         old.systemctl("start").await?;
         if self.mode == Durability::EpochSs {
             // It has lost its log, so it only waits.
@@ -134,6 +148,11 @@ impl Sequence {
 pub(super) fn commands_to_install(member: Member) -> String {
     let (id, host) = (member.id, member.address());
     format!("scp -r locks/member-{id} {host}:\nssh -t {host} sudo sh member-{id}/install")
+}
+
+/// Checks that `lockctl members` rejects a change as a mistake.
+async fn is_rejected(change: &str) -> Checked<()> {
+    run(&format!("lockctl --connect-timeout 1m members {change} && exit 1\ntest $? = 2")).await.map(drop)
 }
 
 async fn stops_by_itself(member: Member) -> Checked<()> {

@@ -207,8 +207,8 @@ impl Sequence {
     async fn restore_in_blackout(&mut self, number: usize) -> Checked<(Member, Vec<Member>)> {
         let survivor = self.replica(number);
         let old = self.others(survivor);
-        // An old member that does not know the survivor's address cannot notice the restore.
-        self.update_lists()?;
+        // The other hosts may keep lists that lack the survivor.
+        self.update_list(survivor)?;
         systemctl_all(&old, "kill").await?;
         self.on_each(&[survivor], STOP).await?;
         self.restore_and_start(survivor, false).await?;

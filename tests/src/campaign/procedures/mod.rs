@@ -3,7 +3,8 @@
 //! A *sequence* is a list of steps (`step.rs`). It begins with `lock-server setup`, and runs in a process with its own
 //! namespaces (`sequence.rs`). Each host has its own network and folders (`site.rs`), so the commands run as the manual
 //! prints them (`manual.rs`). `members.rs`, `settings.rs` and `backups.rs` have the procedures.
-//! In `mistakes.rs`, the operator restores at the wrong time or place, and then does what the messages advise.
+//! In `mistakes.rs`, the operator restores at the wrong time or place, and then does what the messages advise. In
+//! `retired_hosts.rs`, a host comes back into use while outdated lists still point to it.
 //!
 //! After each step, all members must get in sync, each client must be granted a lock, and no long-held lock or mark
 //! may be lost (`keepers.rs`). At the end, the same must hold without any one member, and the campaign's checker judges
@@ -21,6 +22,7 @@ mod keepers;
 mod manual;
 mod members;
 mod mistakes;
+mod retired_hosts;
 mod search;
 mod sequence;
 mod settings;

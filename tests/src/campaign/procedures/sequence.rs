@@ -131,6 +131,8 @@ impl Sequence {
             Action::RestoreElsewhere => is_upgraded && self.backup.is_some() && 2 * size <= usize::from(HOSTS),
             Action::RestoreBeside | Action::RestoreBesideUnseen => allows_mistakes && self.backup.is_some(),
             Action::RestoreTooEarly | Action::RestoreTwice | Action::RestoreAndReturn => allows_mistakes,
+            Action::ReturnEmpty => is_upgraded && size >= 3,
+            Action::DrillOnRetired => allows_mistakes,
             Action::KillAll => self.mode != Durability::EpochSs,
             _ => true,
         }
@@ -171,6 +173,8 @@ impl Sequence {
             Action::RestoreTooEarly => self.restore_too_early(number).await,
             Action::RestoreTwice => self.restore_twice(number).await,
             Action::RestoreAndReturn => self.restore_and_return(number).await,
+            Action::ReturnEmpty => self.return_empty(number).await,
+            Action::DrillOnRetired => self.drill_on_retired(number).await,
             Action::Kill => crash(&[self.member(number)]).await,
             Action::KillAll => crash(&self.members).await,
             Action::Partition => {

@@ -8,13 +8,14 @@ use clap::ValueEnum;
 use crate::simulator::dice::Dice;
 
 /// Sequences in which two correct procedures can endanger each other, and those with a mistake.
-pub(super) const FIXED: [(&str, &str); 8] = [
+pub(super) const FIXED: [(&str, &str); 9] = [
     ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
     ("restore-beside-old-backup", "setup:3,back-up,restore,shrink:2,grow-only,restore"),
     ("return-to-memory-dir", "with-ring,setup:3,move-and-return:1"),
     ("return-to-data-dir", "with-ring,setup:3,move-and-return"),
     ("growth-behind-one-address", "setup:1,grow,grow"),
-    ("return-of-removed-members", "setup:3,restore-and-return:2"),
+    ("return-of-removed-members", "setup:1,grow-only,grow-only,restore-and-return:2"),
+    ("reuse-of-retired-hosts", "setup:3,return-empty:2,drill-on-retired:1"),
     ("restore-for-one-disk", "setup:3,back-up,restore-beside:2,restore-beside-unseen:2"),
     ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
@@ -66,6 +67,10 @@ pub(super) enum Action {
     RestoreTwice,
     /// A mistake: the old members return with their data after their removal, and the new cluster restarts.
     RestoreAndReturn,
+    /// A mistake: a replaced host boots with an empty disk, and `cluster` still lists it.
+    ReturnEmpty,
+    /// A mistake: a restore drill runs on a replaced host, and `cluster` still lists it.
+    DrillOnRetired,
     Kill,
     KillAll,
     Partition,

@@ -1,0 +1,58 @@
+//! Mistakes with the host of a replaced member, while `cluster` still lists it on the other hosts.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::keepers::LEASE;
+use super::sequence::{HOLDERS, Sequence, systemctl_all, tls};
+use super::site::run;
+use crate::lab::Checked;
+
+/// Long enough for the primary to give a silent member's slot away, and for a starting member to probe the others.
+const DOWNTIME: Duration = Duration::from_secs(4);
+
+impl Sequence {
+    /// The retired host boots with an empty disk and its old configuration, and then its successor restarts.
+    pub(super) async fn return_empty(&mut self, number: usize) -> Checked<()> {
+        let retired = self.retire_host(number).await?;
+        retired.run(&format!("find {} /dev/shm -mindepth 1 -delete", retired.data_dir())).await?;
+        retired.systemctl("start").await?;
+
+        let successor = self.member(number);
+        successor.systemctl("kill").await?;
+        sleep(DOWNTIME).await;
+        successor.systemctl("start").await?;
+        self.await_sync().await?;
+        self.check_service().await?;
+
+        retired.systemctl("stop").await?;
+        self.update_lists()
+    }
+
+    /// The operator rehearses a restore on the retired host, and all real members crash during the drill. They must
+    /// start by themselves once the drill is cleaned up.
+    pub(super) async fn drill_on_retired(&mut self, number: usize) -> Checked<()> {
+        let retired = self.retire_host(number).await?;
+        self.back_up(number).await?;
+        retired.run(&format!("find {} /var/lib/plumeria-backup -mindepth 1 -delete", retired.data_dir())).await?;
+        retired.configure("cluster", Some(&format!("\"{}={}\"", retired.id, retired.endpoint())))?;
+        retired.configure("preferred-primaries", None)?;
+        // The clients know all hosts, and must not take locks from the drill. Its long wait keeps them out.
+        let commands = self.commands_for_copy(retired)?;
+        retired.run(&commands.replace(&format!("--max-lease {}s", LEASE.as_secs()), "--max-lease 1h")).await?;
+        let status = format!("lockctl --endpoints {} status", retired.endpoint());
+        run(&format!("until {status} | grep 'opens no sessions for'; do sleep 0.5; done")).await?;
+
+        systemctl_all(&self.members, "kill").await?;
+        systemctl_all(&self.members, "start --no-block").await?;
+        sleep(DOWNTIME).await;
+        self.on_each(&[retired], "disable --now").await?;
+        self.await_sync().await?;
+
+        self.update_lists()?;
+        // The outage can have outlasted any lease.
+        self.start_holders(HOLDERS).await?;
+        self.keepers.connect(&tls()?).await
+    }
+}
