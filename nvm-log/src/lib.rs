@@ -80,8 +80,9 @@
 //!   and also to the end of the process. [`Store::close`] and [`FlushMarkMode::Sync`] prevent it.
 //! - A log that has lost ops accepts only its repair ([`Store::repair`]) or a snapshot that
 //!   replaces it.
-//! - A scrub of a file reads the kernel's cache, so it can miss damage on the disk. It reads only
-//!   the newest snapshot. A disk can take seconds to read a bad range, and the scrub waits for it.
+//! - [`Store::scrub`] reads a file through the page cache, so it can miss damage on the disk. The
+//!   members of a cluster read the device instead, with `shell/scrub_step.rs`. Both check only the
+//!   newest snapshot.
 //! - Checksums do not protect against a forged medium.
 //! - A store is not `Sync`, and only one process can write it. The caller gathers ops into batches.
 //! - If a mapped file is shortened or one of its pages is unreadable, the process ends with a
@@ -109,6 +110,8 @@ pub use crate::core::error::{Error, Part};
 pub use crate::core::frame::Frame;
 pub use crate::core::log_reader::{Outcome, SnapshotMeta, StoreContents};
 pub use crate::core::options::{Backend, FlushMarkMode, Options};
+#[doc(hidden)]
+pub use crate::core::scrub::ScrubReport;
 pub use crate::core::scrub::{Finding, Scrubbed};
 pub use crate::core::statistics::Statistics;
 pub use crate::core::store::Store;
@@ -116,4 +119,7 @@ pub use crate::core::superblock::Identity;
 pub use crate::shell::dax::DaxMedium;
 pub use crate::shell::file::FileMedium;
 pub use crate::shell::native::Native;
+use crate::shell::scrub_step::ScrubFiles;
+#[doc(hidden)]
+pub use crate::shell::scrub_step::ScrubStep;
 pub use crate::shell::shm::ShmMedium;

@@ -504,6 +504,11 @@ impl LogBuffer {
         Some(Stretch { position: entry.position, end: entry.end, previous: entry.previous, sum: entry.sum })
     }
 
+    /// Whether the entry that began at this position is still part of the log.
+    pub(crate) fn has_stretch_at(&self, position: u64) -> bool {
+        self.entries.binary_search_by_key(&position, |entry| entry.position).is_ok()
+    }
+
     /// The last op that no frame from this position on contains or drops.
     pub(crate) fn lowest_from(&self, position: u64) -> u64 {
         let index = self.entries.partition_point(|entry| entry.position < position);

@@ -1,20 +1,29 @@
 //! The background scrub: reads durable data piece by piece and reports damage while other members
 //! still have the data.
 //!
-//! It compares the medium with the frame checksums that the process remembers, and changes only
-//! damaged copies of the superblock. Data that is not flushed and space that may be overwritten are
-//! left out. Frames that are appended after the last entry was read belong to the next round. A
-//! snapshot is read in chunks. If a new snapshot replaces it in the meantime, the scrub starts at
-//! the beginning of the new one.
+//! A *round* checks the log, the newest snapshot, the control records, the newest flush mark and the superblock. Data
+//! that is written during a round may be left to the next one, so that a round ends however busy the store is.
+//!
+//! A round consists of steps. The store *plans* a step by copying the checksums that it expects. *Checking* the plan
+//! reads the media but does not need the store, so another thread can do it while the store is written. The store then
+//! *concludes* the step from the report. Only one step is in progress at a time.
+//!
+//! # Invariant
+//!
+//! A mismatch is a finding only if the store relied on those bytes both when it planned the step and when it concluded
+//! it. The store never changes bytes that it relies on, and never goes back to data that it has given up, because log
+//! positions, snapshot generations and sequence numbers do not repeat during a step. So a read that races with a write
+//! cannot cause a finding.
 
 use std::ops::RangeInclusive;
 
 use crate::core::control::Record;
 use crate::core::flush_mark::FlushMarks;
 use crate::core::repair::Damage;
-use crate::core::scanner::Scanner;
-use crate::core::snapshot;
-use crate::medium::Medium;
+use crate::core::scanner::{Scanner, Stretch};
+use crate::core::snapshot::{self, Stored};
+use crate::core::superblock::Superblock;
+use crate::medium::{Media, Medium};
 use crate::{Error, Store};
 
 /// Durable data that is damaged.
@@ -50,100 +59,164 @@ pub struct Scrubbed {
     pub findings: Vec<Finding>,
 }
 
-/// The position where the scrub continues.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Scrubber {
-    /// Position of the next frame. A position before the head means the head.
-    position: u64,
-    /// Next chunk of a snapshot. `None` while the log is read.
-    chunk: Option<Chunk>,
-    buffer: Vec<u8>,
+/// Where the scrub continues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Cursor {
+    #[default]
+    NewRound,
+    /// At the first frame from `position` on. `end` was the durable end of the log when the round began.
+    Log { position: u64, end: u64 },
+    /// At this part of the newest snapshot, see [`snapshot::check`].
+    Snapshot { index: u64 },
 }
 
-/// A position in the newest snapshot.
-#[derive(Clone, Copy, Debug, Default)]
-struct Chunk {
-    generation: u64,
-    index: u64,
+/// What one step reads, and what it expects to find.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    superblock: Superblock,
+    record: Record,
+    mark_sequence: u64,
+    work: Work,
+}
+
+#[derive(Debug)]
+enum Work {
+    Log {
+        stretches: Vec<Stretch>,
+        next: Cursor,
+    },
+    /// The step that finishes the snapshot also checks the parts before the log buffer.
+    Snapshot {
+        index: u64,
+        budget_bytes: u64,
+    },
+}
+
+/// What one step has read. The store may have overwritten the data meanwhile, so a mismatch is not yet a finding.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct ScrubReport {
+    bytes: u64,
+    mismatches: Vec<Mismatch>,
+    next: Cursor,
+}
+
+#[cfg(test)]
+impl ScrubReport {
+    pub(crate) fn has_mismatches(&self) -> bool {
+        !self.mismatches.is_empty()
+    }
+}
+
+/// Data that was unreadable, or differed from the plan.
+#[derive(Clone, Copy, Debug)]
+enum Mismatch {
+    Log { position: u64 },
+    Snapshot { area: usize, stored: Stored },
+    Control { newest_sequence: u64 },
+    FlushMark { sequence: u64 },
+    Superblock { offset: u64 },
 }
 
 impl<M: Medium> Store<M> {
     /// Reads and verifies about this many bytes of the log, then of the newest snapshot, but at
     /// least one entry or chunk. At the end of a round it also verifies the control record and the
-    /// superblock.
+    /// superblock. It uses [`Medium::read`], which reads a file through the page cache.
     ///
     /// # Errors
     /// The medium failed. Damage is not an error, but a [`Finding`].
     pub fn scrub(&mut self, budget_bytes: u64) -> Result<Scrubbed, Error> {
         self.check()?;
-        let mut scrubbed = Scrubbed::default();
-        let result = match self.scrubber.chunk {
-            None => self.scrub_log(budget_bytes, &mut scrubbed),
-            Some(chunk) => self.scrub_snapshot(chunk, budget_bytes, &mut scrubbed),
-        };
-        self.poison_on_io(result)?;
-        if scrubbed.is_round {
-            let result = self.scrub_fixed(&mut scrubbed);
-            self.poison_on_io(result)?;
-        }
-        self.counters.scrubbed_bytes += scrubbed.bytes;
-        self.counters.scrub_findings += scrubbed.findings.len() as u64;
-        Ok(scrubbed)
+        let report = self.plan_scrub(budget_bytes).check(&self.media);
+        self.conclude_scrub(report)
     }
 
-    fn scrub_log(&mut self, budget_bytes: u64, scrubbed: &mut Scrubbed) -> Result<(), Error> {
-        let begin = self.scrubber.position.max(self.log.head().position);
-        let reach = self.log.durable().min(begin.saturating_add(budget_bytes));
-        let (salt, geometry) = (self.superblock.salt, self.superblock.geometry);
-        let mut scanner = Scanner::new(&self.media.store, salt, geometry, &self.record, reach);
-        while scrubbed.bytes < budget_bytes.max(1) {
-            let Some(stretch) = self.log.stretch_at(self.scrubber.position) else {
-                self.scrubber.position = 0;
-                self.scrubber.chunk = Some(Chunk::default());
-                return Ok(());
+    pub(crate) fn plan_scrub(&self, budget_bytes: u64) -> Plan {
+        let budget_bytes = budget_bytes.max(1);
+        let work = match self.scrub_cursor {
+            Cursor::NewRound => self.plan_log(0, self.log.durable(), budget_bytes),
+            Cursor::Log { position, end } => self.plan_log(position, end, budget_bytes),
+            Cursor::Snapshot { index } => Work::Snapshot { index, budget_bytes },
+        };
+        Plan { superblock: self.superblock, record: self.record.clone(), mark_sequence: self.mark.sequence, work }
+    }
+
+    fn plan_log(&self, mut position: u64, end: u64, budget_bytes: u64) -> Work {
+        let mut stretches = Vec::new();
+        let mut bytes = 0;
+        while bytes < budget_bytes {
+            let Some(stretch) = self.log.stretch_at(position).filter(|stretch| stretch.position < end) else {
+                return Work::Log { stretches, next: Cursor::Snapshot { index: 0 } };
             };
-            if !scanner.is_whole(stretch)? {
-                let first_op = self.log.lowest_from(stretch.position) + 1;
+            bytes += stretch.end - stretch.position;
+            position = stretch.end;
+            stretches.push(stretch);
+        }
+        Work::Log { stretches, next: Cursor::Log { position, end } }
+    }
+
+    /// Concludes the step that was planned last, and returns its findings.
+    ///
+    /// # Errors
+    /// As [`Store::scrub`].
+    #[doc(hidden)]
+    pub fn conclude_scrub(&mut self, report: Result<ScrubReport, Error>) -> Result<Scrubbed, Error> {
+        self.check()?;
+        let ScrubReport { bytes, mut mismatches, next } = self.poison_on_io(report)?;
+        mismatches.retain(|&mismatch| self.still_relies_on(mismatch));
+
+        let mut findings = Vec::new();
+        for mismatch in mismatches {
+            let finding = self.begin_repair(mismatch);
+            findings.push(self.poison_on_io(finding)?);
+        }
+        // These two findings each stand for several copies.
+        findings.dedup_by(|a, b| a == b && matches!(a, Finding::Control | Finding::Superblock));
+
+        self.scrub_cursor = next;
+        self.counters.scrubbed_bytes += bytes;
+        self.counters.scrub_findings += findings.len() as u64;
+        Ok(Scrubbed { bytes, is_round: next == Cursor::NewRound, findings })
+    }
+
+    fn still_relies_on(&self, mismatch: Mismatch) -> bool {
+        match mismatch {
+            Mismatch::Log { position } => self.log.has_stretch_at(position),
+            Mismatch::Snapshot { area, stored } => newest_snapshot(&self.record) == Some((area, stored)),
+            Mismatch::Control { newest_sequence } => self.record.sequence == newest_sequence,
+            Mismatch::FlushMark { sequence } => self.mark.sequence == sequence,
+            Mismatch::Superblock { .. } => true,
+        }
+    }
+
+    /// Does the store's share of the repair. The finding tells the caller what is left to do.
+    fn begin_repair(&mut self, mismatch: Mismatch) -> Result<Finding, Error> {
+        match mismatch {
+            Mismatch::Log { position } => {
+                let first_op = self.log.lowest_from(position) + 1;
                 let last_op = self.last_op().max(first_op);
-                scrubbed.findings.push(Finding::Log { ops: first_op..=last_op });
                 // A repair replaces everything from the first damage on.
-                let position = Some(stretch.position);
+                let position = Some(position);
                 if self.damage.is_none_or(|known| known.position > position) {
                     self.damage = Some(Damage { first_op, last_op, position });
                 }
+                Ok(Finding::Log { ops: first_op..=last_op })
             }
-            scrubbed.bytes += stretch.end - stretch.position;
-            self.scrubber.position = stretch.end;
-        }
-        Ok(())
-    }
-
-    /// Only the newest snapshot is verified, because the other one may be overwritten at any time.
-    fn scrub_snapshot(&mut self, chunk: Chunk, budget_bytes: u64, scrubbed: &mut Scrubbed) -> Result<(), Error> {
-        let newest = self.newest().and_then(|area| Some((area, self.record.snapshots[area]?)));
-        let Some((area, stored)) = newest else {
-            self.end_round(scrubbed);
-            return Ok(());
-        };
-        let mut index = if stored.generation == chunk.generation { chunk.index } else { 0 };
-        while scrubbed.bytes < budget_bytes.max(1) {
-            if index > snapshot::chunks(stored.bytes) {
-                self.end_round(scrubbed);
-                break;
-            }
-            let (salt, buffer) = (self.superblock.salt, &mut self.scrubber.buffer);
-            let (bytes, is_whole) = snapshot::check(&self.media.areas[area], salt, &stored, index, buffer)?;
-            scrubbed.bytes += bytes;
-            if !is_whole {
-                scrubbed.findings.push(Finding::Snapshot { op: stored.meta.op });
+            Mismatch::Snapshot { area, stored } => {
                 self.fall_back_from(area);
-                self.end_round(scrubbed);
-                break;
+                Ok(Finding::Snapshot { op: stored.meta.op })
             }
-            index += 1;
-            self.scrubber.chunk = Some(Chunk { generation: stored.generation, index });
+            Mismatch::Control { .. } | Mismatch::FlushMark { .. } => {
+                self.control_pending = true;
+                Ok(Finding::Control)
+            }
+            Mismatch::Superblock { offset } => {
+                self.superblock.write_copy(&mut self.media.store, offset)?;
+                // An idle store has no other flush that would take the copy to the device.
+                self.media.store.flush().map_err(Error::io("flushing the superblock"))?;
+                Ok(Finding::Superblock)
+            }
         }
-        Ok(())
     }
 
     /// Forgets the damaged snapshot if the older one can serve. Then the next snapshot overwrites
@@ -156,29 +229,91 @@ impl<M: Medium> Store<M> {
             self.control_pending = true;
         }
     }
+}
 
-    fn end_round(&mut self, scrubbed: &mut Scrubbed) {
-        self.scrubber.chunk = None;
-        scrubbed.is_round = true;
+impl Plan {
+    /// Reads the planned data from the store's media, and compares it with what the store expects.
+    pub(crate) fn check(&self, media: &Media<impl Medium>) -> Result<ScrubReport, Error> {
+        let mut report = ScrubReport::default();
+        report.next = match &self.work {
+            Work::Log { stretches, next } => {
+                self.check_log(&media.store, stretches, &mut report)?;
+                *next
+            }
+            Work::Snapshot { index, budget_bytes } => self.check_snapshot(media, *index, *budget_bytes, &mut report)?,
+        };
+        if report.next == Cursor::NewRound {
+            self.check_fixed_parts(&media.store, &mut report)?;
+        }
+        Ok(report)
     }
 
-    fn scrub_fixed(&mut self, scrubbed: &mut Scrubbed) -> Result<(), Error> {
-        // The previous record is verified too. If its slot became unreadable as a whole, the next
-        // opening would fail.
-        let (salt, newest) = (self.superblock.salt, self.record.sequence);
-        let is_whole = |sequence| Record::is_whole(&self.media.store, self.superblock.geometry.layout, salt, sequence);
-        // Without a mark, damage to the last frames would look like an incomplete tail.
-        let mark = FlushMarks::read(&self.media.store, self.superblock.geometry.layout, salt)?
-            .newest()
-            .map(|mark| mark.sequence);
-        let has_mark = mark.unwrap_or_default() == self.mark.sequence;
-        if !has_mark || !is_whole(newest)? || !is_whole(newest.saturating_sub(1))? {
-            scrubbed.findings.push(Finding::Control);
-            self.control_pending = true;
-        }
-        if self.superblock.restore(&mut self.media.store)? {
-            scrubbed.findings.push(Finding::Superblock);
+    fn check_log(&self, medium: &impl Medium, stretches: &[Stretch], report: &mut ScrubReport) -> Result<(), Error> {
+        let reach = stretches.last().map_or(0, |last| last.end);
+        let mut scanner = Scanner::new(medium, self.superblock.salt, self.superblock.geometry, &self.record, reach);
+        for &stretch in stretches {
+            if !scanner.is_whole(stretch)? {
+                report.mismatches.push(Mismatch::Log { position: stretch.position });
+            }
+            report.bytes += stretch.end - stretch.position;
         }
         Ok(())
     }
+
+    /// Only the newest snapshot is verified, because the other one may be overwritten at any time.
+    fn check_snapshot(
+        &self,
+        media: &Media<impl Medium>,
+        mut index: u64,
+        budget_bytes: u64,
+        report: &mut ScrubReport,
+    ) -> Result<Cursor, Error> {
+        let Some((area, stored)) = newest_snapshot(&self.record) else { return Ok(Cursor::NewRound) };
+        let mut buffer = Vec::new();
+        while report.bytes < budget_bytes {
+            if index > snapshot::chunks(stored.bytes) {
+                return Ok(Cursor::NewRound);
+            }
+            let (bytes, is_whole) =
+                snapshot::check(&media.areas[area], self.superblock.salt, &stored, index, &mut buffer)?;
+            report.bytes += bytes;
+            if !is_whole {
+                report.mismatches.push(Mismatch::Snapshot { area, stored });
+                return Ok(Cursor::NewRound);
+            }
+            index += 1;
+        }
+        Ok(Cursor::Snapshot { index })
+    }
+
+    fn check_fixed_parts(&self, medium: &impl Medium, report: &mut ScrubReport) -> Result<(), Error> {
+        let (layout, salt) = (self.superblock.geometry.layout, self.superblock.salt);
+
+        // Without a mark, damage to the last frames would look like an incomplete tail.
+        let mark = FlushMarks::read(medium, layout, salt)?.newest().unwrap_or_default();
+        if mark.sequence != self.mark_sequence {
+            report.mismatches.push(Mismatch::FlushMark { sequence: self.mark_sequence });
+        }
+
+        // The previous record is verified too. If its slot became unreadable as a whole, the next opening would fail.
+        let newest_sequence = self.record.sequence;
+        for sequence in [newest_sequence, newest_sequence.saturating_sub(1)] {
+            if !Record::is_whole(medium, layout, salt, sequence)? {
+                report.mismatches.push(Mismatch::Control { newest_sequence });
+            }
+        }
+
+        for offset in layout.superblocks {
+            if !self.superblock.has_copy_at(medium, offset)? {
+                report.mismatches.push(Mismatch::Superblock { offset });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The newest snapshot, and the index of its area.
+fn newest_snapshot(record: &Record) -> Option<(usize, Stored)> {
+    let area = record.newest_snapshot()?;
+    Some((area, record.snapshots[area]?))
 }

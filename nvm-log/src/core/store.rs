@@ -13,13 +13,13 @@ use crate::core::layout::{Geometry, LINE};
 use crate::core::log_buffer::LogBuffer;
 use crate::core::log_reader::SnapshotMeta;
 use crate::core::repair::Damage;
-use crate::core::scrub::Scrubber;
+use crate::core::scrub::Cursor;
 use crate::core::snapshot::Unfinished;
 use crate::core::statistics::Statistics;
 use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
 use crate::mutant::{self, Mutant};
-use crate::{Error, FlushMarkMode, Frame, Native, Options};
+use crate::{Error, FlushMarkMode, Frame, Native, Options, ScrubFiles};
 
 /// Distance in bytes from the tail to the reach of a flush mark, for a large log buffer. An opening
 /// reads that far beyond the end of the log.
@@ -48,7 +48,9 @@ pub struct Store<M: Medium = Native> {
     /// A snapshot that is being written to the spare area.
     pub(crate) unfinished: Option<Unfinished>,
     pub(crate) damage: Option<Damage>,
-    pub(crate) scrubber: Scrubber,
+    pub(crate) scrub_cursor: Cursor,
+    /// Only [`Store::open`] sets this.
+    pub(crate) scrub_files: Option<ScrubFiles>,
     pub(crate) counters: Statistics,
     pub(crate) poisoned: bool,
     pub(crate) buffer: Vec<u8>,
@@ -94,7 +96,8 @@ impl<M: Medium> Store<M> {
             log,
             unfinished: None,
             damage: None,
-            scrubber: Scrubber::default(),
+            scrub_cursor: Cursor::NewRound,
+            scrub_files: None,
             counters: Statistics::default(),
             poisoned: false,
             buffer: Vec::new(),

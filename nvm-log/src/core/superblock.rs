@@ -69,7 +69,7 @@ impl Superblock {
         self.geometry.layout.superblocks.into_iter().try_for_each(|at| self.write_copy(medium, at))
     }
 
-    fn write_copy(&self, medium: &mut impl Medium, at: u64) -> Result<(), Error> {
+    pub(crate) fn write_copy(&self, medium: &mut impl Medium, at: u64) -> Result<(), Error> {
         write_over(medium, at, &self.encode()).map_err(Error::io("writing the superblock"))
     }
 
@@ -129,18 +129,11 @@ impl Superblock {
         if other { Err(Error::OtherBoot) } else { Ok(()) }
     }
 
-    /// Overwrites each copy that differs from this superblock. Returns whether there was one.
-    pub(crate) fn restore(&self, medium: &mut impl Medium) -> Result<bool, Error> {
-        let mut is_changed = false;
-        for at in self.geometry.layout.superblocks {
-            let mut page = [0; BYTES];
-            let is_read = read_whole(medium, at, &mut page).map_err(Error::io("reading the superblock"))?;
-            if !is_read || page != self.encode() {
-                self.write_copy(medium, at)?;
-                is_changed = true;
-            }
-        }
-        Ok(is_changed)
+    /// Whether the copy at this offset is readable and equals this superblock.
+    pub(crate) fn has_copy_at(&self, medium: &impl Medium, at: u64) -> Result<bool, Error> {
+        let mut page = [0; BYTES];
+        let is_read = read_whole(medium, at, &mut page).map_err(Error::io("reading the superblock"))?;
+        Ok(is_read && page == self.encode())
     }
 }
 

@@ -26,7 +26,7 @@ use crate::shell::native::Native;
 use crate::shell::platform::{is_in_memory, lock_holder};
 use crate::shell::read_only::ReadOnly;
 use crate::shell::shm::ShmMedium;
-use crate::{Backend, Error, Identity, Options, Store, StoreContents};
+use crate::{Backend, Error, Identity, Options, ScrubFiles, Store, StoreContents};
 
 const STORE: &str = "store";
 const UNFINISHED: &str = "store.new";
@@ -51,7 +51,9 @@ impl Store<Native> {
     /// # Errors
     /// There is no store, another process uses it, or it cannot be read.
     pub fn open(dir: &Path, options: &Options) -> Result<(Store, StoreContents), Error> {
-        Store::open_on(open(dir, options)?, options)
+        let (mut store, contents) = Store::open_on(open(dir, options)?, options)?;
+        store.scrub_files = Some(ScrubFiles::open(dir).map_err(Error::io("opening the store"))?);
+        Ok((store, contents))
     }
 
     /// The files of the store in a directory.

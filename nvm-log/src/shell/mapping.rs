@@ -1,6 +1,6 @@
 //! A file mapped into memory. Writes bypass the processor's caches, and a fence makes them durable.
 //!
-//! This is the only file of the crate with `unsafe` code.
+//! This file and `direct_io.rs` are the only ones in the crate with `unsafe` code.
 //!
 //! **Memory safety.** The mapped memory is only accessed by copies within checked bounds. No
 //! reference to it exists, so another process may change the file at any time. If a page
@@ -10,7 +10,7 @@
 //! **Durability.** Each write bypasses the caches or is followed by a write-back of every cache
 //! line that it touched. [`Mapping::fence`] orders these write-backs before the caller reports
 //! anything.
-#![allow(unsafe_code, reason = "all memory maps and cache instructions of the crate are in this file")]
+#![allow(unsafe_code, reason = "all file mappings and cache instructions of the crate are in this file")]
 
 use std::ffi::c_void;
 use std::fs::File;

@@ -19,6 +19,8 @@ mod linux {
     use rustix::fs::{FallocateFlags, fallocate, major, minor};
     use rustix::mm::MapFlags;
 
+    pub(crate) use crate::shell::direct_io::DirectReader;
+
     /// Flags that map persistent memory directly, if the system has them.
     pub(crate) const MAP_SYNC: Option<MapFlags> =
         Some(MapFlags::SHARED_VALIDATE.union(MapFlags::SYNC).union(MapFlags::POPULATE));
@@ -73,6 +75,16 @@ mod portable {
     use std::io;
 
     pub(crate) const MAP_SYNC: Option<rustix::mm::MapFlags> = None;
+
+    /// Reads through the page cache. `F_NOCACHE` of macOS would not help, because it still returns cached pages.
+    #[derive(Default)]
+    pub(crate) struct DirectReader {}
+
+    impl DirectReader {
+        pub(crate) fn read(&self, file: &File, offset: u64, into: &mut [u8]) -> io::Result<()> {
+            std::os::unix::fs::FileExt::read_exact_at(file, into, offset)
+        }
+    }
 
     pub(crate) fn is_in_memory(_: &File) -> io::Result<bool> {
         Ok(false)

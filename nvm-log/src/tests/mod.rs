@@ -15,6 +15,7 @@ mod random_histories;
 mod random_workloads;
 mod repairs;
 mod run;
+mod scrub_steps;
 mod scrubs;
 mod undo_media;
 mod workloads;

@@ -8,6 +8,8 @@ mod cluster;
 mod damage;
 mod durability;
 mod kv;
+mod loop_disk;
 mod membership;
 mod ring;
+mod scrub;
 mod shell;

@@ -2,53 +2,35 @@
 //! waking another thread.
 //!
 //! Groups of records are written in order. After an error the member stops. Between two groups, the
-//! thread checks a part of the store for damage (the *scrub*). The replica thread stores damaged
-//! data again, because it has it in memory.
+//! thread polls the [`Scrubber`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use nvm_log::Finding;
 
 use crate::shell::inbox::{Ending, Inbox};
 use crate::shell::storage::record_writer::{RecordWriter, WriterEvent};
+use crate::shell::storage::scrubber::Scrubber;
 use crate::shell::storage::store::RecordStore;
-use crate::{Damage, Mirror, Record};
+use crate::{Mirror, Record};
 
 /// Maximum number of groups that wait. If the medium hangs and the queue is full, the replica
 /// thread waits. Then the other members treat this one as failed.
 const QUEUE_MAX_GROUPS: usize = 1024;
 /// Maximum number of records in one flush, so that the first does not wait long.
 const GROUP_MAX_RECORDS: usize = 256;
-/// Bytes that the scrub reads at a time.
-const SCRUB_BYTES: u64 = 64 << 10;
-/// Interval of the scrub. It reads a log of 64 MiB in two minutes.
-const SCRUB_EVERY: Duration = Duration::from_millis(100);
+/// How often an idle log writer polls the scrubber.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where the replica thread sends its records.
 pub(crate) enum Writer<S> {
     /// To the log writer's thread, which must be unparked for each group.
     Thread(Sender<Vec<Record>>, Thread),
     /// Directly to the store, for memory.
-    Inline(RecordWriter<S>, ScrubClock),
-}
-
-/// Says when the next part of the scrub is due.
-#[derive(Default)]
-pub(crate) struct ScrubClock(Option<Instant>);
-
-impl ScrubClock {
-    fn is_due(&mut self) -> bool {
-        let now = Instant::now();
-        let is_due = self.0.is_none_or(|last| now >= last + SCRUB_EVERY);
-        if is_due {
-            self.0 = Some(now);
-        }
-        is_due
-    }
+    Inline(RecordWriter<S>, Scrubber),
 }
 
 impl<S: RecordStore> Writer<S> {
@@ -95,10 +77,10 @@ impl<S: RecordStore> Writer<S> {
 
     /// Continues the scrub of a store that is written directly, if it is due.
     pub(crate) fn on_tick(&mut self, inbox: &Inbox) {
-        if let Writer::Inline(writer, clock) = self
-            && clock.is_due()
+        if let Writer::Inline(writer, scrubber) = self
+            && let Err(error) = scrubber.poll(writer, inbox)
         {
-            scrub(writer, inbox);
+            inbox.fail(fault_line(&error));
         }
     }
 
@@ -122,22 +104,19 @@ pub(crate) fn queue() -> (Sender<Vec<Record>>, Receiver<Vec<Record>>) {
 /// The log writer's thread. It ends when the replica thread drops the queue, when the member stops abruptly, or after
 /// an error.
 pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver<Vec<Record>>, inbox: &Arc<Inbox>) {
-    let mut clock = ScrubClock::default();
+    let mut scrubber = Scrubber::default();
     while let Some(records) = next_records(groups) {
         if inbox.ending() == Ending::Abrupt {
             return; // Like a crash, this writes nothing more and does not close the store.
         }
 
         let written = write(&mut writer, &records, inbox, |event| inbox.set_told(event));
-        if let Err(error) = written {
+        if let Err(error) = written.and_then(|()| scrubber.poll(&mut writer, inbox)) {
             inbox.fail(fault_line(&error));
             return;
         }
 
         inbox.counts.set_store(writer.statistics());
-        if clock.is_due() {
-            scrub(&mut writer, inbox);
-        }
     }
     finish(writer, inbox);
 }
@@ -148,7 +127,7 @@ fn next_records(groups: &Receiver<Vec<Record>>) -> Option<Vec<Record>> {
     // A blocking receive would first spin and yield, on a core that the acknowledgement needs.
     let mut next = groups.try_recv();
     if matches!(next, Err(TryRecvError::Empty)) {
-        std::thread::park_timeout(SCRUB_EVERY);
+        std::thread::park_timeout(IDLE_POLL_INTERVAL);
         next = groups.try_recv();
     }
     let mut records = match next {
@@ -174,22 +153,6 @@ fn write<S: RecordStore>(
 ) -> Result<(), nvm_log::Error> {
     writer.require_revision(inbox.needed_revision.load(Ordering::SeqCst))?;
     writer.carry_out(records, report)
-}
-
-/// Checks a part of the store, and reports damage to the replica thread.
-fn scrub<S: RecordStore>(writer: &mut RecordWriter<S>, inbox: &Inbox) {
-    let findings = match writer.scrub(SCRUB_BYTES) {
-        Ok(findings) => findings,
-        Err(error) => return inbox.fail(fault_line(&error)),
-    };
-    for finding in &findings {
-        tracing::warn!(?finding, "found damage in the store: writing the data again");
-        match finding {
-            Finding::Log { ops } => inbox.note_damage(Damage::Log { op: *ops.start() }),
-            Finding::Snapshot { .. } => inbox.note_damage(Damage::Snapshot),
-            Finding::Control | Finding::Superblock => {}
-        }
-    }
 }
 
 fn finish<S: RecordStore>(writer: RecordWriter<S>, inbox: &Inbox) {

@@ -199,10 +199,33 @@ impl<S: RecordStore> RecordWriter<S> {
             return Ok(Vec::new());
         }
         let findings = self.store.scrub(budget_bytes)?;
+        self.repair_control(&findings)?;
+        Ok(findings)
+    }
+
+    /// See [`RecordStore::next_scrub_step`].
+    pub(crate) fn next_scrub_step(&self, budget_bytes: u64) -> Option<nvm_log::ScrubStep> {
+        if self.has_failed { None } else { self.store.next_scrub_step(budget_bytes) }
+    }
+
+    /// See [`RecordStore::conclude_scrub`].
+    pub(crate) fn conclude_scrub(
+        &mut self,
+        report: Result<nvm_log::ScrubReport, nvm_log::Error>,
+    ) -> Result<nvm_log::Scrubbed, nvm_log::Error> {
+        if self.has_failed {
+            return Err(nvm_log::Error::Poisoned);
+        }
+        let scrubbed = self.store.conclude_scrub(report)?;
+        self.repair_control(&scrubbed.findings)?;
+        Ok(scrubbed)
+    }
+
+    fn repair_control(&mut self, findings: &[nvm_log::Finding]) -> Result<(), nvm_log::Error> {
         if findings.contains(&nvm_log::Finding::Control) {
             self.store.flush()?; // Writes the control record again.
         }
-        Ok(findings)
+        Ok(())
     }
 
     /// Closes the store cleanly.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nvm_log::medium::Medium;
-use nvm_log::{Finding, Options, Outcome, SnapshotMeta, Store, StoreContents};
+use nvm_log::{Finding, Options, Outcome, ScrubReport, ScrubStep, Scrubbed, SnapshotMeta, Store, StoreContents};
 
 use crate::core::flush_note::FlushNote;
 use crate::core::repair::{Damaged, Repair};
@@ -74,6 +74,16 @@ pub trait RecordStore: Send + 'static {
     /// Checks about this many bytes, and returns what is damaged. By default nothing is checked.
     fn scrub(&mut self, _budget_bytes: u64) -> Result<Vec<Finding>, nvm_log::Error> {
         Ok(Vec::new())
+    }
+    /// Plans a step of the scrub for another thread. By default there is nothing to check.
+    #[doc(hidden)]
+    fn next_scrub_step(&self, _budget_bytes: u64) -> Option<ScrubStep> {
+        None
+    }
+    /// Takes the result of that step, and returns what is damaged.
+    #[doc(hidden)]
+    fn conclude_scrub(&mut self, _report: Result<ScrubReport, nvm_log::Error>) -> Result<Scrubbed, nvm_log::Error> {
+        Ok(Scrubbed::default())
     }
     /// Frees the room of the entries up to an op.
     fn release_prefix(&mut self, op: u64) -> Result<(), nvm_log::Error>;
@@ -163,6 +173,14 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
 
     fn scrub(&mut self, budget_bytes: u64) -> Result<Vec<Finding>, nvm_log::Error> {
         Store::scrub(self, budget_bytes).map(|scrubbed| scrubbed.findings)
+    }
+
+    fn next_scrub_step(&self, budget_bytes: u64) -> Option<ScrubStep> {
+        Store::next_scrub_step(self, budget_bytes)
+    }
+
+    fn conclude_scrub(&mut self, report: Result<ScrubReport, nvm_log::Error>) -> Result<Scrubbed, nvm_log::Error> {
+        Store::conclude_scrub(self, report)
     }
 
     fn release_prefix(&mut self, op: u64) -> Result<(), nvm_log::Error> {

@@ -1,0 +1,79 @@
+//! Paces the *scrub*, which reads the store back from its device to find damage while the member still has the data in
+//! memory. The replica thread then stores that data again.
+//!
+//! The thread that writes the store does none of the reading. Each step runs on a thread of its own, which is joined
+//! only after it has finished. A member that stops abandons the step, which is harmless because it only reads.
+
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use nvm_log::{Finding, ScrubReport, ScrubStep};
+
+use crate::Damage;
+use crate::shell::inbox::Inbox;
+use crate::shell::storage::record_writer::RecordWriter;
+use crate::shell::storage::store::RecordStore;
+
+/// Bytes that one step reads. With [`STEP_PAUSE`], that makes about 1.5 GiB per hour.
+const STEP_BYTES: u64 = 512 << 10;
+/// Pause between two steps. A flush may queue behind a read in the device, so steps must be much rarer than flushes.
+const STEP_PAUSE: Duration = Duration::from_secs(1);
+/// Pause between two rounds, so that a small store is not read all the time.
+const ROUND_PAUSE: Duration = Duration::from_secs(5);
+
+/// The state of the scrub of one store.
+pub(crate) struct Scrubber {
+    running: Option<JoinHandle<Result<ScrubReport, nvm_log::Error>>>,
+    next_step_at: Instant,
+}
+
+impl Default for Scrubber {
+    fn default() -> Self {
+        Scrubber { running: None, next_step_at: Instant::now() + STEP_PAUSE }
+    }
+}
+
+impl Scrubber {
+    /// Concludes a step that has finished, or starts one that is due.
+    ///
+    /// # Errors
+    /// The medium has failed, and the member must stop.
+    pub(crate) fn poll<S: RecordStore>(
+        &mut self,
+        writer: &mut RecordWriter<S>,
+        inbox: &Inbox,
+    ) -> Result<(), nvm_log::Error> {
+        let now = Instant::now();
+        if let Some(finished) = self.running.take_if(|thread| thread.is_finished()) {
+            let report = finished.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let scrubbed = writer.conclude_scrub(report)?;
+            request_repairs(&scrubbed.findings, inbox);
+            self.next_step_at = now + if scrubbed.is_round { ROUND_PAUSE } else { STEP_PAUSE };
+        } else if self.running.is_none() && now >= self.next_step_at {
+            // This is the time of the next attempt if no step starts.
+            self.next_step_at = now + ROUND_PAUSE;
+            if let Some(step) = writer.next_scrub_step(STEP_BYTES) {
+                self.start(step);
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, step: ScrubStep) {
+        match std::thread::Builder::new().name("scrub".into()).spawn(|| step.run()) {
+            Ok(thread) => self.running = Some(thread),
+            Err(error) => tracing::warn!(%error, "cannot start a thread for the scrub: trying again later"),
+        }
+    }
+}
+
+fn request_repairs(findings: &[Finding], inbox: &Inbox) {
+    for finding in findings {
+        tracing::warn!(?finding, "found damage in the store: writing the data again");
+        match finding {
+            Finding::Log { ops } => inbox.note_damage(Damage::Log { op: *ops.start() }),
+            Finding::Snapshot { .. } => inbox.note_damage(Damage::Snapshot),
+            Finding::Control | Finding::Superblock => {}
+        }
+    }
+}
