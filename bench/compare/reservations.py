@@ -6,7 +6,9 @@ import json
 import statistics
 import subprocess
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,24 @@ class Scraped(Plumeria):
 
     def command(self, member: int) -> Command:
         return [*super().command(member), f"--metrics-listen={self.metrics[member]}"]
+
+
+@contextmanager
+def http_service(cluster: Plumeria) -> Iterator[str]:
+    """Runs `lockctl serve`, and yields its address."""
+    [address] = addresses(1)
+    flags = [f"--listen={address}", f"--endpoints={','.join(cluster.endpoints)}"]
+    serve = guarded(
+        [cluster.programs / "lockctl", "--config=/dev/null", "serve", *flags]
+    )
+    variables = cluster.variables("worker")
+    with subprocess.Popen(serve, env=variables, stdout=subprocess.PIPE) as service:
+        try:
+            if not (service.stdout and service.stdout.readline()):
+                raise RuntimeError("the service does not start")
+            yield address
+        finally:
+            service.kill()
 
 
 class Caller:
@@ -127,26 +147,9 @@ def main() -> None:
     )
     parser.add_argument("--quick", action="store_true", help="use small sizes")
     options = parser.parse_args()
-    cluster, [address] = Scraped(options.data, options.programs.resolve()), addresses(1)
-    serve: Command = [cluster.programs / "lockctl", "--config=/dev/null", "serve"]
-    serve = [
-        *serve,
-        f"--listen={address}",
-        f"--endpoints={','.join(cluster.endpoints)}",
-    ]
-    variables = cluster.variables("worker")
-    with (
-        cluster,
-        subprocess.Popen(
-            guarded(serve), env=variables, stdout=subprocess.PIPE
-        ) as service,
-    ):
-        try:
-            if not (service.stdout and service.stdout.readline()):
-                raise RuntimeError("the service does not start")
-            measure(cluster, address, options.quick)
-        finally:
-            service.kill()
+    cluster = Scraped(options.data, options.programs.resolve())
+    with cluster, http_service(cluster) as address:
+        measure(cluster, address, options.quick)
 
 
 if __name__ == "__main__":
