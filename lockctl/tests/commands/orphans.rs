@@ -51,3 +51,12 @@ fn an_adopted_process_that_would_pass_its_lock_on_is_rejected() {
         check(&format!("{job}{CONTAINER} sh -c '{init}'; grep -c 'no process that called' said"), "1");
     }
 }
+
+#[test]
+fn a_subshell_releases_the_lock_of_a_script_that_has_become_a_server() {
+    let script = "
+lockctl acquire $L > token
+(await started; lockctl release $L; echo $?; is_free; echo $?; touch end) &
+exec sh -c 'touch started; until [ -e end ]; do sleep 0.02; done'";
+    check(script, "0\n0");
+}

@@ -17,7 +17,7 @@
 //!
 //! A shell forks for `$(...)`, for a pipeline and for `( ... )`. The kernel marks processes that
 //! have executed no program since they were forked. Such a process belongs to the shell that forked
-//! it. In all forks of a shell, `$$` is the process number of the shell. The search
+//! it. In all forks of a shell, `$$` is the process number of the shell. The search for an owner
 //! never continues to a process that has only adopted the caller, see `adoption`.
 
 mod adoption;
@@ -228,8 +228,14 @@ pub(crate) fn owners(lockctl: Pid, all: &impl Processes) -> Vec<Vec<Pid>> {
         if all.process(child).has_had_children {
             processes.push(child);
         }
-        owners.push(processes);
+        owners.push(processes.clone());
         child = program.processes[0];
+        // A script that has called `exec` looks like an adopter, but its subshells may still release its locks.
+        if program.is_subshell
+            && let Some(parent) = all.process(child).parent
+        {
+            owners.push([Program::of(parent, all).processes, processes].concat());
+        }
         if program.may_have_own_lock() {
             break;
         }
