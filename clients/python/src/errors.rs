@@ -14,7 +14,8 @@ macro_rules! classes {
             $($name),+
         }
 
-        const CLASS_NAMES: &[&str] = &[$(stringify!($name)),+];
+        /// In the order of [`Class`].
+        pub(crate) const CLASS_NAMES: &[&str] = &[$(stringify!($name)),+];
     };
 }
 
@@ -34,25 +35,7 @@ impl Class {
     }
 
     fn get(self, py: Python<'_>) -> &Bound<'_, PyType> {
-        Interpreter::current(py).errors.0[self as usize].bind(py)
-    }
-}
-
-/// The classes of one interpreter, in the order of [`Class`].
-pub(crate) struct Classes(Vec<Py<PyType>>);
-
-impl Classes {
-    pub(crate) fn import(py: Python<'_>) -> PyResult<Self> {
-        let module = py.import("plumeria.errors")?;
-        let import = |name: &&str| Ok(module.getattr(*name)?.cast_into::<PyType>()?.unbind());
-        CLASS_NAMES.iter().map(import).collect::<PyResult<_>>().map(Classes)
-    }
-
-    /// Gives these classes to a second copy of the package, which results if a test runner or reloader clears
-    /// `sys.modules`. Both copies can stay in use, so the handlers of both must match.
-    pub(crate) fn reinstall(&self, py: Python<'_>) -> PyResult<()> {
-        let module = py.import("plumeria.errors")?;
-        CLASS_NAMES.iter().zip(&self.0).try_for_each(|(name, class)| module.setattr(*name, class))
+        Interpreter::current(py).errors[self as usize].bind(py)
     }
 }
 

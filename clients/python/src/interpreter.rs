@@ -13,15 +13,14 @@ use std::sync::LazyLock;
 use lock_binding::v2::Mutex;
 use pyo3::ffi;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
-
-use crate::errors::Classes;
+use pyo3::types::{PyDict, PyType};
 
 /// By the interpreter's id. Entries are never freed, because a destructor can call us at any point of an exit.
 static INTERPRETERS: LazyLock<Mutex<BTreeMap<i64, &Interpreter>>> = LazyLock::new(|| Mutex::new(BTreeMap::new()));
 
 pub(crate) struct Interpreter {
-    pub(crate) errors: Classes,
+    /// The classes of `plumeria.errors`, in the order of the names given to [`Interpreter::register`].
+    pub(crate) errors: Vec<Py<PyType>>,
     /// `sys.modules`
     pub(crate) modules: Py<PyDict>,
     /// `sys._getframe`
@@ -41,18 +40,22 @@ impl Interpreter {
     }
 
     /// Fetches the objects of the interpreter that is importing this module.
-    pub(crate) fn register(py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn register(py: Python<'_>, error_names: &[&str]) -> PyResult<()> {
+        let errors = py.import("plumeria.errors")?;
         let sys = py.import("sys")?;
         let modules = sys.getattr("modules")?.cast_into::<PyDict>()?;
         // The id alone does not prove a repeated import, because a host that restarts Python gets the same ids again.
         if let Some(known) = Self::find(py)
             && known.modules.is(&modules)
         {
-            return known.errors.reinstall(py);
+            // A test runner or reloader has cleared `sys.modules`. Both copies of the package can stay in use, so they
+            // need the same classes.
+            return error_names.iter().zip(&known.errors).try_for_each(|(name, class)| errors.setattr(*name, class));
         }
 
+        let class = |name: &&str| Ok(errors.getattr(*name)?.cast_into::<PyType>()?.unbind());
         let interpreter = Interpreter {
-            errors: Classes::import(py)?,
+            errors: error_names.iter().map(class).collect::<PyResult<_>>()?,
             modules: modules.unbind(),
             get_frame: sys.getattr("_getframe")?.unbind(),
             get_refcount: sys.getattr("getrefcount")?.unbind(),

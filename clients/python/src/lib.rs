@@ -53,6 +53,6 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::interpreter::Interpreter::register(module.py())
+        crate::interpreter::Interpreter::register(module.py(), crate::errors::CLASS_NAMES)
     }
 }
