@@ -18,18 +18,22 @@ use crate::shell::storage::store::RecordStore;
 const STEP_BYTES: u64 = 512 << 10;
 /// Pause between two steps. A flush may queue behind a read in the device, so steps must be much rarer than flushes.
 const STEP_PAUSE: Duration = Duration::from_secs(1);
-/// Pause between two rounds, so that a small store is not read all the time.
-const ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// Pause between two rounds after a start or a finding, when the disk has not proved itself.
+const ROUND_PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The pause doubles up to this time, because reads cost money on some storage, and a slow one can delay a write.
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The state of the scrub of one store.
 pub(crate) struct Scrubber {
     running: Option<JoinHandle<Result<ScrubReport, nvm_log::Error>>>,
     next_step_at: Instant,
+    /// Pause after the current round.
+    round_pause: Duration,
 }
 
 impl Default for Scrubber {
     fn default() -> Self {
-        Scrubber { running: None, next_step_at: Instant::now() + STEP_PAUSE }
+        Scrubber { running: None, next_step_at: Instant::now() + STEP_PAUSE, round_pause: ROUND_PAUSE_MIN }
     }
 }
 
@@ -48,10 +52,18 @@ impl Scrubber {
             let report = finished.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let scrubbed = writer.conclude_scrub(report)?;
             request_repairs(&scrubbed.findings, inbox);
-            self.next_step_at = now + if scrubbed.is_round { ROUND_PAUSE } else { STEP_PAUSE };
+            if !scrubbed.findings.is_empty() {
+                self.round_pause = ROUND_PAUSE_MIN;
+            }
+            if scrubbed.is_round {
+                self.next_step_at = now + self.round_pause;
+                self.round_pause = ROUND_PAUSE_MAX.min(2 * self.round_pause);
+            } else {
+                self.next_step_at = now + STEP_PAUSE;
+            }
         } else if self.running.is_none() && now >= self.next_step_at {
             // This is the time of the next attempt if no step starts.
-            self.next_step_at = now + ROUND_PAUSE;
+            self.next_step_at = now + ROUND_PAUSE_MIN;
             if let Some(step) = writer.next_scrub_step(STEP_BYTES) {
                 self.start(step);
             }

@@ -72,6 +72,7 @@ pub trait RecordStore: Send + 'static {
         Ok(false)
     }
     /// Checks about this many bytes, and returns what is damaged. By default nothing is checked.
+    /// This call may read the page cache, so a running member uses steps that read the device instead.
     fn scrub(&mut self, _budget_bytes: u64) -> Result<Vec<Finding>, nvm_log::Error> {
         Ok(Vec::new())
     }
