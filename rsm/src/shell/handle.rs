@@ -287,7 +287,7 @@ impl Handle {
     fn is_repeated_replacement(&self, view: &crate::View, change: &Change) -> bool {
         let Change::Replace { member, address } = change else { return false };
         let Some(slot) = view.slot(*member) else { return false };
-        let is_expected = slot.incarnation == crate::Incarnation::NONE;
+        let is_expected = slot.incarnation.is_placeholder();
         let is_running =
             *member == self.member() || self.is_connected(Identity { member: *member, incarnation: slot.incarnation });
         slot.address == *address && (is_expected || is_running)

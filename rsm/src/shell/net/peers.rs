@@ -12,6 +12,9 @@
 //! view is current, and so is the one at which the listed store was last reached. The two differ after an operator has
 //! changed the addresses in the configuration only. The address in a request to join proves nothing, because the
 //! sender copies it from the view.
+//!
+//! A member whose own address has changed presumes at its start that the others are at their configured addresses. If
+//! one of those is outdated, a retired host there can be listed until this member has reached the real one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

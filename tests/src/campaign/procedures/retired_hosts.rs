@@ -9,7 +9,7 @@ use super::sequence::{HOLDERS, Sequence, systemctl_all, tls};
 use super::site::run;
 use crate::lab::Checked;
 
-/// Long enough for the primary to give a silent member's slot away, and for a starting member to probe the others.
+/// Long enough for the primary to give a silent member's slot away.
 const DOWNTIME: Duration = Duration::from_secs(4);
 
 impl Sequence {
@@ -46,7 +46,10 @@ impl Sequence {
 
         systemctl_all(&self.members, "kill").await?;
         systemctl_all(&self.members, "start --no-block").await?;
-        sleep(DOWNTIME).await;
+        // Members whose lists lack the retired host do not notice the drill, and can form a majority.
+        let logs: Vec<_> = self.members.iter().map(|member| format!("host-{}.log", member.host)).collect();
+        let has_noticed = format!("tail -qn 1 {} | grep 'another cluster'", logs.join(" "));
+        run(&format!("until {has_noticed} || lockctl status; do sleep 0.5; done")).await?;
         self.on_each(&[retired], "disable --now").await?;
         self.await_sync().await?;
 
