@@ -234,7 +234,7 @@ impl Connection {
         self.secured_in_turn(tls, None).await?.ok_or_else(|| "the caller has gone".to_owned())
     }
 
-    /// Like [`Connection::secured`], but a client waits in the queue first. Returns `None` if it has gone in that time.
+    /// Like [`Connection::secured`], but a client waits in the queue first. Returns `None` if the caller gives up.
     #[doc(hidden)]
     pub async fn secured_in_turn(self, tls: &Tls, queue: Option<&HandshakeQueue>) -> Result<Option<Self>, String> {
         let Stream::Plain(socket) = self.stream else { return Ok(Some(self)) };

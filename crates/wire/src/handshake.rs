@@ -29,7 +29,7 @@ const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
 
 /// Makes the handshake of the listening side. A client first waits for a place in the queue. Returns `None` if the
-/// client disconnects during that wait. An error is one line about the caller.
+/// client disconnects after its first message. An error is one line about the caller.
 pub(crate) async fn accept(
     tls: &Tls,
     socket: Socket,
@@ -64,6 +64,8 @@ pub(crate) async fn accept(
     };
     match result.map_err(too_late)? {
         Ok(stream) => Ok(Some(stream.into())),
+        // The caller speaks TLS, and neither side has rejected the other. It has only given up.
+        Err((error, _)) if tls_error(&error).is_none() => Ok(None),
         Err((error, socket)) => Err(refuse(&error, Some(socket)).await),
     }
 }

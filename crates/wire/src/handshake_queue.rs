@@ -4,12 +4,15 @@
 //! connections wait behind all of them. These rules prevent that:
 //!
 //! - **A handshake begins only when it has a place.** Its timeout begins then, too.
-//! - **A caller that has gone costs no handshake.**
+//! - **A caller that has gone costs no handshake.** The queue checks that after its last wait, right before the
+//!   cryptography.
 //! - **A slow or silent caller keeps its place only briefly**, so it cannot stop the queue.
 //! - **Fewer handshakes begin while most of them finish late.** The callers then lack CPU time, and further handshakes
 //!   would delay their renewals and end in timeouts. Only callers with a valid certificate count.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -38,6 +41,17 @@ pub struct HandshakeQueue {
     /// Places that the next handshake takes. Each late handshake adds one, and each other one removes one.
     width: AtomicU32,
     starts: Semaphore,
+    /// When each waiting caller has arrived. Later callers have greater keys.
+    arrivals: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// Counts a caller as waiting until it is dropped.
+struct Waiting<'a>(u64, &'a HandshakeQueue);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.1.arrivals().remove(&self.0);
+    }
 }
 
 /// The right to make a handshake: one or more of the [`PLACES`] that limit how many run at the same time.
@@ -50,6 +64,7 @@ impl Default for HandshakeQueue {
             width: AtomicU32::new(1),
             places: Semaphore::new(PLACES),
             starts: Semaphore::new(STARTS_AT_ONCE),
+            arrivals: Mutex::default(),
         }
     }
 }
@@ -57,23 +72,46 @@ impl Default for HandshakeQueue {
 impl HandshakeQueue {
     /// Waits for a place. Returns `None` if the caller has gone. The limit on connections bounds the queue.
     pub(crate) async fn place(&self, has_gone: impl Fn() -> bool) -> Option<Place<'_>> {
+        let _waiting = self.arrive();
         loop {
-            let places = async {
-                // The caller reads the width only at the front of the queue, so that the value is current.
-                let _front = self.front.acquire().await;
-                self.places.acquire_many(self.width.load(Relaxed)).await
-            };
-            let place = timeout(WAIT_MAX, places).await;
+            let turn = timeout(WAIT_MAX, self.turn()).await;
             if has_gone() {
                 return None;
             }
-            if let Ok(place) = place {
-                // Each caller keeps this permit while other tasks run, which enforces `STARTS_AT_ONCE`.
-                let _start = self.starts.acquire().await;
-                tokio::task::yield_now().await;
-                return place.ok().map(|places| Place(places, self));
+            if let Ok(place) = turn {
+                return place;
             }
         }
+    }
+
+    /// How long the earliest of the waiting callers has waited, or zero if nobody waits.
+    pub fn longest_wait(&self) -> Duration {
+        self.arrivals().values().next().map_or(Duration::ZERO, Instant::elapsed)
+    }
+
+    fn arrivals(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn arrive(&self) -> Waiting<'_> {
+        let mut arrivals = self.arrivals();
+        let key = arrivals.keys().next_back().map_or(0, |last| last + 1);
+        arrivals.insert(key, Instant::now());
+        Waiting(key, self)
+    }
+
+    /// Waits until a handshake may begin.
+    async fn turn(&self) -> Option<Place<'_>> {
+        let places = {
+            // The caller reads the width only at the front of the queue, so that the value is current.
+            let _front = self.front.acquire().await;
+            self.places.acquire_many(self.width.load(Relaxed)).await.ok()?
+        };
+        // Each caller keeps this permit while other tasks run, which enforces `STARTS_AT_ONCE`. On a member that lacks
+        // CPU time, this is the long wait.
+        let _start = self.starts.acquire().await;
+        tokio::task::yield_now().await;
+        Some(Place(places, self))
     }
 }
 
@@ -127,6 +165,38 @@ mod tests {
             place = queue.place(|| false) => assert!(place.is_some()),
         }
         assert_eq!(began.elapsed(), PLACE_TIME);
+    }
+
+    /// There are places for all, so the callers wait only for their turns of the runtime.
+    #[tokio::test(start_paused = true)]
+    async fn no_handshake_starts_for_a_caller_that_leaves_while_others_start_theirs() {
+        let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
+        let caller = async |_| {
+            if queue.place(|| begun.get() >= 5).await.is_some() {
+                begun.set(begun.get() + 1);
+            }
+        };
+        join_all((0..20).map(caller)).await;
+        assert_eq!(begun.get(), 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_longest_wait_counts_from_the_arrival_and_only_for_callers_in_the_queue() {
+        let queue = HandshakeQueue::default();
+        let _running = queue.fill();
+        let later = async {
+            sleep(WAIT_MAX).await;
+            queue.place(|| false).await
+        };
+        let observe = async {
+            sleep(3 * WAIT_MAX).await;
+            queue.longest_wait()
+        };
+        tokio::select! {
+            _ = futures::future::join(queue.place(|| false), later) => unreachable!("the queue is full"),
+            wait = observe => assert_eq!(wait, 3 * WAIT_MAX),
+        }
+        assert_eq!(queue.longest_wait(), Duration::ZERO);
     }
 
     /// The callers share a host that makes 200 handshakes per second.

@@ -254,6 +254,23 @@ fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() 
 }
 
 #[test]
+fn a_client_that_leaves_within_its_handshake_does_not_count_as_rejected() {
+    run(async {
+        let ca = ca("ours");
+        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
+        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
+        let name = member.expected_name(Expected::AnyMember).expect("a name");
+        let mut client = rustls::ClientConnection::new(member.sides().client, name).expect("a client");
+        let mut socket = std::net::TcpStream::connect(listener.address().expect("a port")).expect("connected");
+        client.write_tls(&mut socket).expect("its first message is sent");
+        drop(socket);
+
+        let connection = listener.accept().await.expect("a connection");
+        assert!(connection.secured_in_turn(&member, None).await.expect("no rejection").is_none());
+    });
+}
+
+#[test]
 fn a_client_certificate_with_a_members_names_cannot_serve() {
     run(async {
         let ca = ca("ours");
