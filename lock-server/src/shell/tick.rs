@@ -56,8 +56,8 @@ impl KeepAlives {
 
     /// A new connection has proved that this session is its own.
     pub(crate) fn on_attached(&self, session: SessionId, serving: Option<Serving>) {
-        if let Some(serving) = serving.filter(|serving| session.0 <= serving.op) {
-            self.core.lock().on_return(serving.sessions);
+        if serving.is_some_and(|serving| session.0 <= serving.op) {
+            self.core.lock().on_return();
         }
     }
 
@@ -124,8 +124,12 @@ impl TickerTask {
             };
             if is_due {
                 // Waiting TLS handshakes are a sign of clients that return after a failover. The ticker then slows
-                // service time, so that their leases do not expire while they wait (L8).
-                self.keep_alives.core.lock().set_handshakes_waiting(self.connections.has_handshakes());
+                // service time, so that their leases do not expire while they wait (L8). A short wait does not count,
+                // or steady new connections would stretch a dead holder's lease.
+                let tick = pulse.shortest_lease.map(lock_protocol::tick_interval);
+                if tick.is_some_and(|tick| self.connections.longest_handshake_wait() > tick) {
+                    self.keep_alives.core.lock().on_handshake_backlog();
+                }
                 self.read_what_came().await;
                 self.tick().await;
             }

@@ -78,7 +78,6 @@ pub(crate) struct Edge<C> {
     watch: Arc<MemberWatch>,
     counters: Arc<ConnectionCounters>,
     tls: Option<Tls>,
-    handshakes: HandshakeQueue,
     clients: Arc<C>,
     /// Open connections.
     open: AtomicUsize,
@@ -218,11 +217,10 @@ async fn serve<C: Clients>(
 
     let queue = edge.handshake_queue();
     if let Some(tls) = &edge.tls {
-        let _handshake = edge.counters.begin_handshake();
         // Boxed, so that the task does not keep the memory of the handshake.
         connection = match Box::pin(connection.secured_in_turn(tls, queue)).await {
             Ok(Some(connection)) => connection,
-            Ok(None) => return tracing::debug!(%peer, "a client has gone before its handshake"),
+            Ok(None) => return tracing::debug!(%peer, "a client has given up on its handshake"),
             Err(problem) => return edge.refused_by_tls(&peer, &problem),
         };
     }
@@ -262,7 +260,6 @@ impl<C: Clients> Edge<C> {
             watch: Arc::clone(member.watch()),
             counters: Arc::clone(member.counters()),
             tls,
-            handshakes: HandshakeQueue::default(),
             clients,
             open: AtomicUsize::new(0),
             last_refusal: Mutex::new(None),
@@ -298,7 +295,7 @@ impl<C: Clients> Edge<C> {
     /// The queue in which a new client waits for its TLS handshake. A client beyond the limit gets none. It is refused
     /// without a wait, because it has one of the connections that are reserved for members.
     fn handshake_queue(&self) -> Option<&HandshakeQueue> {
-        if self.open.load(Ordering::Relaxed) <= self.clients_max { Some(&self.handshakes) } else { None }
+        if self.open.load(Ordering::Relaxed) <= self.clients_max { Some(&self.counters.handshakes) } else { None }
     }
 
     /// Handles a caller without a valid hello. Only one that speaks this protocol gets a refusal.

@@ -6,18 +6,17 @@
 //! - **A tick counts at most its elapsed time.** So no lease becomes shorter (L4).
 //! - **A tick counts at least an eighth of it.** So any number of failovers makes a lease at most eight times as long.
 //!   This needs no state that outlives a primary.
-//! - **Only the returns at the beginning of a view slow the time**, and no more of them than the view had sessions. New
-//!   clients, and clients that reconnect in a loop, cannot keep it slow.
+//! - **Only the first two minutes of a view can slow the time.** In that period, a flood of connections can keep it
+//!   slow, because a caller is anonymous until its handshake. That delays the expiry of a dead holder, which is safe.
 //!
-//! Two signs show that further clients are on their way. Either many have just returned, or one has just returned and
-//! TLS handshakes wait. The second sign covers a primary that lacks CPU time, and so admits only a few clients per
-//! second. A waiting handshake is not enough alone, because its caller is anonymous.
+//! Two signs show that further clients are on their way: many have just returned, or the TLS handshakes have a
+//! backlog. The second sign covers a primary that lacks CPU time, and so admits only a few clients per second.
 
 use std::time::Duration;
 
 /// Slow time that one return causes. So the time stays slow while at least 100 clients return per second.
 const SLOW_EACH: Duration = Duration::from_millis(10);
-/// Longest slow time after the last return. It bridges pauses between groups of clients.
+/// Longest slow time after the last return or backlog. It bridges pauses between groups of clients.
 const SLOW_MAX: Duration = Duration::from_secs(4);
 /// Later connections of a view are not part of its failover.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(120);
@@ -27,39 +26,39 @@ const SLOWDOWN: u32 = 8;
 /// The returns to this member.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    /// Number of returns in this view.
-    count: usize,
     /// Elapsed time of the ticks in this view.
     view_age: Duration,
     /// Real time for which service time stays slow.
     slow: Duration,
-    /// The same while handshakes wait: the rest of [`SLOW_MAX`] since the last return.
-    slow_with_handshakes: Duration,
-    pub(super) are_handshakes_waiting: bool,
 }
 
 impl Returns {
     /// The member begins to serve a view. Slow time continues, because a view change may keep the primary.
     pub(super) fn begin_view(&mut self) {
-        (self.count, self.view_age) = (0, Duration::ZERO);
+        self.view_age = Duration::ZERO;
     }
 
-    /// A connection has brought back sessions. The view began with `sessions` of them.
-    pub(super) fn add(&mut self, sessions: usize) {
-        if self.count < sessions && self.view_age < VIEW_AGE_MAX {
-            self.count += 1;
-            self.slow = (self.slow + SLOW_EACH).min(SLOW_MAX);
-            self.slow_with_handshakes = SLOW_MAX;
+    /// A connection has brought back sessions.
+    pub(super) fn on_return(&mut self) {
+        self.slow_down(SLOW_EACH);
+    }
+
+    /// A connection has waited for its handshake for longer than a tick.
+    pub(super) fn on_backlog(&mut self) {
+        self.slow_down(SLOW_MAX);
+    }
+
+    fn slow_down(&mut self, time: Duration) {
+        if self.view_age < VIEW_AGE_MAX {
+            self.slow = (self.slow + time).min(SLOW_MAX);
         }
     }
 
     /// Returns the service time for the elapsed time of a tick.
     pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
         self.view_age = self.view_age.saturating_add(elapsed);
-        let slow = if self.are_handshakes_waiting { self.slow_with_handshakes } else { self.slow };
-        let slow = slow.min(elapsed);
-        self.slow = self.slow.saturating_sub(elapsed);
-        self.slow_with_handshakes = self.slow_with_handshakes.saturating_sub(elapsed);
+        let slow = self.slow.min(elapsed);
+        self.slow -= slow;
         elapsed - slow + slow / SLOWDOWN
     }
 }
@@ -70,22 +69,29 @@ mod tests {
     use crate::core::machine::Op;
     use crate::core::primary::{RawTime, Ticker};
 
-    /// Service time in ms in ticks of 1 s, with this number of returns before each.
-    fn service_ms(ticks: u64, sessions: usize, returns_each: usize) -> u64 {
-        service_ms_of(Ticker::default(), ticks, sessions, returns_each)
+    /// Service time in ms in ticks of 1 s, with this number of returns in each of the first `seconds`.
+    fn with_returns(ticks: u64, seconds: u64, returns_each: usize) -> u64 {
+        service_ms(ticks, |ticker, second| {
+            if second <= seconds {
+                (0..returns_each).for_each(|_| ticker.on_return());
+            }
+        })
     }
 
-    /// The same while handshakes wait.
-    fn service_ms_with_handshakes(ticks: u64, sessions: usize, returns_each: usize) -> u64 {
+    /// The same with a backlog of handshakes, and no return.
+    fn with_backlog(ticks: u64, seconds: u64) -> u64 {
+        service_ms(ticks, |ticker, second| {
+            if second <= seconds {
+                ticker.on_handshake_backlog();
+            }
+        })
+    }
+
+    fn service_ms(ticks: u64, before_tick: impl Fn(&mut Ticker<()>, u64)) -> u64 {
         let mut ticker = Ticker::default();
-        ticker.set_handshakes_waiting(true);
-        service_ms_of(ticker, ticks, sessions, returns_each)
-    }
-
-    fn service_ms_of(mut ticker: Ticker<()>, ticks: u64, sessions: usize, returns_each: usize) -> u64 {
         ticker.begin(Duration::ZERO, RawTime::from_ns(0));
         let tick = |second: u64| {
-            (0..returns_each).for_each(|_| ticker.on_return(sessions));
+            before_tick(&mut ticker, second);
             let op = ticker.close(|| RawTime::from_ns(second * 1_000_000_000));
             drop(ticker.rejected(rsm::Rejection::Busy));
             let Some(Op::Tick { elapsed_us, .. }) = op else { panic!("{op:?}") };
@@ -96,35 +102,29 @@ mod tests {
 
     #[test]
     fn l8_a_client_that_reconnects_in_a_loop_slows_only_the_first_two_minutes_of_a_view() {
-        assert_eq!(service_ms(1_000, 100_000, 100), 15_000 + 880_000);
+        assert_eq!(with_returns(1_000, 1_000, 100), 15_000 + 880_000);
     }
 
     #[test]
     fn l8_time_runs_at_an_eighth_of_its_speed_while_a_crowd_returns_however_large_it_is() {
-        assert_eq!(service_ms(40, 15_000, 375), 5_000);
-        assert_eq!(service_ms(40, 1_000_000, 25_000), 5_000);
+        assert_eq!(with_returns(40, 40, 375), 5_000);
+        assert_eq!(with_returns(40, 40, 25_000), 5_000);
     }
 
     #[test]
     fn l8_a_quick_failover_adds_less_than_four_seconds() {
-        assert_eq!(service_ms(40, 15_000, 15_000), 36_500);
+        assert_eq!(with_returns(40, 1, 15_000), 36_500);
     }
 
     #[test]
-    fn l8_a_few_clients_add_only_milliseconds_even_if_they_reconnect_in_a_loop() {
-        assert_eq!(service_ms(40, 4, 1_000), 39_965);
+    fn l8_a_few_clients_add_only_milliseconds() {
+        assert_eq!(with_returns(40, 1, 4), 39_965);
     }
 
     #[test]
-    fn l8_a_few_returns_per_second_keep_the_time_slow_only_while_handshakes_wait() {
-        assert_eq!(service_ms_with_handshakes(40, 250, 4), 5_000);
-        assert_eq!(service_ms(40, 250, 4), 38_600);
-    }
-
-    #[test]
-    fn l8_handshakes_slow_the_time_only_for_four_seconds_after_a_return_that_counts() {
-        assert_eq!(service_ms_with_handshakes(40, 250, 0), 40_000, "no client returns");
-        assert_eq!(service_ms_with_handshakes(40, 1, 1), 36_500, "the only client reconnects in a loop");
-        assert_eq!(service_ms_with_handshakes(1_000, 100_000, 1), 123_000 / 8 + 877_000, "the view is old");
+    fn l8_a_backlog_of_handshakes_slows_the_time_even_if_no_client_gets_through() {
+        assert_eq!(with_backlog(40, 40), 5_000);
+        assert_eq!(with_backlog(40, 1), 36_500, "the backlog is brief");
+        assert_eq!(with_backlog(1_000, 1_000), 123_000 / 8 + 877_000, "the view is old");
     }
 }

@@ -119,14 +119,14 @@ impl<A> Ticker<A> {
         self.waiting.push(Waiting { keep_alive, who });
     }
 
-    /// A new connection has sessions that are older than the view, which began with `sessions` of them.
-    pub(crate) fn on_return(&mut self, sessions: usize) {
-        self.returns.add(sessions);
+    /// A new connection has sessions that are older than the view.
+    pub(crate) fn on_return(&mut self) {
+        self.returns.on_return();
     }
 
-    /// Notes whether connections wait for their TLS handshakes. They may be of clients that return.
-    pub(crate) fn set_handshakes_waiting(&mut self, are_waiting: bool) {
-        self.returns.are_handshakes_waiting = are_waiting;
+    /// A connection has waited for its TLS handshake for longer than a tick. It may be of a client that returns.
+    pub(crate) fn on_handshake_backlog(&mut self) {
+        self.returns.on_backlog();
     }
 
     /// This member begins to serve. Service time counts from `since`, which was read when the

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use wire::HandshakeQueue;
 
 /// Declares the values of a label, with their names on the page. `NAMES` has all names in order.
 #[macro_export]
@@ -87,8 +90,8 @@ impl Labelled {
 pub struct ConnectionCounters {
     pub(super) connections: Labelled,
     pub(super) turned_away: Labelled,
-    /// Number of connections whose TLS handshake waits or is under way.
-    handshakes: AtomicU64,
+    /// The clients that wait for their TLS handshake.
+    pub(crate) handshakes: HandshakeQueue,
 }
 
 impl Default for ConnectionCounters {
@@ -96,7 +99,7 @@ impl Default for ConnectionCounters {
         ConnectionCounters {
             connections: Labelled::new(Peer::NAMES),
             turned_away: Labelled::new(TurnedAway::NAMES),
-            handshakes: AtomicU64::new(0),
+            handshakes: HandshakeQueue::default(),
         }
     }
 }
@@ -111,30 +114,15 @@ impl ConnectionCounters {
         if forwarded == 0 { 0 } else { (forwarded + all).div_ceil(2) as usize }
     }
 
-    /// Whether the TLS handshake of a connection waits or is under way.
+    /// How long the earliest client in the queue of TLS handshakes has waited.
     #[doc(hidden)]
-    pub fn has_handshakes(&self) -> bool {
-        self.handshakes.load(Ordering::Relaxed) > 0
-    }
-
-    /// Counts a TLS handshake until the result is dropped.
-    pub(crate) fn begin_handshake(&self) -> Handshake<'_> {
-        self.handshakes.fetch_add(1, Ordering::Relaxed);
-        Handshake(self)
+    pub fn longest_handshake_wait(&self) -> Duration {
+        self.handshakes.longest_wait()
     }
 
     /// Counts a connection that was refused or closed.
     pub fn turned_away(&self, reason: TurnedAway) {
         self.turned_away.add(reason as usize, 1);
-    }
-}
-
-/// See [`ConnectionCounters::begin_handshake`].
-pub(crate) struct Handshake<'a>(&'a ConnectionCounters);
-
-impl Drop for Handshake<'_> {
-    fn drop(&mut self) {
-        self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
