@@ -35,8 +35,8 @@ fn a_pause_shows_in_the_metric_of_the_patience_and_in_the_log() {
             cluster.spawn(id);
         }
         wait_for_status(ports[0], "/readyz", "200").await;
-        // A busy machine can prolong a pause until it does not count, so the test makes several.
-        for _ in 0..3 {
+        // A busy machine can prolong a pause until it does not count, so the test makes more than the two it needs.
+        for _ in 0..4 {
             signal(cluster.pid(1), Signal::STOP);
             tokio::time::sleep(Duration::from_millis(500)).await;
             signal(cluster.pid(1), Signal::CONT);

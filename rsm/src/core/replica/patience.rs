@@ -3,14 +3,18 @@
 //! On a busy host, a process can stand still for longer than [`Timing::suspect`]. A new primary does not help then,
 //! because it pauses, too, and each failover makes all clients connect again. Invariants:
 //!
-//! - **The patience covers each pause that this member has seen within [`MEMORY`].** It is never shorter than
-//!   [`Timing::suspect`], and pauses raise it to at most [`PATIENCE_MAX`].
+//! - **The patience covers the second longest pause that this member has seen within [`MEMORY`].** So a single pause
+//!   does not slow a later failover. It is never shorter than [`Timing::suspect`], and pauses raise it to at most
+//!   [`PATIENCE_MAX`].
+//! - **It also covers a pause that has ended within [`Timing::suspect`]**, so that a member that wakes up can hear the
+//!   others before it suspects them.
 //! - **Only a silence that has ended is a pause.** So a primary that hangs does not delay its own replacement.
 //! - **A silence beyond [`PATIENCE_MAX`] is no pause**, because no patience would have covered it.
 //! - **A restart is no pause.** A broken connection causes suspicion at once, whatever the patience is.
 //!
 //! A member sees a pause as a gap in one of three regular signals: its own ticks, the heartbeats of a primary, and a
-//! backup's answers to them. Backups send nothing to each other, so the silence between them means nothing.
+//! backup's answers to them. Backups send nothing to each other, so the silence between them means nothing. One pause
+//! shows up in several signals, so gaps that overlap count as one.
 //!
 //! Safety does not depend on this file, and the members need not agree on their patience.
 
@@ -34,8 +38,12 @@ pub(super) struct Pauses {
     last_tick_at: Option<Micros>,
     /// Last regular message of each other member.
     last_signals: BTreeMap<MemberId, Signal>,
-    /// The pauses within [`MEMORY`] that are longer than all later ones. So the first is the longest.
+    /// The pauses within [`MEMORY`], the oldest first. They do not overlap, which limits their number to some hundreds.
     recent: Vec<Pause>,
+    /// The patience for the second longest of them in µs, or 0.
+    lasting: Micros,
+    /// The patience for a pause that has just ended in µs, or 0.
+    brief: Micros,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +66,7 @@ impl Pauses {
         if let Some(last_tick_at) = self.last_tick_at.replace(now) {
             self.on_silence_ended(last_tick_at, now, timing);
         }
+        self.update_patience(now, timing);
     }
 
     /// Notes the pause that this message ends. The message may be of an older view: a paused primary is often
@@ -91,18 +100,38 @@ impl Pauses {
         }
         // The next pause may be somewhat longer.
         let patience = (silence + silence / 2).min(PATIENCE_MAX);
-        if patience > timing.suspect {
-            self.recent.retain(|pause| pause.patience > patience);
-            self.recent.push(Pause { ended_at: now, patience });
+        if patience <= timing.suspect {
+            return;
         }
+        match self.recent.last_mut() {
+            // The earlier end is kept, or the overlapping pauses of several members would merge into an endless one.
+            Some(same) if since < same.ended_at => same.patience = same.patience.max(patience),
+            _ => self.recent.push(Pause { ended_at: now, patience }),
+        }
+        self.update_patience(now, timing);
+    }
+
+    fn update_patience(&mut self, now: Micros, timing: &Timing) {
+        let (mut longest, mut second_longest) = (0, 0);
+        for pause in &self.recent {
+            second_longest = second_longest.max(pause.patience.min(longest));
+            longest = longest.max(pause.patience);
+        }
+        let just_ended = self.recent.last().filter(|pause| now < pause.ended_at + timing.suspect);
+        self.lasting = second_longest;
+        self.brief = just_ended.map_or(0, |pause| pause.patience);
     }
 }
 
 impl<M: StateMachine> Replica<M> {
     /// The silence after which this member suspects a primary, in µs.
     pub(crate) fn patience(&self) -> Micros {
-        let for_pauses = self.pauses.recent.first().map_or(0, |longest| longest.patience);
-        for_pauses.max(self.settings.timing.suspect)
+        self.lasting_patience().max(self.pauses.brief)
+    }
+
+    /// The patience without its brief rise after each pause. This is the value that operators see.
+    pub(crate) fn lasting_patience(&self) -> Micros {
+        self.pauses.lasting.max(self.settings.timing.suspect)
     }
 
     /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.

@@ -23,6 +23,11 @@ fn pause(script: &mut Script, members: &[u64], ms: u64) {
     script.run(500);
 }
 
+fn pause_twice(script: &mut Script, members: &[u64], ms: u64) {
+    pause(script, members, ms);
+    pause(script, members, ms);
+}
+
 /// Pauses each of three members independently for a minute, with gaps of about the same length. Returns the number of
 /// view changes.
 fn view_changes_in_pauses(pause_ms: u64, seed: u64, bug: Option<Mutant>) -> u64 {
@@ -54,7 +59,7 @@ fn repeated_pauses_cause_only_a_few_view_changes() {
     for pause_ms in [400, 1_600] {
         for seed in 1..=5 {
             let changes = view_changes_in_pauses(pause_ms, seed, None);
-            assert!(changes <= 3, "pauses of {pause_ms} ms, seed {seed}: {changes}");
+            assert!(changes <= 4, "pauses of {pause_ms} ms, seed {seed}: {changes}");
         }
         let changes = view_changes_in_pauses(pause_ms, 1, Some(Mutant::IgnoresPauses));
         assert!(changes > 8, "pauses of {pause_ms} ms with the bug: {changes}");
@@ -62,27 +67,42 @@ fn repeated_pauses_cause_only_a_few_view_changes() {
 }
 
 #[test]
-fn the_first_pause_of_all_members_causes_no_view_change() {
+fn pauses_of_all_members_cause_no_view_change_and_only_the_second_raises_the_patience() {
     let mut script = Script::serving(3, None);
-    pause(&mut script, &[1, 2, 3], 1_900);
-    assert_eq!(script.view(1).number, 1);
-    assert_eq!(patience_ms(&script), [2_000; 3]);
+    for expected_ms in [QUIET_MS, [2_000; 3]] {
+        pause(&mut script, &[1, 2, 3], 1_900);
+        assert_eq!(script.view(1).number, 1);
+        assert_eq!(patience_ms(&script), expected_ms);
+    }
 }
 
 #[test]
-fn the_late_message_of_a_replaced_primary_protects_its_successor() {
-    let mut script = Script::serving(3, None);
-    pause(&mut script, &[1], 800);
-    assert_eq!(script.primary(), Some(2));
-    pause(&mut script, &[2], 800);
-    assert_eq!(script.view(1).number, 2);
+fn a_single_pause_of_any_member_does_not_slow_a_later_failover() {
+    for paused in 1..=3 {
+        let mut script = Script::serving(3, None);
+        pause(&mut script, &[paused], 1_500);
+        assert_eq!(patience_ms(&script), QUIET_MS, "after a pause of {paused}");
+        script.kill(script.primary().expect("a member serves"));
+        script.expect_within(500, "a new primary serves", |script| script.primary().is_some());
+    }
 }
 
 #[test]
-fn the_patience_follows_the_longest_pause_of_the_last_two_minutes() {
+fn the_late_messages_of_two_replaced_primaries_protect_the_third() {
+    let mut script = Script::serving(3, None);
+    for primary in 1..=3 {
+        assert_eq!(script.primary(), Some(primary));
+        pause(&mut script, &[primary], 800);
+    }
+    assert_eq!(script.view(1).number, 3);
+}
+
+#[test]
+fn the_patience_follows_the_second_longest_pause_of_the_last_two_minutes() {
     let mut script = Script::serving(1, None);
     pause(&mut script, &[1], 1_000);
     script.run(60_000);
+    pause(&mut script, &[1], 1_200);
     pause(&mut script, &[1], 400);
     for expected_ms in [1_500, 600, 250] {
         assert_eq!(patience_ms(&script), [expected_ms]);
@@ -93,7 +113,7 @@ fn the_patience_follows_the_longest_pause_of_the_last_two_minutes() {
 #[test]
 fn a_silence_that_no_patience_would_cover_does_not_raise_it() {
     let mut script = Script::serving(3, None);
-    pause(&mut script, &[1], 2_100);
+    pause_twice(&mut script, &[1], 2_100);
     assert_eq!(patience_ms(&script), QUIET_MS);
 }
 
@@ -122,7 +142,7 @@ fn restarts_and_hand_overs_do_not_raise_the_patience() {
 fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member_hangs() {
     for (further_ms, is_made) in [(300, true), (3_000, false)] {
         let mut script = Script::serving(3, None);
-        pause(&mut script, &[2], 800);
+        pause_twice(&mut script, &[2], 800);
         script.pause(2);
         script.run(500);
         let tag = script.change(1, Change::Remove { member: MemberId(3) });
@@ -137,7 +157,7 @@ fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member
 fn with_the_longest_patience_a_silent_primary_is_replaced_after_two_seconds_and_a_dead_one_at_once() {
     for (is_reported, limit_ms) in [(false, 2_200), (true, 120)] {
         let mut script = Script::serving(3, None);
-        pause(&mut script, &[1, 2, 3], 1_900);
+        pause_twice(&mut script, &[1, 2, 3], 1_900);
         script.kill(1);
         if is_reported {
             script.step(2, Input::Unreachable { member: MemberId(1), incarnation: None });
@@ -150,7 +170,7 @@ fn with_the_longest_patience_a_silent_primary_is_replaced_after_two_seconds_and_
 #[test]
 fn with_the_longest_patience_a_primary_that_hears_no_backup_is_replaced_within_four_seconds() {
     let mut script = Script::serving(3, None);
-    pause(&mut script, &[1, 2, 3], 1_900);
+    pause_twice(&mut script, &[1, 2, 3], 1_900);
     script.cut_one_way(2, 1);
     script.cut_one_way(3, 1);
     script.expect_within(4_000, "member 2 serves", |script| script.primary() == Some(2));
