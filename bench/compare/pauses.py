@@ -27,6 +27,7 @@ from workers import TIMEOUT_S
 
 SHORT_PAUSE_S = 0.4
 LONG_PAUSE_S = 1.6
+SINGLE_PAUSE_S = 1.5
 HOLDERS = 100
 # With fewer holders, the quota can be below the kernel's minimum.
 QUOTA_HOLDERS = 250
@@ -48,6 +49,7 @@ class Options(argparse.Namespace):
     rounds: int
     rest: float
     holders: int | None
+    quota: float | None
     seed: int
     peers: Path
     no_etcd: bool
@@ -123,6 +125,8 @@ def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> s
     count = options.holders or QUOTA_HOLDERS
     holders = Holders(stack, cluster, "held", count, GRACE_S)
     share, first_view = idle_share(cluster, options), cluster.view()
+    if options.quota:
+        share = options.quota / 100
     primary, *backups = primary_first(cluster)
     with cpu_quota(backups, share):
         primary.kill()
@@ -174,6 +178,8 @@ class Failover:
     pause_s: float = 0
     # Whether long pauses and a rest precede the first round.
     follows_pauses: bool = False
+    # Whether one backup pauses once before the first round.
+    follows_one_pause: bool = False
 
     def run(self, case: str, options: Options) -> Iterator[tuple[str, str]]:
         """Yields the name and the result of each system."""
@@ -183,6 +189,12 @@ class Failover:
                 start(stack, cluster, case, options)
                 Holders(stack, cluster, "held", options.holders or HOLDERS)
                 clients[cluster] = Holders(stack, cluster, "measured")
+            if self.follows_one_pause:
+                for cluster in clients:
+                    backup = primary_first(cluster)[1]
+                    backup.send_signal(signal.SIGSTOP)
+                    time.sleep(SINGLE_PAUSE_S)
+                    backup.send_signal(signal.SIGCONT)
             if self.follows_pauses:
                 for cluster in clients:
                     with Pauses(primary_first(cluster), LONG_PAUSE_S, options.seed):
@@ -262,6 +274,7 @@ CASES: dict[str, Disturbance | Failover] = {
     "hang-short": Failover(signal.SIGSTOP, SHORT_PAUSE_S),
     "hang-long": Failover(signal.SIGSTOP, LONG_PAUSE_S),
     "hang-after": Failover(signal.SIGSTOP, follows_pauses=True),
+    "hang-after-one": Failover(signal.SIGSTOP, follows_one_pause=True),
     "kill": Failover(signal.SIGKILL),
     "kill-short": Failover(signal.SIGKILL, SHORT_PAUSE_S),
     "kill-long": Failover(signal.SIGKILL, LONG_PAUSE_S),
@@ -302,6 +315,7 @@ def parse_options() -> Options:
     add("--rounds", type=int, default=7, help="hangs or kills in each case")
     add("--rest", type=float, default=300, help="quiet seconds in the cases *-after")
     add("--holders", type=int, help=f"{HOLDERS}, or {QUOTA_HOLDERS} under a quota")
+    add("--quota", type=float, help="percent of a core in the case return")
     add("--seed", type=int, default=1, help="selects the schedule of the pauses")
     add("--peers", type=Path, default="target/peers", help="folder with etcd37")
     add("--no-etcd", action="store_true", help="measures only the folders")
