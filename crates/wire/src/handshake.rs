@@ -47,12 +47,15 @@ pub(crate) async fn accept(
     // Members do not wait behind clients. A client that poses as a member skips only the queue, and no check of the
     // handshake.
     let is_member = start.client_hello().server_name().is_some_and(is_member_name);
+    let queue = if is_member { None } else { queue };
+    // A client waits until its handshake has finished, because its own host may be the one that lacks CPU time.
+    let _waiting = queue.map(HandshakeQueue::arrive);
     let place = match queue {
-        Some(queue) if !is_member => {
+        Some(queue) => {
             let Some(place) = queue.place(|| start.io.has_ended()).await else { return Ok(None) };
             Some(place)
         }
-        _ => None,
+        None => None,
     };
 
     // The timeout begins again, so that the wait in the queue does not count. The queue learns whether the handshake

@@ -41,12 +41,12 @@ pub struct HandshakeQueue {
     /// Places that the next handshake takes. Each late handshake adds one, and each other one removes one.
     width: AtomicU32,
     starts: Semaphore,
-    /// When each waiting caller has arrived. Later callers have greater keys.
+    /// The arrival time of each caller whose handshake has not finished. Later callers have greater keys.
     arrivals: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// Counts a caller as waiting until it is dropped.
-struct Waiting<'a>(u64, &'a HandshakeQueue);
+pub(crate) struct Waiting<'a>(u64, &'a HandshakeQueue);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -72,7 +72,6 @@ impl Default for HandshakeQueue {
 impl HandshakeQueue {
     /// Waits for a place. Returns `None` if the caller has gone. The limit on connections bounds the queue.
     pub(crate) async fn place(&self, has_gone: impl Fn() -> bool) -> Option<Place<'_>> {
-        let _waiting = self.arrive();
         loop {
             let turn = timeout(WAIT_MAX, self.turn()).await;
             if has_gone() {
@@ -84,7 +83,7 @@ impl HandshakeQueue {
         }
     }
 
-    /// How long the earliest of the waiting callers has waited, or zero if nobody waits.
+    /// The age of the oldest handshake that is queued or running, or zero without one.
     pub fn longest_wait(&self) -> Duration {
         self.arrivals().values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
@@ -93,7 +92,8 @@ impl HandshakeQueue {
         self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn arrive(&self) -> Waiting<'_> {
+    /// Counts a caller for [`HandshakeQueue::longest_wait`] until the result is dropped.
+    pub(crate) fn arrive(&self) -> Waiting<'_> {
         let mut arrivals = self.arrivals();
         let key = arrivals.keys().next_back().map_or(0, |last| last + 1);
         arrivals.insert(key, Instant::now());
@@ -181,21 +181,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_wait_counts_from_the_arrival_and_only_for_callers_in_the_queue() {
+    async fn the_longest_wait_is_that_of_the_earliest_caller_that_still_waits() {
         let queue = HandshakeQueue::default();
-        let _running = queue.fill();
-        let later = async {
-            sleep(WAIT_MAX).await;
-            queue.place(|| false).await
-        };
-        let observe = async {
-            sleep(3 * WAIT_MAX).await;
-            queue.longest_wait()
-        };
-        tokio::select! {
-            _ = futures::future::join(queue.place(|| false), later) => unreachable!("the queue is full"),
-            wait = observe => assert_eq!(wait, 3 * WAIT_MAX),
-        }
+        let first = queue.arrive();
+        sleep(Duration::from_secs(2)).await;
+        let second = queue.arrive();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(queue.longest_wait(), Duration::from_secs(3));
+        drop(first);
+        assert_eq!(queue.longest_wait(), Duration::from_secs(1));
+        drop(second);
         assert_eq!(queue.longest_wait(), Duration::ZERO);
     }
 

@@ -6,11 +6,11 @@
 //! - **A tick counts at most its elapsed time.** So no lease becomes shorter (L4).
 //! - **A tick counts at least an eighth of it.** So any number of failovers makes a lease at most eight times as long.
 //!   This needs no state that outlives a primary.
-//! - **Only the first two minutes of a view can slow the time.** In that period, a flood of connections can keep it
+//! - **Only the first two minutes of a view can slow the time.** In that period, many or slow handshakes can keep it
 //!   slow, because a caller is anonymous until its handshake. That delays the expiry of a dead holder, which is safe.
 //!
 //! Two signs show that further clients are on their way: many have just returned, or the TLS handshakes have a
-//! backlog. The second sign covers a primary that lacks CPU time, and so admits only a few clients per second.
+//! backlog. The second sign covers a primary or clients that lack CPU time, so that only a few return per second.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Returns {
         self.slow_down(SLOW_EACH);
     }
 
-    /// A connection has waited for its handshake for longer than a tick.
+    /// A handshake has been queued or running for longer than a tick.
     pub(super) fn on_backlog(&mut self) {
         self.slow_down(SLOW_MAX);
     }

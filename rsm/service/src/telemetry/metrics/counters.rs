@@ -114,7 +114,7 @@ impl ConnectionCounters {
         if forwarded == 0 { 0 } else { (forwarded + all).div_ceil(2) as usize }
     }
 
-    /// How long the earliest client in the queue of TLS handshakes has waited.
+    /// The age of the oldest TLS handshake of a client that is queued or running.
     #[doc(hidden)]
     pub fn longest_handshake_wait(&self) -> Duration {
         self.handshakes.longest_wait()
