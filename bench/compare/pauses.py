@@ -315,7 +315,7 @@ def parse_options() -> Options:
     add("--rounds", type=int, default=7, help="hangs or kills in each case")
     add("--rest", type=float, default=300, help="quiet seconds in the cases *-after")
     add("--holders", type=int, help=f"{HOLDERS}, or {QUOTA_HOLDERS} under a quota")
-    add("--quota", type=float, help="percent of a core in the case return")
+    add("--quota", type=float, help="for the case 'return', in percent of a core")
     add("--seed", type=int, default=1, help="selects the schedule of the pauses")
     add("--peers", type=Path, default="target/peers", help="folder with etcd37")
     add("--no-etcd", action="store_true", help="measures only the folders")

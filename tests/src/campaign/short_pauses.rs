@@ -23,7 +23,7 @@ const PAUSE_MS: (u64, u64) = (600, 750);
 const GAP_MS: (u64, u64) = (400, 700);
 /// The views have settled when one view has outlasted this many pauses.
 const SETTLED_PAUSES: u32 = 6;
-/// Most pauses until then. Even if each of seven members must be deposed once, 20 are enough.
+/// Most pauses until then. Even if each of seven members must be deposed twice, 40 are enough.
 const PAUSES_MAX: u32 = 60;
 /// Lease of the holder. It is the time that the other checks also allow a busy machine.
 const LEASE: Duration = DEADLINE;

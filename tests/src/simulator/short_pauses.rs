@@ -16,8 +16,8 @@ const FIRST_SEED: u64 = 2_000;
 /// One in this many seeds adds pauses to its other faults.
 const ONE_SEED_IN: u64 = 11;
 /// Periods in which the members may still change views. A member may learn of the pauses only from its own,
-/// so each of five members may be deposed once. A period is a pause and the gap after it.
-const LEARNING_PERIODS: u64 = 8;
+/// so each of five members may be deposed twice. A period is a pause and the gap after it.
+const LEARNING_PERIODS: u64 = 13;
 /// Time in µs for which the pauses continue after that. It is three leases, and at least 14 periods.
 const SETTLED_US: u64 = 45_000_000;
 /// Most new views in that time. Pauses of different members can add up to a silence that no member has seen yet.

@@ -3,9 +3,9 @@
 //! On a busy host, a process can stand still for longer than [`Timing::suspect`]. A new primary does not help then,
 //! because it pauses, too, and each failover makes all clients connect again. Invariants:
 //!
-//! - **The patience covers the second longest pause that this member has seen within [`MEMORY`].** So a single pause
-//!   does not slow a later failover. It is never shorter than [`Timing::suspect`], and pauses raise it to at most
-//!   [`PATIENCE_MAX`].
+//! - **Two pauses within [`MEMORY`] raise the patience to cover the shorter one**, until [`MEMORY`] after the later
+//!   one. So a single pause does not slow a later failover. The patience is never shorter than [`Timing::suspect`],
+//!   and pauses raise it to at most [`PATIENCE_MAX`].
 //! - **It also covers a pause that has ended within [`Timing::suspect`]**, so that a member that wakes up can hear the
 //!   others before it suspects them.
 //! - **Only a silence that has ended is a pause.** So a primary that hangs does not delay its own replacement.
@@ -40,10 +40,11 @@ pub(super) struct Pauses {
     last_signals: BTreeMap<MemberId, Signal>,
     /// The pauses within [`MEMORY`], the oldest first. They do not overlap, which limits their number to some hundreds.
     recent: Vec<Pause>,
-    /// The patience for the second longest of them in µs, or 0.
+    /// The patience for repeated pauses in µs, or 0.
     lasting: Micros,
     /// The patience for a pause that has just ended in µs, or 0.
     brief: Micros,
+    brief_until: Micros,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,16 +58,21 @@ struct Pause {
     ended_at: Micros,
     /// The patience that covers this pause, in µs.
     patience: Micros,
+    /// The greatest such value among the pauses within [`MEMORY`] before it, or 0.
+    patience_before: Micros,
 }
 
 impl Pauses {
     /// Notes a pause of this member itself, and forgets old pauses.
     pub(super) fn on_tick(&mut self, now: Micros, timing: &Timing) {
         self.recent.retain(|pause| now < pause.ended_at + MEMORY);
+        self.update_lasting();
+        if now >= self.brief_until {
+            self.brief = 0;
+        }
         if let Some(last_tick_at) = self.last_tick_at.replace(now) {
             self.on_silence_ended(last_tick_at, now, timing);
         }
-        self.update_patience(now, timing);
     }
 
     /// Notes the pause that this message ends. The message may be of an older view: a paused primary is often
@@ -103,23 +109,20 @@ impl Pauses {
         if patience <= timing.suspect {
             return;
         }
+        self.brief = self.brief.max(patience);
+        self.brief_until = now + timing.suspect;
+
+        let patience_before = self.recent.iter().map(|pause| pause.patience).max().unwrap_or(0);
         match self.recent.last_mut() {
             // The earlier end is kept, or the overlapping pauses of several members would merge into an endless one.
             Some(same) if since < same.ended_at => same.patience = same.patience.max(patience),
-            _ => self.recent.push(Pause { ended_at: now, patience }),
+            _ => self.recent.push(Pause { ended_at: now, patience, patience_before }),
         }
-        self.update_patience(now, timing);
+        self.update_lasting();
     }
 
-    fn update_patience(&mut self, now: Micros, timing: &Timing) {
-        let (mut longest, mut second_longest) = (0, 0);
-        for pause in &self.recent {
-            second_longest = second_longest.max(pause.patience.min(longest));
-            longest = longest.max(pause.patience);
-        }
-        let just_ended = self.recent.last().filter(|pause| now < pause.ended_at + timing.suspect);
-        self.lasting = second_longest;
-        self.brief = just_ended.map_or(0, |pause| pause.patience);
+    fn update_lasting(&mut self) {
+        self.lasting = self.recent.iter().map(|pause| pause.patience.min(pause.patience_before)).max().unwrap_or(0);
     }
 }
 

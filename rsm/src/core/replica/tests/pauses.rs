@@ -98,11 +98,12 @@ fn the_late_messages_of_two_replaced_primaries_protect_the_third() {
 }
 
 #[test]
-fn the_patience_follows_the_second_longest_pause_of_the_last_two_minutes() {
+fn the_patience_covers_the_shorter_of_two_pauses_for_two_minutes_after_the_later_one() {
     let mut script = Script::serving(1, None);
     pause(&mut script, &[1], 1_000);
-    script.run(60_000);
+    script.run(90_000);
     pause(&mut script, &[1], 1_200);
+    script.run(60_000);
     pause(&mut script, &[1], 400);
     for expected_ms in [1_500, 600, 250] {
         assert_eq!(patience_ms(&script), [expected_ms]);
