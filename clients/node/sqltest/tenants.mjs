@@ -8,7 +8,7 @@ import { createTable, fenced } from '../sql.js';
 import { fakeLock } from '../testing.js';
 
 // A superuser would bypass the policy.
-const role = `tenant_${process.pid}`;
+const role = `tenant_${process.pid}_${Date.now()}`;
 const admin = new pg.Client(process.env.DATABASE_URL);
 await admin.connect();
 await admin.query(`
