@@ -14,12 +14,12 @@ from pathlib import Path
 from clusters import MEMBERS, ask
 from reservations import FILLERS, Caller, Scraped, fill, http_service
 
-# Keeps a run under four minutes on a slow machine.
+# Keeps the preparation short on a slow machine.
 FILL_MAX_S = 35
 FILL_BATCH = 1000
 WINDOW_S = 0.25
-# The steps of a round are a second apart, so no window of a round is further from one.
-STEP_DISTANCE_WINDOWS = 2
+# The steps of a round are 4 s apart, so no window of a round is further from one.
+STEP_DISTANCE_WINDOWS = 8
 # Fewer samples say little about a 99th percentile.
 SAMPLES_MIN = 2000
 
@@ -107,7 +107,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="has lock-server and lockctl")
     parser.add_argument("--data", type=Path, default="/var/tmp", help="is on a disk")
-    parser.add_argument("--seconds", type=float, default=190, help="time to measure")
+    parser.add_argument("--seconds", type=float, default=480, help="time to measure")
     parser.add_argument("--held", type=int, default=30_000, help="locks that stay held")
     options = parser.parse_args()
     cluster = Scraped(options.data, options.programs.resolve())

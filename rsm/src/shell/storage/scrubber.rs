@@ -14,10 +14,10 @@ use crate::shell::inbox::Inbox;
 use crate::shell::storage::record_writer::RecordWriter;
 use crate::shell::storage::store::RecordStore;
 
-/// Bytes that one step reads. With [`STEP_PAUSE`], that makes about 1.5 GiB per hour.
+/// Bytes that one step reads. With [`STEP_PAUSE`], that makes about 450 MiB per hour.
 const STEP_BYTES: u64 = 512 << 10;
 /// Pause between two steps. A flush may queue behind a read in the device, so steps must be much rarer than flushes.
-const STEP_PAUSE: Duration = Duration::from_secs(1);
+const STEP_PAUSE: Duration = Duration::from_secs(4);
 /// Pause between two rounds after a start or a finding, when the disk has not proved itself.
 const ROUND_PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The pause doubles up to this time, because reads cost money on some storage, and a slow one can delay a write.
