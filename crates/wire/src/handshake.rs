@@ -48,8 +48,8 @@ pub(crate) async fn accept(
     // handshake.
     let is_member = start.client_hello().server_name().is_some_and(is_member_name);
     let queue = if is_member { None } else { queue };
-    // A client waits until its handshake has finished, because its own host may be the one that lacks CPU time.
-    let _waiting = queue.map(HandshakeQueue::arrive);
+    // A client counts as waiting until its handshake has finished, because its own host may lack CPU time.
+    let waiting = queue.map(HandshakeQueue::arrive);
     let place = match queue {
         Some(queue) => {
             let Some(place) = queue.place(|| start.io.has_ended()).await else { return Ok(None) };
@@ -65,6 +65,7 @@ pub(crate) async fn accept(
         Some(place) => place.during(handshake, |result| matches!(result, Ok(Ok(_)))).await,
         None => handshake.await,
     };
+    drop(waiting);
     match result.map_err(too_late)? {
         Ok(stream) => Ok(Some(stream.into())),
         // The caller speaks TLS, and neither side has rejected the other. It has only given up.

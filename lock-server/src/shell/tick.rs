@@ -33,6 +33,10 @@ const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 /// TLS handshakes of each turn would leave no time for the keep-alives of a large cluster.
 const ANSWERS_AT_ONCE: usize = 256;
 
+/// A handshake that takes longer shows a backlog. This is one tick with the default lease, and well above the round
+/// trip of a distant client, so steady new connections do not stretch a dead holder's lease.
+const BACKLOG_WAIT: Duration = Duration::from_millis(750);
+
 /// The answer to a keep-alive, with the version of its session's waits.
 pub(crate) type Answer = Result<(Renewal, Option<WaitsVersion>), Refusal>;
 
@@ -124,10 +128,8 @@ impl TickerTask {
             };
             if is_due {
                 // Waiting TLS handshakes are a sign of clients that return after a failover. The ticker then slows
-                // service time, so that their leases do not expire while they wait (L8). A short wait does not count,
-                // or steady new connections would stretch a dead holder's lease.
-                let tick = pulse.shortest_lease.map(lock_protocol::tick_interval);
-                if tick.is_some_and(|tick| self.connections.longest_handshake_wait() > tick) {
+                // service time, so that their leases do not expire while they wait (L8).
+                if self.connections.longest_handshake_wait() > BACKLOG_WAIT {
                     self.keep_alives.core.lock().on_handshake_backlog();
                 }
                 self.read_what_came().await;

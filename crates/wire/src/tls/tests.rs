@@ -254,7 +254,7 @@ fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() 
 }
 
 #[test]
-fn a_client_that_leaves_within_its_handshake_does_not_count_as_rejected() {
+fn a_client_that_stalls_in_its_handshake_counts_as_waiting_and_is_not_rejected_when_it_leaves() {
     run(async {
         let ca = ca("ours");
         let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
@@ -263,10 +263,18 @@ fn a_client_that_leaves_within_its_handshake_does_not_count_as_rejected() {
         let mut client = rustls::ClientConnection::new(member.sides().client, name).expect("a client");
         let mut socket = std::net::TcpStream::connect(listener.address().expect("a port")).expect("connected");
         client.write_tls(&mut socket).expect("its first message is sent");
-        drop(socket);
+        socket.set_nonblocking(true).expect("set");
+        let socket = tokio::net::TcpStream::from_std(socket).expect("registered");
 
-        let connection = listener.accept().await.expect("a connection");
-        assert!(connection.secured_in_turn(&member, None).await.expect("no rejection").is_none());
+        let (queue, connection) = (crate::HandshakeQueue::default(), listener.accept().await.expect("a connection"));
+        let leave = async {
+            socket.peek(&mut [0]).await.expect("the member answers");
+            assert!(queue.longest_wait() > Duration::ZERO);
+            drop(socket);
+        };
+        let (secured, ()) = tokio::join!(connection.secured_in_turn(&member, Some(&queue)), leave);
+        assert!(secured.expect("no rejection").is_none());
+        assert_eq!(queue.longest_wait(), Duration::ZERO);
     });
 }
 

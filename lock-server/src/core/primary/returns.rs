@@ -43,7 +43,7 @@ impl Returns {
         self.slow_down(SLOW_EACH);
     }
 
-    /// A handshake has been queued or running for longer than a tick.
+    /// A handshake has been queued or running for unusually long.
     pub(super) fn on_backlog(&mut self) {
         self.slow_down(SLOW_MAX);
     }

@@ -124,7 +124,7 @@ impl<A> Ticker<A> {
         self.returns.on_return();
     }
 
-    /// A TLS handshake has been queued or running for longer than a tick. It may belong to a reconnecting client.
+    /// A TLS handshake has been queued or running for unusually long. It may belong to a reconnecting client.
     pub(crate) fn on_handshake_backlog(&mut self) {
         self.returns.on_backlog();
     }
