@@ -109,8 +109,10 @@ impl Pauses {
         if patience <= timing.suspect {
             return;
         }
-        self.brief = self.brief.max(patience);
-        self.brief_until = now + timing.suspect;
+        if patience >= self.brief {
+            self.brief = patience;
+            self.brief_until = now + timing.suspect;
+        }
 
         let patience_before = self.recent.iter().map(|pause| pause.patience).max().unwrap_or(0);
         match self.recent.last_mut() {
