@@ -60,3 +60,14 @@ lockctl acquire $L > token
 exec sh -c 'touch started; until [ -e end ]; do sleep 0.02; done'";
     check(script, "0\n0");
 }
+
+#[test]
+fn an_orphan_cannot_release_the_lock_of_an_adopter_in_another_session() {
+    if !has_containers() {
+        return;
+    }
+    let job = job("lockctl release $L; echo $?; touch end; true");
+    let init = "lockctl acquire --pid $$ $L > token; setsid -w $L job; touch adopted; \
+                until [ -e end ]; do sleep 0.02; done; lockctl release --pid $$ $L; echo $?";
+    check(&format!("{job}{CONTAINER} sh -c '{init}'"), "1\n0");
+}
