@@ -7,8 +7,9 @@
 //! Both sides accept only processes of the same user, as reported by the kernel.
 //!
 //! The containers of a pod share these addresses but not their PIDs, so `LOCK` also depends on the PID namespace. The
-//! host uses *plain* addresses, without a namespace. Versions up to 0.1.8 use those in containers as well, and `lockctl`
-//! can be upgraded while a script runs. So a plain address belongs to the namespace of the process that listens on it.
+//! host uses *plain* addresses, without a namespace. Versions up to 0.1.8 use those in containers as well, and
+//! `lockctl` can be upgraded while a script runs. So a plain address belongs to the namespace of the process that
+//! listens on it.
 //!
 //! Only Linux has sockets without files. On other systems, `platform` uses files in `/tmp`.
 

@@ -230,8 +230,8 @@ pub(crate) fn owners(lockctl: Pid, all: &impl Processes) -> Vec<Vec<Pid>> {
         }
         owners.push(processes.clone());
         child = program.processes[0];
-        // A script that has called `exec` looks like an adopter, but its subshells may still release its locks. This also
-        // lets an orphan release the locks of an adopter in its own session.
+        // A script that has called `exec` looks like an adopter, but its subshells may still release its locks. This
+        // also lets an orphan release the locks of an adopter in its own session.
         if program.is_subshell
             && let Some(parent) = all.process(child).parent
             && all.process(parent).session == all.process(child).session

@@ -84,7 +84,7 @@ impl LinkContext {
         *self.identity.lock()
     }
 
-    /// Opens a connection that is separate from the member's link. `None` after any failure, because the link logs those.
+    /// Opens a connection that is separate from the member's link. `None` after a failure, which the link logs.
     pub(crate) async fn dial_aside(&self, member: MemberId, endpoint: &Endpoint) -> Option<wire::Connection> {
         let cluster = self.cluster.lock().0;
         // Without an incarnation, the end of this connection does not mean that the process has ended.
