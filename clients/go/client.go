@@ -2,12 +2,6 @@ package plumeria
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
-	"errors"
-	"fmt"
-	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -146,56 +140,25 @@ func (c *Client) beginOpening() *opening {
 	return c.opening
 }
 
-// open sends the same nonce to each server, so that a lost answer opens no second session. The lease
-// counts from the first transmission (L3). When half of it has passed, the client takes a new nonce.
+// open opens a session, and makes it the current one.
 func (c *Client) open() error {
-	host, _ := os.Hostname()
-	open := wire.Session{
-		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
-		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
-	}
 	c.lineage.mu.Lock()
 	seen := c.lineage.greatestToken
 	c.lineage.mu.Unlock()
-	var first *instant
-	var opened wire.Opened
-	var own lease
-	greet := func(ctx context.Context, conn *wire.Conn) (err error) {
-		if now := c.config.clock(); first == nil || now.mono-first.mono > open.Lease/2 {
-			if err := binary.Read(rand.Reader, binary.LittleEndian, &open.Nonce); err != nil {
-				return final{fmt.Errorf("plumeria: no random number for the session: %w", err)}
-			}
-			first = &now
-		}
-		var refusal *wire.Refusal
-		if opened, err = wire.Do(ctx, conn, wire.Open(open)); errors.As(err, &refusal) && finalError(refusal) != nil {
-			return final{refused(ErrDenied, refusal)}
-		} else if err != nil {
-			return err
-		}
-		if opened.Lease < leaseMin || opened.Lease > leaseMax {
-			return fmt.Errorf("it opened a session with a lease of %v", opened.Lease)
-		}
-		alive, err := wire.Do(ctx, conn, wire.Attach(opened.Session, open.Nonce))
-		if err != nil {
-			return err
-		} else if !alive {
-			first = nil
-			return errors.New("it opened the session after the end of its lease")
-		}
-		own = lease{length: opened.Lease, start: *first}
-		return c.renewIfLate(ctx, conn, opened.Session, &own)
-	}
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
-	conn, err := c.findPrimary(ctx, search{greet: greet})
+	// In a quiet cluster, a client has only the connection to the primary.
+	others := newPool(c)
+	defer others.clear()
+	found, err := (&search[opened]{errand: newErrand(others, newOpener(c).greet)}).run(ctx)
 	if err != nil {
 		return err
 	}
-	if opened.Session <= seen {
-		return refuseSmallerTokens(ctx, conn, opened.Session, seen)
+	conn, own := found.conn, found.answer
+	if own.session <= seen {
+		return refuseSmallerTokens(ctx, conn, own.session, seen)
 	}
-	s := newSession(c, opened.Session, open.Nonce, own)
+	s := newSession(c, own.session, own.nonce, own.lease)
 	s.cluster = conn.Cluster
 	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
 	c.onChange(ChangeConnected)
@@ -203,30 +166,4 @@ func (c *Client) open() error {
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn, false))
 	return nil
-}
-
-// renewIfLate gives a new session a fresh lease if a renewal is due already. The session holds nothing, so the
-// answer has no notices.
-func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint64, own *lease) error {
-	sent := c.config.clock()
-	if own.elapsed(sent) <= own.length/5 {
-		return nil
-	}
-	renewed, err := wire.Do(ctx, conn, wire.Renew(session, 0, 1))
-	if err != nil {
-		return err
-	} else if renewed.Refusal != nil {
-		return renewed.Refusal
-	}
-	*own = lease{length: own.length, start: sent}
-	return nil
-}
-
-// cut makes a text acceptable as the name of a client or host.
-func cut(text string) string {
-	text = strings.ToValidUTF8(text, "\ufffd")
-	if len(text) > nameMaxBytes {
-		text = strings.ToValidUTF8(text[:nameMaxBytes], "")
-	}
-	return text
 }

@@ -204,15 +204,17 @@ func (c *Client) loseSession(ctx context.Context) error {
 	s.enter()
 	s.end(errSessionGone)
 	s.mu.Unlock()
-	conn, err := c.findPrimary(ctx, search{greet: func(ctx context.Context, conn *wire.Conn) error {
-		err := s.prove(ctx, conn)
+	others := newPool(c)
+	defer others.clear()
+	closes := search[bool]{errand: newErrand(others, func(ctx context.Context, conn *wire.Conn) (bool, error) {
+		alive, err := s.prove(ctx, conn)
 		if err == nil {
 			_, err = wire.Do(ctx, conn, wire.Close(s.id))
 		}
-		return err
-	}})
-	if err == nil {
-		conn.Close(errClosed)
+		return alive, err
+	})}
+	if found, err := closes.run(ctx); err == nil {
+		found.conn.Close(errClosed)
 	} else if err != errSessionGone {
 		return err
 	}

@@ -125,7 +125,7 @@ func TestTheEndOfASearchDoesNotHideTheLastAnswer(t *testing.T) {
 	check(t, c.config.complete())
 	c.route.configured = c.config.Endpoints
 	c.route.onFailure(endpoint, fmt.Errorf("the last answer"))
-	_, err := c.findPrimary(lateContext{within(t, 200*time.Millisecond)}, search{})
+	_, err := searching(lateContext{within(t, 200*time.Millisecond)}, newPool(c), accepts).get()
 	expect(t, err, ErrUnavailable, "the last answer")
 }
 

@@ -50,32 +50,59 @@ func admit(t *testing.T, socket net.Conn) {
 	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 24)+"\x04\x00\x04\x00\x00\x00"))(t)
 }
 
+// searching runs a search whose greeting has no answer but its error.
+func searching(ctx context.Context, p *pool, greet func(*wire.Conn) error) *future[*attempt[bool]] {
+	work := func(_ context.Context, conn *wire.Conn) (bool, error) { return true, greet(conn) }
+	return start(func() (*attempt[bool], error) {
+		defer p.clear()
+		return (&search[bool]{errand: newErrand(p, work)}).run(ctx)
+	})
+}
+
+func accepts(*wire.Conn) error { return nil }
+
 func TestL32AClientKeepsItsPlaceAtASlowMemberWhileItTriesOthers(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "slow:1", "hangs:1")
-	d, ctx := newDials(client), limited(t)
-	for attempt := 0; attempt < 3; attempt++ {
-		equal(t, errorOf(d.await(ctx, "slow:1", time.Millisecond)), context.DeadlineExceeded)
-	}
-	// Only the late welcome can end the wait for the other member.
-	left := &wire.Conn{Endpoint: "slow:1"}
-	found := start(func() (*wire.Conn, error) {
-		greet := func(context.Context, *wire.Conn) error { return nil }
-		return client.findPrimary(ctx, search{greet: greet, left: left, spread: time.Hour, dials: d})
-	})
+	found := searching(limited(t), newPool(client), accepts)
 	unused := q.at(t, "hangs:1", 1)[0]
 	admit(t, q.at(t, "slow:1", 1)[0])
-	must(found.get())(t).Close(errClosed)
+	must(found.get())(t).conn.Close(errClosed)
 	equal(t, len(q.at(t, "slow:1", 1)), 1)
 
 	time.AfterFunc(deadline, func() { unused.Close() })
 	must(io.ReadAll(unused))(t)
 }
 
+func TestL32ALateAnswerToAGreetingCountsWhileTheClientTriesOthers(t *testing.T) {
+	client, q := queuedClient(t, time.Hour, "late:1", "hangs:1")
+	answers := make(chan error)
+	found := searching(limited(t), newPool(client), func(*wire.Conn) error { return <-answers })
+	admit(t, q.at(t, "late:1", 1)[0])
+	q.at(t, "hangs:1", 1)
+	answers <- nil
+	must(found.get())(t).conn.Close(errClosed)
+	equal(t, len(q.at(t, "late:1", 1)), 1)
+}
+
 func TestADialWithoutAWelcomeIsRepeatedInTheEnd(t *testing.T) {
 	client, q := queuedClient(t, leaseMin, "one:1", "other:1")
-	ctx := limited(t)
-	go client.findPrimary(ctx, search{})
+	searching(limited(t), newPool(client), accepts)
 	q.at(t, "one:1", 2)
+}
+
+func TestL32AnAddressThatWelcomesOtherClientsOfTheProcessIsNotSilent(t *testing.T) {
+	client, q := queuedClient(t, time.Hour, "busy:1", "other:1")
+	waiting := newPool(client).startDial("busy:1", time.Hour)
+	defer waiting.abandon()
+	q.at(t, "busy:1", 1)
+	anHourAgo := time.Now().Add(-time.Hour)
+	waiting.began.Store(&anHourAgo)
+	welcomes.Delete("busy:1")
+	equal(t, waiting.silence() >= time.Hour, true)
+	found := searching(limited(t), newPool(client), accepts)
+	admit(t, q.at(t, "busy:1", 2)[1])
+	must(found.get())(t).conn.Close(errClosed)
+	equal(t, waiting.silence() < time.Hour, true)
 }
 
 func TestOneSilentServerInARoundGetsTheLongTimeoutAndASessionPausesBriefly(t *testing.T) {
@@ -175,22 +202,6 @@ func TestTheTimerOfAnEndedSessionStaysStopped(t *testing.T) {
 	equal(t, s.timer.Stop(), false)
 }
 
-func TestTheMostUrgentLeaseThatCanBeSavedDialsFirst(t *testing.T) {
-	all, now := turns{running: turnsAtOnce}, time.Now()
-	tooLate, relaxed := all.join(now.Add(-time.Second)), all.join(now.Add(time.Hour))
-	withoutLease, urgent := all.join(time.Time{}), all.join(now.Add(time.Second))
-	for position, begins := range []<-chan struct{}{urgent, relaxed, withoutLease, tooLate} {
-		all.pass(now)
-		select {
-		case <-begins:
-		default:
-			t.Fatal("another client has turn ", position)
-		}
-	}
-	all.pass(now)
-	equal(t, all.running, turnsAtOnce-1)
-}
-
 func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *testing.T) {
 	var n network
 	c := ownCluster(t, 3, nil)
@@ -230,34 +241,34 @@ func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *te
 }
 
 func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
-	client, q := queuedClient(t, time.Hour, "backup:1", "slow:1")
-	d, asked := newDials(client), make(chan struct{}, 100)
-	equal(t, errorOf(d.await(limited(t), "backup:1", time.Millisecond)), context.DeadlineExceeded)
-	admit(t, q.at(t, "backup:1", 1)[0])
-	// This shortens the timeouts of the search.
-	client.config.Lease = 250 * time.Millisecond
-	d.welcomeTimeout, client.route.members = time.Hour, map[uint64]string{2: "slow:1"}
-	greet := func(_ context.Context, conn *wire.Conn) error {
-		if conn.Endpoint == "slow:1" {
+	client, q := queuedClient(t, time.Hour, "backup:1", "slowest:1")
+	asked := make(chan struct{}, 100)
+	found := searching(limited(t), newPool(client), func(conn *wire.Conn) error {
+		if conn.Endpoint == "slowest:1" {
 			return nil
 		}
 		signal(asked)
-		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "slow:1"}
-	}
-	found := start(func() (*wire.Conn, error) { return client.findPrimary(limited(t), search{greet: greet, dials: d}) })
-	eventually(t, "four questions", func() bool { return len(asked) >= 4 })
-	admit(t, q.at(t, "slow:1", 1)[0])
-	must(found.get())(t).Close(errClosed)
-	equal(t, len(q.at(t, "backup:1", 1))+len(q.at(t, "slow:1", 1)), 2)
+		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "slowest:1"}
+	})
+	admit(t, q.at(t, "backup:1", 1)[0])
+	eventually(t, "three questions", func() bool { return len(asked) >= 3 })
+	admit(t, q.at(t, "slowest:1", 1)[0])
+	must(found.get())(t).conn.Close(errClosed)
+	equal(t, len(q.at(t, "backup:1", 1))+len(q.at(t, "slowest:1", 1)), 2)
 }
 
 func TestL32ThePartOfTheSpreadDelaysOnlyNewDials(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "spare:1", "third:1")
-	d := newDials(client)
-	d.all["spare:1"], d.notBefore = d.start("spare:1", time.Hour), time.Now().Add(time.Hour)
-	defer d.clear()
+	p := newPool(client)
+	p.peer("spare:1").dial = p.startDial("spare:1", time.Hour)
+	p.notBefore = time.Now().Add(time.Hour)
 	admit(t, q.at(t, "spare:1", 1)[0])
-	must(d.await(limited(t), "spare:1", time.Hour))(t)
-	equal(t, errorOf(d.await(within(t, 50*time.Millisecond), "third:1", time.Hour)), context.DeadlineExceeded)
+	asked := make(chan struct{}, 1)
+	found := searching(within(t, time.Second), p, func(*wire.Conn) error {
+		signal(asked)
+		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "third:1"}
+	})
+	expect(t, errorOf(found.get()), ErrUnavailable, "")
+	equal(t, len(asked), 1)
 	equal(t, len(q.at(t, "third:1", 0)), 0)
 }

@@ -57,12 +57,12 @@ func newCensus(s *session) census {
 	return census{}
 }
 
-// note takes the result of a dial.
+// note takes the connection to an address, or else the error of its dial.
 func (c census) note(endpoint string, conn *wire.Conn, err error) {
 	var unwelcome *wire.Unwelcome
 	switch {
 	case c == nil:
-	case err == nil:
+	case conn != nil:
 		c[endpoint] = conn.Cluster
 	case errors.As(err, &unwelcome) && unwelcome.Cluster != wire.Cluster{}:
 		c[endpoint] = unwelcome.Cluster

@@ -11,7 +11,7 @@ import (
 const (
 	// If a renewal brings a new revoke, a notice must follow within this time (L16).
 	noticeGrace = 200 * time.Millisecond
-	// The client leaves a silent server long before this many keep-alives are unanswered.
+	// The client gives up a connection on which this many keep-alives are unanswered. Its lease has expired by then.
 	keepAlivesMax = 8
 )
 
@@ -39,6 +39,13 @@ type link struct {
 	busyUntil, nextMembers, lastAnswer time.Duration
 	// Monotonic time of the unanswered status call, or 0.
 	statusSent time.Duration
+	// Bytes that had arrived at the last check, and the monotonic time at which that number last grew.
+	received  uint64
+	lastHeard time.Duration
+	// Whether nothing arrives although even a status call is waiting. The client then searches for the primary.
+	isSilent bool
+	// Ends the questions or the search when isSilent changes. It can be nil.
+	interrupt context.CancelFunc
 	// Times of submissions, and of status calls, which need no commit.
 	usualAnswer, usualStatus average
 	// Monotonic time by which a notice must arrive, or 0.
@@ -56,53 +63,10 @@ type link struct {
 	successor string
 	// Whether the client knows the address of another member. Otherwise a probe is of no use.
 	hasOthers bool
-	// Signals a renewal after which the client may have to open or close its spare connection.
+	// Signals a renewal after which the client may have to open its spare connection.
 	renewed chan struct{}
-	// Whether a failure of the spare connection was logged. Only keepSpare uses it.
+	// Whether a failure of the spare connection was logged. Only warnOfTLS uses it.
 	hasWarned bool
-}
-
-// stayConnected serves the session on one connection after the other, until the session ends.
-func (s *session) stayConnected(k *link) {
-	others := newDials(s.client)
-	defer others.clear()
-	for failures := 0; ; {
-		conn, hasWaited := k.conn, k.awaitEnd(others)
-		conn.Close(errClosed)
-		spread := s.detach(k, others)
-		if s.context.Err() != nil {
-			return
-		}
-		s.client.warn("plumeria: session %d leaves %s: %v", s.id, conn.Endpoint, conn.Err())
-		s.onLinkChange(ChangeDisconnected)
-		// The pause also grows if servers accept the session and then fail at once.
-		if failures++; k.hasServed {
-			failures = 0
-		}
-		sleep(s.context, s.client.roundPause(failures-1, true))
-		if !hasWaited {
-			others.notBefore = time.Now().Add(k.partOf(spread))
-		}
-		var err error
-		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread, others, 0}); err != nil {
-			s.enter()
-			s.end(errSessionGone)
-			s.mu.Unlock()
-			return
-		}
-		s.client.warn("plumeria: session %d is connected again, at %s", s.id, conn.Endpoint)
-		s.onLinkChange(ChangeConnected)
-		k, others.notBefore = s.attach(conn, true), time.Time{}
-	}
-}
-
-// prove attaches the session to a connection.
-func (s *session) prove(ctx context.Context, conn *wire.Conn) error {
-	alive, err := wire.Do(ctx, conn, wire.Attach(s.id, s.nonce))
-	if err == nil && !alive {
-		return final{errSessionGone}
-	}
-	return err
 }
 
 func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
@@ -129,7 +93,7 @@ func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
 }
 
 // detach returns the unanswered requests to the outbox.
-func (s *session) detach(k *link, others *dials) (spread time.Duration) {
+func (s *session) detach(k *link) {
 	s.enter()
 	defer s.mu.Unlock()
 	s.link, s.linked = nil, make(chan struct{})
@@ -140,8 +104,6 @@ func (s *session) detach(k *link, others *dials) (spread time.Duration) {
 		s.pace.lastKeepAlive = 0
 	}
 	s.pace.missingSince = 0
-	others.setPace(s.pace)
-	return s.pace.spread
 }
 
 // send starts a call. If the link is still in use at the answer, answered runs with the mutex.
@@ -151,6 +113,7 @@ func send[T any](k *link, call wire.Call[T], answered func(T, *wire.Refusal)) (i
 		defer k.session.mu.Unlock()
 		if k.session.link == k {
 			k.lastAnswer = k.session.now.mono
+			k.checkSilence()
 			answered(answer, refusal)
 		}
 	})
@@ -188,16 +151,15 @@ func (k *link) fetchNotices() {
 
 var errSilent = errors.New("it does not answer")
 
-// onTime sends what is due, and leaves a server that is silent.
+// onTime sends what is due, and notices a server that is silent.
 func (k *link) onTime() {
-	s, now := k.session, k.session.now.mono
-	isSilent := k.oldestCall() > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
-	if isSilent || len(k.keepAlives) > 0 && now-k.keepAlives[0].mono > s.renewalTimeout() {
-		s.pace.silences++
-		k.conn.Close(errSilent)
-		return
-	}
-	if len(k.keepAlives) < keepAlivesMax && now >= k.nextKeepAlive() {
+	now := k.session.now.mono
+	k.checkSilence()
+	if now >= k.nextKeepAlive() {
+		if len(k.keepAlives) == keepAlivesMax {
+			k.conn.Close(errSilent)
+			return
+		}
 		k.keepAlive()
 	}
 	k.checkWaits()
@@ -277,8 +239,7 @@ func (k *link) keepAlive() {
 		}
 		k.onWaitsVersion(renewed.WaitsVersion)
 		k.hasServed = true
-		hasKept := s.pace.keepsSpare
-		if s.pace.onRenewed(s.now.mono-sent.mono, renewed.Spread, s.lease); hasKept || s.pace.keepsSpare {
+		if s.pace.onRenewed(s.now.mono-sent.mono, renewed.Spread, s.lease); s.pace.needsSpare() {
 			signal(k.renewed)
 		}
 		if renewed.IsCrowded {

@@ -7,16 +7,12 @@ import "time"
 const (
 	// Longest interval between the renewals of a session that waits. They show whether a notice was lost.
 	waitingRenewal = 3 * time.Second
-	// Announced spread from which a client keeps a spare connection. It closes that connection below half of this.
+	// Announced spread from which a client opens a spare connection.
 	spareFrom = 500 * time.Millisecond
 	// A client opens its spare connection after a random delay of at most this multiple of the announced spread.
 	spareDelayFactor = 8
-	// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
+	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 	welcomeMax = 10 * time.Second
-	// In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long.
-	welcomeSpreads = 8
-	// Without a session, it lasts for at least this multiple of the search's age, up to the maximum.
-	searchFactor, searchWelcomeMax = 4, time.Minute
 	// The client suspects a member whose answer has been due for this many usual answer times, or for the minimum.
 	patienceFactor, patienceMin = 4, 100 * time.Millisecond
 	// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
@@ -40,21 +36,19 @@ type pace struct {
 	isSlow bool
 	// Time that a member needs to take over all clients, and the same cut to a fifth of the lease.
 	announced, spread time.Duration
-	// Number of servers in a row that the client left because they were silent.
-	silences int
-	// Whether the cluster is so large that the client keeps a connection to the successor.
-	keepsSpare bool
-	// Monotonic time since which the client waits to open that connection, or 0.
+	// Monotonic time since which the client waits to open a spare connection, or 0.
 	missingSince time.Duration
 }
 
 // onRenewed lets the times shrink slowly, because a new primary has few connections at first.
 func (p *pace) onRenewed(took, announced time.Duration, own lease) {
-	p.silences, p.answerTime = 0, longer(took, p.answerTime/4*3)
+	p.answerTime = longer(took, p.answerTime/4*3)
 	p.announced = longer(announced, p.announced/4*3)
 	p.spread, p.isSlow = shorter(p.announced, own.length/5), p.answerTime > own.tick()+patienceMin
-	p.keepsSpare = p.announced >= spareFrom || p.keepsSpare && p.announced >= spareFrom/2
 }
+
+// needsSpare reports whether the cluster is so large that the client needs a connection to the successor.
+func (p *pace) needsSpare() bool { return p.announced >= spareFrom }
 
 // opensSpare reports whether to open a spare connection after a renewal. The wait begins anew if the dial fails, and
 // if it ends while renewals are slow.
@@ -62,7 +56,7 @@ func (p *pace) opensSpare(now time.Duration, lot float64, hasSpare bool) bool {
 	if p.missingSince == 0 {
 		p.missingSince = now
 	}
-	isMissing := p.keepsSpare && !hasSpare
+	isMissing := p.needsSpare() && !hasSpare
 	opens := isMissing && float64(now-p.missingSince) > lot*spareDelayFactor*float64(p.announced)
 	if opens || !isMissing {
 		p.missingSince = 0
@@ -96,15 +90,7 @@ func (p *pace) stagger(lot float64) time.Duration { return time.Duration(lot * f
 // overlapInterval is the time between two dials of a load balancer.
 func overlapInterval(dialTimeout time.Duration) time.Duration { return dialTimeout / 2 }
 
-func (p *pace) welcomeTimeout(lease time.Duration) time.Duration {
-	return longer(shorter(lease/2, welcomeMax), welcomeSpreads*p.announced)
-}
-
-// searchWelcomeTimeout is for a client that knows no spread. If a crowd of them dialled at a fixed rate, it could keep
-// the members busy for ever.
-func searchWelcomeTimeout(age time.Duration) time.Duration {
-	return shorter(searchFactor*age, searchWelcomeMax)
-}
+func welcomeTimeout(lease time.Duration) time.Duration { return shorter(lease/2, welcomeMax) }
 
 // timeout returns least, unless the cluster is slow or has many clients.
 func (s *session) timeout(least time.Duration) time.Duration {
@@ -116,10 +102,9 @@ func (s *session) renewalDue() time.Duration {
 	return s.timeout(s.lease.tick()+longPatience) - s.config.extraTimeout
 }
 
-// renewalTimeout doubles with each silence, because otherwise the clients of a slow server would reconnect for ever.
-func (s *session) renewalTimeout() time.Duration {
-	least := longer(s.lease.length/5, 2*s.lease.tick()+100*time.Millisecond)
-	return s.timeout(doubled(least, s.pace.silences, s.lease.length))
+// silenceTimeout is the time without any answer after which the client looks for another connection.
+func (s *session) silenceTimeout() time.Duration {
+	return s.timeout(longer(shorter(s.lease.length/5, answerWait), 2*s.lease.tick()+100*time.Millisecond))
 }
 
 // renewalInterval is never shorter for a slow primary than for a fast one.

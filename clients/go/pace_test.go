@@ -32,12 +32,11 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 				s.waiting, k.keepAlives, s.pace.lastKeepAlive = count(1), make([]*instant, count(2)), time.Hour
 				found = k.nextKeepAlive() - time.Hour
 			case "timeout":
-				s.pace.silences += count(1)
-				found = s.renewalTimeout()
+				found = s.silenceTimeout()
 			case "dial":
 				found = s.client.dialTimeout(count(1), count(2)) + s.pace.spread
 			case "welcome":
-				found = s.pace.welcomeTimeout(s.lease.length)
+				found = welcomeTimeout(s.lease.length)
 			case "late":
 				found = s.renewalDue()
 			case "answered":
@@ -58,10 +57,8 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 				found = s.pace.stagger(k.lot)
 			case "overlap":
 				found = overlapInterval(ms(1))
-			case "search":
-				found = searchWelcomeTimeout(ms(1))
 			case "keeps":
-				found = number[s.pace.keepsSpare]
+				found = number[s.pace.needsSpare()]
 			case "opens":
 				found = number[s.pace.opensSpare(ms(1), k.lot, count(2) == 1)]
 			}

@@ -61,6 +61,9 @@ func (s *session) rest() time.Duration {
 		if s.waiting > 0 && k.waits.nextRound != 0 {
 			rest = shorter(rest, k.waits.nextRound-now)
 		}
+		if until := k.untilSilent(); until > 0 {
+			rest = shorter(rest, until)
+		}
 		if until := k.untilSuspect(); until > 0 {
 			return shorter(rest, until)
 		}

@@ -1,71 +1,112 @@
 package plumeria
 
 import (
+	"context"
+	"crypto/tls"
+	"net"
 	"runtime"
 	"sort"
 	"sync"
 	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Most dials that the clients of a process start before its other goroutines run.
-const turnsAtOnce = 4
-
-// turns lets reconnects that have begun go before new ones. Otherwise thousands of clients in a process that
-// lacks CPU time would advance together, and all finish too late. A turn never waits for the network.
+// turns paces the handshakes of all clients in a process. If hundreds of them shared too little CPU time, they would
+// all finish too late, and the members would do their part in vain. So a handshake computes only while it has a turn,
+// and one that has begun goes before any new one. It gives up its turn whenever it waits for the network, so neither
+// a slow link nor a member that hangs holds up the others (L32).
 type turns struct {
-	mu      sync.Mutex
-	running int
-	// At most one for each search, ordered by latest.
-	waiting []*turn
+	mu   sync.Mutex
+	free int
+	// The handshakes that wait, in order of priority. Those that have begun are in order of arrival.
+	begun []*turn
+	// Dials of clients with a session, ordered by latest.
+	returning []*turn
+	// Dials of new clients. The newest goes first, because the oldest may be about to give up.
+	arriving []*turn
 }
 
 type turn struct {
-	// Latest time at which a dial can save the client's lease. It is zero without a lease.
+	// Latest time at which a dial can save the client's lease. It is zero without a session.
 	latest time.Time
 	begins chan struct{}
 }
 
-var dialTurns turns
+// The other half of the cores is left to the renewals and the application.
+var handshakeTurns = turns{free: (runtime.GOMAXPROCS(0) + 1) / 2}
 
-// await returns when the caller may dial.
-func (t *turns) await(latest time.Time) {
-	<-t.join(latest)
-	runtime.Gosched()
+// awaitStart returns when the process has time for another handshake.
+func (t *turns) awaitStart(ctx context.Context, latest time.Time) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	queue := &t.returning
+	if latest.IsZero() {
+		queue = &t.arriving
+	}
+	own := t.join(queue, latest)
+	select {
+	case <-own.begins:
+		// Handshakes whose answers have arrived get the chance to join their queue.
+		runtime.Gosched()
+	case <-ctx.Done():
+		if t.leave(queue, own) {
+			return ctx.Err()
+		}
+	}
 	t.pass(time.Now())
+	return ctx.Err()
 }
 
-func (t *turns) join(latest time.Time) <-chan struct{} {
+func (t *turns) join(queue *[]*turn, latest time.Time) *turn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	own := &turn{latest, make(chan struct{})}
-	if t.running < turnsAtOnce {
-		t.running++
+	if t.free > 0 {
+		t.free--
 		close(own.begins)
-		return own.begins
+		return own
 	}
-	at := t.firstAfter(latest)
-	t.waiting = append(t.waiting, nil)
-	copy(t.waiting[at+1:], t.waiting[at:])
-	t.waiting[at] = own
-	return own.begins
+	at := firstAfter(*queue, latest)
+	*queue = append(*queue, nil)
+	copy((*queue)[at+1:], (*queue)[at:])
+	(*queue)[at] = own
+	return own
 }
 
-// pass ends a turn. The most urgent lease that can still be saved is next.
+// leave returns false if the turn has just begun.
+func (t *turns) leave(queue *[]*turn, own *turn) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	*queue = without(*queue, own)
+	return !isDone(own.begins)
+}
+
+// pass ends a turn.
 func (t *turns) pass(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.waiting) == 0 {
-		t.running, t.waiting = t.running-1, nil
-		return
+	switch {
+	case len(t.begun) > 0:
+		beginTurn(&t.begun, 0)
+	case len(t.returning) > 0:
+		// The most urgent lease that can still be saved is next.
+		beginTurn(&t.returning, firstAfter(t.returning, now)%len(t.returning))
+	case len(t.arriving) > 0:
+		beginTurn(&t.arriving, len(t.arriving)-1)
+	default:
+		t.free++
 	}
-	at := t.firstAfter(now) % len(t.waiting)
-	close(t.waiting[at].begins)
-	copy(t.waiting[1:], t.waiting[:at])
-	t.waiting = t.waiting[1:]
 }
 
-func (t *turns) firstAfter(limit time.Time) int {
-	return sort.Search(len(t.waiting), func(i int) bool { return t.waiting[i].latest.After(limit) })
+func beginTurn(queue *[]*turn, at int) {
+	close((*queue)[at].begins)
+	*queue = append((*queue)[:at], (*queue)[at+1:]...)
+}
+
+func firstAfter(queue []*turn, limit time.Time) int {
+	return sort.Search(len(queue), func(i int) bool { return queue[i].latest.After(limit) })
 }
 
 // latestDial leaves time for the dial, and for the answer to the first keep-alive. The session can be nil.
@@ -76,4 +117,67 @@ func latestDial(s *session) time.Time {
 	s.enter()
 	defer s.mu.Unlock()
 	return time.Now().Add(s.lease.left(s.now) - s.lease.tick()*3/2)
+}
+
+// dial is like wire.Dial, but computes a TLS handshake only during its turns.
+func (t *turns) dial(ctx context.Context, connect func(context.Context, string, string) (net.Conn, error),
+	endpoint string, config *tls.Config) (*wire.Conn, error) {
+	if config == nil {
+		return wire.Dial(ctx, connect, endpoint, nil)
+	}
+	paced := &pacedSocket{turns: t}
+	defer paced.endHandshake()
+	return wire.Dial(ctx, func(ctx context.Context, network, address string) (_ net.Conn, err error) {
+		if paced.Conn, err = connect(ctx, network, address); err != nil {
+			return nil, err
+		}
+		paced.takeTurn()
+		return paced, nil
+	}, endpoint, config)
+}
+
+// pacedSocket has a turn between its reads and writes, until its handshake has ended.
+type pacedSocket struct {
+	net.Conn
+	turns *turns
+
+	mu                sync.Mutex
+	hasTurn, hasEnded bool
+}
+
+func (s *pacedSocket) Read(buffer []byte) (int, error) {
+	s.passTurn()
+	defer s.takeTurn()
+	return s.Conn.Read(buffer)
+}
+
+func (s *pacedSocket) Write(bytes []byte) (int, error) {
+	s.passTurn()
+	defer s.takeTurn()
+	return s.Conn.Write(bytes)
+}
+
+func (s *pacedSocket) takeTurn() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.hasEnded && !s.hasTurn {
+		<-s.turns.join(&s.turns.begun, time.Time{}).begins
+		s.hasTurn = true
+	}
+}
+
+func (s *pacedSocket) passTurn() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hasTurn {
+		s.hasTurn = false
+		s.turns.pass(time.Now())
+	}
+}
+
+func (s *pacedSocket) endHandshake() {
+	s.mu.Lock()
+	s.hasEnded = true
+	s.mu.Unlock()
+	s.passTurn()
 }

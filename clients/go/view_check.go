@@ -14,8 +14,8 @@ import (
 // probe, if nothing was answered for some time.
 
 const (
-	// Questions in a row to one member. That member may be cut off together with the server.
-	questionsEach = 3
+	// After this many answers of a member that does not serve, the client asks the next. The first may be cut off.
+	doubtsEach = 3
 	// Each answer has a weight of one divided by this number in the usual answer time.
 	averagedAnswers = 8
 	// Interval at which the client asks for the list of members.
@@ -40,10 +40,15 @@ func (k *link) nextStatus() time.Duration {
 	if k.statusSent != 0 {
 		return never
 	}
-	if !k.hasOthers || s.waiting+s.cache.explicit.Len()+s.cache.hot.Len() == 0 {
-		return k.nextMembers
+	next := k.nextMembers
+	// A status call needs no commit, so it tells a slow server from a silent one.
+	if since := k.awaitedSince(); since != never {
+		next = shorter(next, since+s.silenceTimeout()/2)
 	}
-	return shorter(k.nextMembers, k.lastAnswer+s.pace.probeInterval(s.client.certificates != nil))
+	if !k.hasOthers || s.waiting+s.cache.explicit.Len()+s.cache.hot.Len() == 0 {
+		return next
+	}
+	return shorter(next, k.lastAnswer+s.pace.probeInterval(s.client.certificates != nil))
 }
 
 func (k *link) sendStatus() {
@@ -81,89 +86,36 @@ func (k *link) partOf(spread time.Duration) time.Duration {
 	return time.Duration(k.lot * float64(spread))
 }
 
-// awaitEnd returns when the connection or the session has ended. It reports whether the client has
-// waited for its part of the spread. Then others may have a connection to the next primary.
-func (k *link) awaitEnd(others *dials) (hasWaited bool) {
-	for {
-		select {
-		case <-k.suspected:
-		case <-k.renewed:
-			k.keepSpare(others)
-			continue
-		case <-k.conn.Done():
-			return false
-		case <-k.session.context.Done():
-			return false
-		}
-		if isReplaced := k.checkView(others); k.conn.Err() != nil {
-			return isReplaced || k.conn.Err() == errSilent
-		}
-		k.session.enter()
-		successor := k.successor
-		k.session.mu.Unlock()
-		others.trim(successor)
-	}
-}
-
-// checkView asks other members until the server answers or its connection ends.
-func (k *link) checkView(others *dials) (isReplaced bool) {
+// checkView asks other members until the server answers or ctx ends. It reports whether it has closed the link because
+// another member is the primary.
+func (k *link) checkView(ctx context.Context, others *pool) (isReplaced bool) {
 	s, c := k.session, k.session.client
-	ctx, cancel := context.WithCancel(s.context)
-	defer cancel()
-	go func() {
-		select {
-		case <-k.conn.Done():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
+	questions := newErrand(others, func(ctx context.Context, conn *wire.Conn) (wire.Status, error) {
+		return wire.Do(ctx, conn, wire.GetStatus())
+	})
 	endpoints := without(c.route.endpointsAfter(k.conn), k.conn.Endpoint)
-	for answers, failures, doubts := 0, 0, 0; len(endpoints) > 0 && ctx.Err() == nil; {
+	for asked, failures, doubts := 0, 0, 0; len(endpoints) > 0 && ctx.Err() == nil; asked++ {
 		s.enter()
 		isSuspect, view, spread := k.untilSuspect() <= 0, k.view, s.pace.spread
-		pause := s.pace.questionPause(answers+failures+1, random(time.Second).Seconds())
+		pause := s.pace.questionPause(asked+1, random(time.Second).Seconds())
 		s.mu.Unlock()
 		if !isSuspect {
 			break
 		}
-		endpoint := endpoints[(answers/questionsEach+failures)%len(endpoints)]
-		// The member of the spare connection may be cut off if it does not serve.
-		if spare := others.spare(); spare != "" && doubts < questionsEach {
-			endpoint = spare
-		}
-		status, err := askStatus(ctx, others, endpoint, c.dialTimeout(len(endpoints), failures)+spread)
-		if !status.IsServing {
-			doubts++
-		}
+		// The client stays with one member while that member serves, because each further one costs a handshake.
+		endpoint := endpoints[(doubts/doubtsEach+failures)%len(endpoints)]
+		timeout := c.dialTimeout(len(endpoints), failures) + spread
+		ended := questions.await(ctx, questions.visit(endpoint, timeout).timeLeft(timeout, 0))
 		switch {
-		case err != nil:
+		case ended == nil || ended.err != nil:
 			failures++
-		case status.IsServing && status.View > view && status.Primary != k.conn.Member:
-			k.conn.Close(&wire.Refusal{Kind: wire.RefusedNotPrimary, Text: status.Members[status.Primary]})
+		case !ended.answer.IsServing:
+			doubts++
+		case ended.answer.View > view && ended.answer.Primary != k.conn.Member:
+			k.conn.Close(&wire.Refusal{Kind: wire.RefusedNotPrimary, Text: ended.answer.Members[ended.answer.Primary]})
 			return true
-		default:
-			answers++
 		}
 		sleep(ctx, pause)
 	}
 	return false
-}
-
-// askStatus keeps the connection, for the next question and for the session.
-func askStatus(ctx context.Context, others *dials, endpoint string, timeout time.Duration) (wire.Status, error) {
-	dialled, err := others.await(ctx, endpoint, timeout)
-	if late, isOvertaken := err.(overtaken); isOvertaken {
-		dialled, err = others.await(ctx, string(late), timeout)
-	}
-	if err != nil {
-		return wire.Status{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	status, err := wire.Do(ctx, dialled.conn, wire.GetStatus())
-	if err == context.DeadlineExceeded && !others.keepsSpare {
-		// The connection may be broken, so the next question dials again. In a large cluster, that would add load.
-		dialled.conn.Close(errSilent)
-	}
-	return status, err
 }

@@ -9,6 +9,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from cluster import PORT
 
@@ -20,6 +21,20 @@ HELLO_BYTES = 51
 WELCOME_BYTES = 41
 # They have as many digits as the port of a member.
 _ports = itertools.count(PORT + 1)
+
+
+def call_of(request: bytes) -> int | None:
+    """The number of the call in the body of a request, or None for a cancel."""
+
+    def skip_numbers(count: int, at: int) -> int:
+        for _ in range(count):
+            at = next(i for i in range(at, len(request)) if request[i] < 0x80) + 1
+        return at
+
+    if request[0] != 0:
+        return None
+    # The kind and the deadline precede the trace id. The span, a flag and the id follow.
+    return request[skip_numbers(3, skip_numbers(3, 0) + 16)]
 
 
 class Relay:
@@ -43,6 +58,13 @@ class Relay:
         self.resets_at_next_call = False
         # Whether the connection ends in place of an answer to the call of this number.
         self.is_cut_at: Callable[[int], bool] = lambda _: False
+        # Numbers of the connections, from 1, whose calls do not reach the member.
+        self.drops_calls_of: set[int] = set()
+        # If set, it gets a function that sends each submission, which is held back.
+        self.holds_back: Callable[[Callable[[], None]], None] | None = None
+        # For each connection, the number of earlier ones that were still open.
+        self.open_at_accept: list[int] = []
+        self._open: set[int] = set()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
@@ -53,13 +75,17 @@ class Relay:
         with contextlib.suppress(OSError):
             while True:
                 client, _ = self._listener.accept()
+                self.open_at_accept.append(len(self._open))
+                self._open.add(number := len(self.open_at_accept))
                 ends = client, socket.create_connection(self._member)
                 for end in ends:
                     end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                for work in (self._pass_calls, self._pass_answers):
+                for work in (partial(self._pass_calls, number), self._pass_answers):
                     threading.Thread(target=work, args=ends, daemon=True).start()
 
-    def _pass_calls(self, client: socket.socket, member: socket.socket) -> None:
+    def _pass_calls(
+        self, number: int, client: socket.socket, member: socket.socket
+    ) -> None:
         with contextlib.suppress(OSError), client.makefile("rb") as got:
             member.sendall(got.read(HELLO_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):
@@ -67,9 +93,13 @@ class Relay:
                     self.resets_at_next_call = False
                     break
                 body = self.change_call(body)
-                if not self.drops_calls:
-                    member.sendall(len(body).to_bytes(4, "big") + body)
+                send = partial(member.sendall, len(body).to_bytes(4, "big") + body)
+                if self.holds_back and call_of(body) == SUBMIT:
+                    self.holds_back(send)
+                elif not self.drops_calls and number not in self.drops_calls_of:
+                    send()
             member.shutdown(socket.SHUT_RDWR)
+        self._open.discard(number)
 
     def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
         with contextlib.suppress(OSError), client, member, member.makefile("rb") as got:

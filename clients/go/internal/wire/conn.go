@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
 const (
@@ -37,6 +38,7 @@ type Conn struct {
 	socket, stream net.Conn
 	reader         *bufio.Reader
 	done           chan struct{}
+	received       atomic.Uint64
 
 	mu          sync.Mutex
 	unwritten   []byte
@@ -154,6 +156,18 @@ func (c *Conn) Close(cause error) {
 
 // Done is closed when the connection has ended.
 func (c *Conn) Done() <-chan struct{} { return c.done }
+
+// Received returns the number of bytes that have arrived. It also grows during a long answer on a slow link.
+func (c *Conn) Received() uint64 { return c.received.Load() }
+
+// countedStream reads the stream of a connection.
+type countedStream struct{ conn *Conn }
+
+func (s countedStream) Read(buffer []byte) (int, error) {
+	n, err := s.conn.stream.Read(buffer)
+	s.conn.received.Add(uint64(n))
+	return n, err
+}
 
 // Err returns why the connection has ended.
 func (c *Conn) Err() error {

@@ -97,7 +97,7 @@ func (c *Conn) greet(config *tls.Config) (err error) {
 		}
 		c.stream = stream
 	}
-	c.reader = bufio.NewReaderSize(c.stream, readBufferBytes)
+	c.reader = bufio.NewReaderSize(countedStream{c}, readBufferBytes)
 	if _, err = c.stream.Write(hello()); err == nil {
 		c.Welcome, err = readWelcome(c.reader)
 	}

@@ -1,0 +1,112 @@
+package plumeria
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// opener asks members for a new session, possibly several at a time. It sends the same nonce to each, so that a lost
+// answer opens no second session. The lease counts from the first transmission of that nonce (L3).
+type opener struct {
+	client *Client
+
+	mu      sync.Mutex
+	request wire.Session
+	// When the nonce was first sent. It is nil if the next request needs a new nonce.
+	first *instant
+}
+
+// opened is a new session that is attached to a connection.
+type opened struct {
+	session uint64
+	nonce   wire.Uint128
+	lease   lease
+}
+
+func newOpener(c *Client) *opener {
+	host, _ := os.Hostname()
+	return &opener{client: c, request: wire.Session{
+		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
+		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
+	}}
+}
+
+// nextRequest takes a new nonce when half of the lease has passed.
+func (o *opener) nextRequest() (request wire.Session, first instant, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if now := o.client.config.clock(); o.first == nil || now.mono-o.first.mono > o.request.Lease/2 {
+		if err := binary.Read(rand.Reader, binary.LittleEndian, &o.request.Nonce); err != nil {
+			return request, first, fmt.Errorf("plumeria: no random number for the session: %w", err)
+		}
+		o.first = &now
+	}
+	return o.request, *o.first, nil
+}
+
+func (o *opener) discardNonce() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.first = nil
+}
+
+// greet succeeds on a connection to the primary.
+func (o *opener) greet(ctx context.Context, conn *wire.Conn) (opened, error) {
+	request, first, err := o.nextRequest()
+	if err != nil {
+		return opened{}, final{err}
+	}
+	answer, err := wire.Do(ctx, conn, wire.Open(request))
+	if refusal := new(wire.Refusal); errors.As(err, &refusal) && finalError(refusal) != nil {
+		return opened{}, final{refused(ErrDenied, refusal)}
+	} else if err != nil {
+		return opened{}, err
+	}
+	if answer.Lease < leaseMin || answer.Lease > leaseMax {
+		return opened{}, fmt.Errorf("it opened a session with a lease of %v", answer.Lease)
+	}
+	alive, err := wire.Do(ctx, conn, wire.Attach(answer.Session, request.Nonce))
+	if err != nil {
+		return opened{}, err
+	} else if !alive {
+		o.discardNonce()
+		return opened{}, errors.New("it opened the session after the end of its lease")
+	}
+	own := opened{answer.Session, request.Nonce, lease{length: answer.Lease, start: first}}
+	err = o.client.renewIfLate(ctx, conn, own.session, &own.lease)
+	return own, err
+}
+
+// renewIfLate gives a new session a fresh lease if a renewal is due already. The session holds nothing, so the
+// answer has no notices.
+func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint64, own *lease) error {
+	sent := c.config.clock()
+	if own.elapsed(sent) <= own.length/5 {
+		return nil
+	}
+	renewed, err := wire.Do(ctx, conn, wire.Renew(session, 0, 1))
+	if err != nil {
+		return err
+	} else if renewed.Refusal != nil {
+		return renewed.Refusal
+	}
+	*own = lease{length: own.length, start: sent}
+	return nil
+}
+
+// cut makes a text acceptable as the name of a client or host.
+func cut(text string) string {
+	text = strings.ToValidUTF8(text, "\ufffd")
+	if len(text) > nameMaxBytes {
+		text = strings.ToValidUTF8(text[:nameMaxBytes], "")
+	}
+	return text
+}

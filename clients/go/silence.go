@@ -1,0 +1,46 @@
+package plumeria
+
+import "time"
+
+// A link is silent if nothing at all has arrived for the silence timeout, although even a status call is waiting.
+// Its member may hang, or a firewall may have dropped the connection. A member that is merely slow to commit is not
+// silent, because a status call needs no commit.
+
+// awaitedSince returns the monotonic time since which the client has waited for an answer and received nothing.
+func (k *link) awaitedSince() time.Duration {
+	since := never
+	if len(k.submissions)+len(k.calls) > 0 {
+		since = k.session.now.mono - k.oldestCall()
+	}
+	if len(k.keepAlives) > 0 {
+		since = shorter(since, k.keepAlives[0].mono)
+	}
+	if k.statusSent != 0 {
+		since = shorter(since, k.statusSent)
+	}
+	return longer(since, k.lastHeard)
+}
+
+// untilSilent returns the time after which the link is silent if nothing arrives.
+func (k *link) untilSilent() time.Duration {
+	if k.statusSent == 0 {
+		return never
+	}
+	timeout := k.session.silenceTimeout()
+	// After a pause of this process, the status call still gets its time.
+	return longer(k.awaitedSince()+timeout, k.statusSent+timeout/2) - k.session.now.mono
+}
+
+// checkSilence updates isSilent, and tells the keeper.
+func (k *link) checkSilence() {
+	if received := k.conn.Received(); received != k.received {
+		k.received, k.lastHeard = received, k.session.now.mono
+	}
+	isSilent := k.untilSilent() <= 0
+	if isSilent != k.isSilent && k.interrupt != nil {
+		k.interrupt()
+	}
+	if k.isSilent = isSilent; isSilent {
+		signal(k.suspected)
+	}
+}

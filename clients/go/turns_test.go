@@ -1,0 +1,57 @@
+package plumeria
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+func TestL32BegunHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing.T) {
+	all, now := new(turns), time.Now()
+	older, newer := all.join(&all.arriving, time.Time{}), all.join(&all.arriving, time.Time{})
+	tooLate, relaxed := all.join(&all.returning, now.Add(-time.Second)), all.join(&all.returning, now.Add(time.Hour))
+	urgent, begun := all.join(&all.returning, now.Add(time.Second)), all.join(&all.begun, time.Time{})
+	for position, next := range []*turn{begun, urgent, relaxed, tooLate, newer, older} {
+		equal(t, isDone(next.begins), false)
+		if all.pass(now); !isDone(next.begins) {
+			t.Fatal("another client has turn ", position)
+		}
+	}
+	all.pass(now)
+	equal(t, all.free, 1)
+}
+
+func TestL32ADialThatIsCancelledLeavesTheQueueOfTurns(t *testing.T) {
+	all := new(turns)
+	equal(t, all.awaitStart(within(t, 10*time.Millisecond), time.Time{}), context.DeadlineExceeded)
+	all.pass(time.Now())
+	equal(t, all.free, 1)
+}
+
+// A slow link and a member that hangs look the same here: the first message is sent, and no answer arrives.
+func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
+	_, q := queuedClient(t, time.Hour)
+	all := &turns{free: 1}
+	ctx, cancel := context.WithCancel(limited(t))
+	var dials []*future[*wire.Conn]
+	for count := 1; count <= 20; count++ {
+		check(t, all.awaitStart(ctx, time.Time{}))
+		dials = append(dials, start(func() (*wire.Conn, error) {
+			return all.dial(ctx, q.dial, "hangs:1", &tls.Config{ServerName: "member"})
+		}))
+		socket := q.at(t, "hangs:1", count)[count-1]
+		must(socket.Read(make([]byte, 1)))(t)
+		go func(socket net.Conn) { io.Copy(io.Discard, socket) }(socket)
+	}
+	cancel()
+	for _, dial := range dials {
+		equal(t, errorOf(dial.get()), context.Canceled)
+	}
+	check(t, all.awaitStart(limited(t), time.Time{}))
+	equal(t, all.free, 1)
+}
