@@ -51,7 +51,8 @@ impl Connection {
 }
 
 impl Socket {
-    async fn peek(&self) -> io::Result<u8> {
+    /// Waits for the next byte, and leaves it unread.
+    pub(crate) async fn peek(&self) -> io::Result<u8> {
         let mut first = [0];
         let peek = || Ok(recv(self, &mut first, RecvFlags::PEEK)?.0);
         let length = match self {

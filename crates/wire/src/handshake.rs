@@ -4,8 +4,7 @@
 //! moment: closing a socket that has unread bytes resets the connection, and the reset can overtake
 //! the alert.
 //!
-//! Thousands of concurrent handshakes would all finish late. So a client waits in a queue for a *place*, which is the
-//! permission to begin its handshake.
+//! A client waits for its turn in a [`HandshakeQueue`] before the member does any cryptography for it.
 
 use std::io;
 use std::time::Duration;
@@ -28,7 +27,7 @@ pub const ENDED: &str = "the connection ended within the TLS handshake";
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
 
-/// Makes the handshake of the listening side. A client first waits for a place in the queue. Returns `None` if the
+/// Makes the handshake of the listening side. A client first waits for its turn in the queue. Returns `None` if the
 /// client disconnects after its first message. An error is one line about the caller.
 pub(crate) async fn accept(
     tls: &Tls,
@@ -50,21 +49,14 @@ pub(crate) async fn accept(
     let queue = if is_member { None } else { queue };
     // A client counts as waiting until its handshake has finished, because its own host may lack CPU time.
     let waiting = queue.map(HandshakeQueue::arrive);
-    let place = match queue {
-        Some(queue) => {
-            let Some(place) = queue.place(|| start.io.has_ended()).await else { return Ok(None) };
-            Some(place)
-        }
-        None => None,
-    };
+    if let Some(waiting) = &waiting
+        && !waiting.turn_of(&start.io).await
+    {
+        return Ok(None);
+    }
 
-    // The timeout begins again, so that the wait in the queue does not count. The queue learns whether the handshake
-    // has succeeded, because it adapts its pace only to successful ones.
-    let handshake = timeout(HELLO_TIMEOUT, start.into_stream(tls.sides().server).into_fallible());
-    let result = match place {
-        Some(place) => place.during(handshake, |result| matches!(result, Ok(Ok(_)))).await,
-        None => handshake.await,
-    };
+    // The timeout begins again, so that the wait in the queue does not count.
+    let result = timeout(HELLO_TIMEOUT, start.into_stream(tls.sides().server).into_fallible()).await;
     drop(waiting);
     match result.map_err(too_late)? {
         Ok(stream) => Ok(Some(stream.into())),
