@@ -119,10 +119,10 @@ class Holders:
         assert self.process.stdout
         return bool(select.select([self.process.stdout], [], [], seconds)[0])
 
-    def answer(self) -> float:
+    def answer(self, timeout_s: float = TIMEOUT_S) -> float:
         assert self.process.stdout
-        if not self.answers_within(TIMEOUT_S):
-            raise RuntimeError(f"the holders have not answered for {TIMEOUT_S} s")
+        if not self.answers_within(timeout_s):
+            raise RuntimeError(f"the holders have not answered for {timeout_s} s")
         if not (line := self.process.stdout.readline()):
             raise RuntimeError("the process of the holders has ended")
         return float(line)

@@ -1,4 +1,4 @@
-// Command holders runs clients of Plumeria or etcd that hold one lock each, for bench/run pauses.
+// Command holders runs clients of Plumeria or etcd that hold one lock each, for bench/run pauses and overload.
 //
 // Usage: holders SYSTEM ENDPOINTS PREFIX CLIENTS GRACE_S
 //
@@ -7,10 +7,14 @@
 //
 //   - "lost": the number of lost locks. The answer waits until each suspended lock is valid or lost.
 //   - "acquire NAME": the seconds until the first client has got this lock, including retries.
+//   - "arrive RATE SECONDS": the admissions per second while short-lived clients arrive at this rate.
+//   - "sustain CLIENTS SECONDS": the same with a fixed number of such clients at a time.
+//   - "gather RATE CLIENTS SECONDS": the number of further holders that get a lock within this time.
 package main
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"log"
 	"os"
@@ -31,8 +35,13 @@ const (
 // A client has its own connections and its own session.
 type client interface {
 	// acquire waits for a lock and keeps it. It opens a new session if the last one has ended.
-	acquire(name string) (isHeld func() bool, err error)
+	acquire(ctx context.Context, name string) (isHeld func() bool, err error)
+	// close ends the session, which releases its locks.
+	close()
 }
+
+// A connector creates a client. It keeps trying until ctx ends.
+type connector func(ctx context.Context) (client, error)
 
 func main() {
 	var system, endpoints, prefix string
@@ -41,20 +50,35 @@ func main() {
 	if err != nil || count < 1 {
 		log.Fatal("usage: holders SYSTEM ENDPOINTS PREFIX CLIENTS GRACE_S")
 	}
+	connect := connectorOf(system, strings.Split(endpoints, ","), time.Duration(graceS)*time.Second)
 	clients, locks := make([]client, count), make([]func() bool, count)
 	began, spacing := time.Now(), startWithin/time.Duration(count)
 	for number := range count {
 		time.Sleep(time.Until(began.Add(time.Duration(number) * spacing)))
-		clients[number] = connect(system, strings.Split(endpoints, ","), time.Duration(graceS)*time.Second)
-		locks[number] = must(clients[number].acquire(fmt.Sprint(prefix, "-", number)))
+		ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
+		clients[number] = must(connect(ctx))
+		locks[number] = must(clients[number].acquire(ctx, fmt.Sprint(prefix, "-", number)))
+		cancel()
 	}
 	fmt.Println(count)
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		switch order, name, _ := strings.Cut(input.Text(), " "); order {
+		var rate, duration float64
+		switch order, arguments, _ := strings.Cut(input.Text(), " "); order {
 		case "lost":
 			fmt.Println(countLost(locks))
 		case "acquire":
-			fmt.Println(timeAcquire(clients[0], name).Seconds())
+			fmt.Println(timeAcquire(clients[0], arguments).Seconds())
+		case "arrive":
+			must(fmt.Sscan(arguments, &rate, &duration))
+			fmt.Println(arrive(connect, rate, duration))
+		case "sustain":
+			must(fmt.Sscan(arguments, &count, &duration))
+			fmt.Println(sustain(connect, count, duration))
+		case "gather":
+			must(fmt.Sscan(arguments, &rate, &count, &duration))
+			gathered := gather(connect, rate, count, duration)
+			locks = append(locks, gathered...)
+			fmt.Println(len(gathered))
 		default:
 			log.Fatalf("'%s' is not an order", input.Text())
 		}
@@ -76,7 +100,7 @@ var kept []func() bool
 func timeAcquire(c client, name string) time.Duration {
 	began := time.Now()
 	for {
-		if lock, err := c.acquire(name); err == nil {
+		if lock, err := c.acquire(context.Background(), name); err == nil {
 			kept = append(kept, lock)
 			return time.Since(began)
 		}

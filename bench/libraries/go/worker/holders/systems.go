@@ -13,19 +13,28 @@ import (
 	"go.uber.org/zap"
 )
 
-var ctx = context.Background()
-
-// connect creates a client. Only Plumeria has a grace.
-func connect(system string, endpoints []string, grace time.Duration) client {
+// connectorOf returns the connector of a system. Only Plumeria has a grace period.
+func connectorOf(system string, endpoints []string, grace time.Duration) connector {
 	switch system {
 	case "plumeria":
-		config := plumeria.Config{
-			Endpoints: endpoints, Lease: lease, ConnectTimeout: connectTimeout, Logf: func(string, ...any) {},
+		config := plumeria.Config{Endpoints: endpoints, Lease: lease, Logf: func(string, ...any) {}}
+		return func(ctx context.Context) (client, error) {
+			c, err := plumeria.Connect(ctx, config)
+			if err != nil {
+				return nil, err
+			}
+			return &plumeriaClient{c, grace}, nil
 		}
-		return &plumeriaClient{must(plumeria.Connect(ctx, config)), grace}
 	case "etcd":
 		config := etcd.Config{Endpoints: endpoints, TLS: etcdTLS(), Logger: zap.NewNop()}
-		return &etcdClient{client: must(etcd.New(config))}
+		return func(context.Context) (client, error) {
+			// This does not wait for a connection.
+			c, err := etcd.New(config)
+			if err != nil {
+				return nil, err
+			}
+			return &etcdClient{client: c}, nil
+		}
 	}
 	panic("there is no system " + system)
 }
@@ -35,22 +44,29 @@ type plumeriaClient struct {
 	grace  time.Duration
 }
 
-func (c *plumeriaClient) acquire(name string) (func() bool, error) {
+func (c *plumeriaClient) acquire(ctx context.Context, name string) (func() bool, error) {
 	guard, err := c.client.Acquire(ctx, name, plumeria.OutageGrace(c.grace))
 	if err != nil {
 		return nil, err
 	}
-	return func() bool { return guard.Confirm(ctx) == nil }, nil
+	return func() bool { return guard.Confirm(context.Background()) == nil }, nil
 }
+
+func (c *plumeriaClient) close() { c.client.Close() }
 
 type etcdClient struct {
 	client  *etcd.Client
 	session *concurrency.Session
 }
 
-func (c *etcdClient) acquire(name string) (func() bool, error) {
+func (c *etcdClient) acquire(ctx context.Context, name string) (func() bool, error) {
 	if c.session == nil || hasEnded(c.session) {
-		session, err := concurrency.NewSession(c.client, concurrency.WithTTL(int(lease.Seconds())))
+		// The context of a session would also end its renewals, so the lease is granted separately.
+		granted, err := c.client.Grant(ctx, int64(lease.Seconds()))
+		if err != nil {
+			return nil, err
+		}
+		session, err := concurrency.NewSession(c.client, concurrency.WithLease(granted.ID), concurrency.WithTTL(int(granted.TTL)))
 		if err != nil {
 			return nil, err
 		}
@@ -61,7 +77,16 @@ func (c *etcdClient) acquire(name string) (func() bool, error) {
 		return nil, err
 	}
 	// The server can remove the key before the client notices the end of its session.
-	return func() bool { return !hasEnded(session) && must(c.client.Get(ctx, mutex.Key())).Count == 1 }, nil
+	return func() bool {
+		return !hasEnded(session) && must(c.client.Get(context.Background(), mutex.Key())).Count == 1
+	}, nil
+}
+
+func (c *etcdClient) close() {
+	if c.session != nil {
+		c.session.Close()
+	}
+	c.client.Close()
 }
 
 func hasEnded(session *concurrency.Session) bool {
