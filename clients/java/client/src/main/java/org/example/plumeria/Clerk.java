@@ -444,6 +444,14 @@ final class Clerk {
         List.copyOf(connecting).forEach(caller -> caller.fail(failure.apply("")));
     }
 
+    /** Fails all calls unless the client has a session. That one keeps trying, since the operator may repair the fault. */
+    void refuseWithoutSession(Function<String, RuntimeException> failure) {
+        if (session == null) {
+            failWaiters(failure);
+            queries.failAll(failure);
+        }
+    }
+
     /** Ends the session on this side. Waiters go on in the next one. */
     void endSession(String why) {
         Session ended = session;
@@ -455,6 +463,7 @@ final class Clerk {
         }
         session = null;
         sessionEndedAt = now;
+        keeper.pool.wake();
         ticker.soon();
         isLive = false;
         if (!isClosing) {

@@ -23,7 +23,7 @@ import org.jspecify.annotations.Nullable;
 final class Link {
     /** More than one submission in flight hides the round trip. A small number lets batches grow. */
     private static final int SUBMISSIONS_MAX = 4;
-    /** The client leaves a silent member long before this many keep-alives are unanswered. */
+    /** The client gives up a connection on which this many keep-alives are unanswered. Its lease is over by then. */
     private static final int KEEP_ALIVES_MAX = 8;
     /** The clients of a JVM renew in this many groups, because the first renewal after a sleep costs the most. */
     private static final int RENEWAL_GROUPS = 4;
@@ -84,11 +84,12 @@ final class Link {
     void begin() {
         clerk.pace.onConnected();
         fetchNotices();
+        viewCheck.closeDuplicates();
         onTick();
         clerk.ticker.plan();
     }
 
-    private boolean isCurrent() {
+    boolean isCurrent() {
         return clerk.link == this;
     }
 
@@ -107,7 +108,7 @@ final class Link {
 
     private void onResponse(long id, Decoder response) {
         Pending<?> call = forget(id);
-        viewCheck.lastAnswer = clerk.now;
+        viewCheck.onAnswer();
         isDrained |= id == lastSent;
         try {
             if (call != null && isCurrent()) {
@@ -174,6 +175,7 @@ final class Link {
             clerk.link = null;
             submissions.forEach(session.outbox.again::addAll);
             clerk.queries.onLinkEnded();
+            clerk.keeper.pool.wake();
             clerk.onProgress();
         }
         return connection.close(why);
@@ -326,6 +328,14 @@ final class Link {
         return sent.isEmpty() ? 0 : clerk.now - sent.values().iterator().next();
     }
 
+    /** Monotonic time of the oldest call whose answer the member does not hold back for long, or {@code Long.MAX_VALUE}. */
+    long oldestCall() {
+        if (awaited.isEmpty() && keepAlives.isEmpty()) {
+            return Long.MAX_VALUE;
+        }
+        return clerk.now - Math.max(oldestAge(awaited), oldestAge(keepAlives));
+    }
+
     /** Monotonic time from which the oldest answer is due, or {@code Long.MAX_VALUE}. */
     long answerDue() {
         return Math.min(
@@ -336,7 +346,7 @@ final class Link {
     /** Whether an answer is overdue. */
     boolean isSuspect() {
         long waited = Math.max(oldestAge(awaited), oldestAge(keepAlives) - clerk.pace.primaryTick());
-        return waited > clerk.pace.timeout(Pace.LONG_PATIENCE);
+        return viewCheck.isSilent || waited > clerk.pace.timeout(Pace.LONG_PATIENCE);
     }
 
     private long nextKeepAlive() {
@@ -353,31 +363,34 @@ final class Link {
     /** Monotonic time at which the link needs a tick. */
     long nextDue() {
         long due = Math.min(nextKeepAlive(), Math.min(noticeDue, waits.nextDue()));
-        if (!keepAlives.isEmpty()) {
-            due = Math.min(due, clerk.now - oldestAge(keepAlives) + clerk.pace.renewalTimeout());
-        }
         return awaited.isEmpty() ? due : clerk.now;
     }
 
-    /** Sends what is due, and leaves a member that is silent. */
+    /** Sends what is due. */
     void onTick() {
-        Pace pace = clerk.pace;
-        long now = clerk.now;
-        if (oldestAge(awaited) > pace.timeout(Pace.doubled(Clerk.ANSWER_WAIT, pace.silences, 4 * Clerk.ANSWER_WAIT))
-                || oldestAge(keepAlives) > pace.renewalTimeout()) {
-            pace.silences++;
-            end(Route.silence());
-            return;
-        }
-        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= nextKeepAlive()) {
+        if (clerk.now >= nextKeepAlive()) {
+            if (keepAlives.size() == KEEP_ALIVES_MAX) {
+                end(Route.silence());
+                return;
+            }
             keepAlive();
         }
         waits.onTick();
-        if (now >= noticeDue) {
-            noticeDue = Long.MAX_VALUE;
-            send(Call.attach(session.id, session.nonce), true, this::onAttached, this::onRefusal);
+        if (clerk.now >= noticeDue) {
+            attachAgain();
         }
         viewCheck.onTick();
+    }
+
+    /** Call it if the session may have been attached to another connection, which would then have got its notices. */
+    void reclaimNotices() {
+        attachAgain();
+        waits.onNoticesLost();
+    }
+
+    private void attachAgain() {
+        noticeDue = Long.MAX_VALUE;
+        send(Call.attach(session.id, session.nonce), true, this::onAttached, this::onRefusal);
     }
 
     private void onAttached(boolean isAlive) {
@@ -414,7 +427,7 @@ final class Link {
         waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
-        viewCheck.keepSpare();
+        viewCheck.onRenewed();
         if (answer.isCrowded()) {
             clerk.cache.onCrowded();
         }

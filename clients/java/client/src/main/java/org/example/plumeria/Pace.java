@@ -4,16 +4,12 @@ package org.example.plumeria;
 final class Pace {
     /** Longest interval between the renewals of a session that waits. They show whether a notice was lost. */
     private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
-    /** Announced spread from which a client keeps a spare connection. It closes that connection below half of this. */
+    /** Announced spread from which a client opens a spare connection. */
     private static final long SPARE_FROM = 500 * Clerk.MS;
     /** A client opens its spare connection after a random delay of at most this multiple of the announced spread. */
     private static final int SPARE_DELAY_FACTOR = 8;
-    /** Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken. */
+    /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
-    /** In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long. */
-    private static final int WELCOME_SPREADS = 8;
-    /** Without a session, it lasts for at least this multiple of the search's age, up to a minute. */
-    private static final int SEARCH_FACTOR = 4;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
     static final long LONG_PATIENCE = 500 * Clerk.MS;
     /** The client suspects a member whose answer has been due for this many usual answer times, or for the minimum. */
@@ -41,15 +37,11 @@ final class Pace {
     /** The same for status calls, which need no commit. */
     private long usualStatus;
     /** Time that a member needs to take over all clients (L32). */
-    private volatile long announced;
+    private long announced;
     /** The same, cut to a fifth of the lease. */
     long spread;
-    /** Whether the cluster is so large that the client keeps a connection to the successor. */
-    boolean keepsSpare;
-    /** Monotonic time since which the client waits to open that connection, or {@code Long.MAX_VALUE}. */
+    /** Monotonic time since which the client waits to open a spare connection, or {@code Long.MAX_VALUE}. */
     private long missingSince = Long.MAX_VALUE;
-    /** Number of members in a row that the client has left because they were silent. */
-    int silences;
     /** Tests add this time to each timeout, so that a slow host does not look like an outage. */
     long extraTimeout;
 
@@ -67,9 +59,9 @@ final class Pace {
         return Math.min(Math.max(lease / 20, 50 * Clerk.MS), Clerk.SECOND);
     }
 
-    /** The timeout doubles with each silence. Otherwise the clients of a slow member would reconnect forever. */
-    long renewalTimeout() {
-        return timeout(doubled(Math.max(lease / 5, 2 * primaryTick() + 100 * Clerk.MS), silences, lease));
+    /** Time without any answer after which the client looks for another connection. */
+    long silenceTimeout() {
+        return timeout(Math.max(Math.min(lease / 5, Clerk.ANSWER_WAIT), 2 * primaryTick() + 100 * Clerk.MS));
     }
 
     /** The interval is never shorter for a slow primary than for a fast one. */
@@ -125,28 +117,21 @@ final class Pace {
         return dialTimeout / 2;
     }
 
-    /** Longest wait for a welcome in a small cluster. */
-    long shortWelcomeTimeout() {
+    /** Longest wait for a welcome. Any thread may call this. */
+    long welcomeTimeout() {
         return Math.min(lease / 2, WELCOME_MAX);
     }
 
-    /** Longest wait for a welcome. Any thread may call this. */
-    long welcomeTimeout() {
-        return Math.max(shortWelcomeTimeout(), WELCOME_SPREADS * announced);
-    }
-
-    /** If a crowd of new clients dialled at a fixed rate, it could keep the members busy for ever. */
-    static long searchWelcomeTimeout(long age) {
-        return Math.min(SEARCH_FACTOR * age, 60 * Clerk.SECOND);
+    /** Whether the cluster is so large that the client needs a connection to the successor. */
+    boolean needsSpare() {
+        return announced >= SPARE_FROM;
     }
 
     /** The times shrink slowly, because a new primary has few connections at first. */
     void onRenewed(long took, long spreadMs) {
-        silences = 0;
         answerTime = Math.max(took, answerTime / 4 * 3);
         announced = Math.max(spreadMs * Clerk.MS, announced / 4 * 3);
         spread = Math.min(announced, lease / 5);
-        keepsSpare = announced >= (keepsSpare ? SPARE_FROM / 2 : SPARE_FROM);
     }
 
     /** The wait for a spare connection begins anew, so that the end of an outage brings no wave of dials. */
@@ -159,7 +144,7 @@ final class Pace {
     /** Whether to open a spare connection after a renewal. After a slow renewal or a failed dial, it waits anew. */
     boolean opensSpare(long now, double lot, boolean hasSpare) {
         missingSince = Math.min(missingSince, now);
-        boolean isMissing = keepsSpare && !hasSpare;
+        boolean isMissing = needsSpare() && !hasSpare;
         boolean opens = isMissing && (double) (now - missingSince) > lot * SPARE_DELAY_FACTOR * (double) announced;
         if (opens || !isMissing) {
             missingSince = Long.MAX_VALUE;

@@ -13,7 +13,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -28,29 +28,24 @@ final class Route {
     /** Most addresses that the client stores in addition to the configured ones. */
     private static final int MEMBERS_MAX = 16;
 
-    /** Work on a connection. */
-    interface Exchange<T> {
-        T run() throws IOException;
+    /** A part of a dial. */
+    private interface Exchange {
+        void run() throws IOException;
     }
 
-    final Dials dials = new Dials(this);
     private final Settings settings;
     private final Pace pace;
 
     /** Last failure of each member since the last success. */
     private final Map<Endpoint, IOException> failures = new ConcurrentHashMap<>();
-    /** Connections on which a thread waits. */
-    private final Set<Connection> busy = ConcurrentHashMap.newKeySet();
 
     /** Addresses of the members, in the order of their ids. */
     private volatile List<Endpoint> reported = List.of();
     /** Duration of the last successful dial, in ns. */
     private volatile long lastDial;
 
-    /** Age of the search for the primary in ns, or 0 if the client has a session. */
-    volatile long searchAge;
-
-    private volatile boolean isStopped;
+    /** The cluster of the first session, or its replacement (C4). */
+    volatile UUID cluster = Connection.NO_CLUSTER;
 
     Route(Settings settings, Pace pace) {
         this.settings = settings;
@@ -66,6 +61,23 @@ final class Route {
             return Optional.of(Endpoint.parse(address));
         } catch (IllegalArgumentException e) {
             return Optional.empty();
+        }
+    }
+
+    /** The address of the primary, if this failure names one. */
+    static Optional<Endpoint> hintOf(IOException failure) {
+        return failure instanceof Refusal refusal && refusal.kind == Refusal.Kind.NOT_PRIMARY
+                ? parse(refusal.text)
+                : Optional.empty();
+    }
+
+    void checkCluster(Connection connection) throws IOException {
+        UUID own = cluster;
+        if (connection.cluster().equals(Connection.NO_CLUSTER)) {
+            throw new IOException("it belongs to no cluster yet");
+        }
+        if (!own.equals(Connection.NO_CLUSTER) && !own.equals(connection.cluster())) {
+            throw new IOException("it belongs to cluster " + connection.cluster() + ", and this client to " + own);
         }
     }
 
@@ -103,22 +115,15 @@ final class Route {
      * Whether the next round may use a connection again after this refusal. That saves a handshake. But an address may
      * lead to another member each time, and that may be the only way to the primary.
      */
-    private boolean keeps(Connection connection, Refusal refusal) {
-        if (isStopped || refusal.isLimit() || refusal.isFinal() || refusal.kind == Refusal.Kind.SESSION_GONE) {
+    boolean keeps(Endpoint endpoint, Refusal refusal) {
+        if (refusal.isLimit() || refusal.isFinal()) {
             return false;
         }
-        // After some time, the address may lead to another host.
-        connection.refusedAt = Math.min(connection.refusedAt, Clerk.mono());
-        return Clerk.mono() - connection.refusedAt < longWelcomeTimeout()
-                && (reported.contains(connection.endpoint)
-                        || parse(refusal.text)
-                                .filter(primary -> !primary.equals(connection.endpoint))
-                                .filter(settings.endpoints()::contains)
-                                .isPresent());
-    }
-
-    private long longWelcomeTimeout() {
-        return Math.max(pace.welcomeTimeout(), Pace.searchWelcomeTimeout(searchAge));
+        return reported.contains(endpoint)
+                || hintOf(refusal)
+                        .filter(primary -> !primary.equals(endpoint))
+                        .filter(settings.endpoints()::contains)
+                        .isPresent();
     }
 
     void onFailure(Endpoint endpoint, IOException failure) {
@@ -129,13 +134,12 @@ final class Route {
     }
 
     void onSuccess() {
-        searchAge = 0;
         failures.clear();
     }
 
-    void onMoved() {
+    void onMoved(UUID replacement) {
+        cluster = replacement;
         reported = List.of();
-        dials.clear();
     }
 
     String failures() {
@@ -196,15 +200,11 @@ final class Route {
         return settings.endpoints().equals(List.of(endpoint)) && !reported.contains(endpoint);
     }
 
-    long welcomeTimeout(Endpoint endpoint, long least) {
-        if (reported.contains(endpoint) || (searchAge > 0 && !mayBeShared(endpoint))) {
-            return Math.max(least, longWelcomeTimeout());
-        }
-        // Behind another address, a member that hangs must not block the way to the others for long.
-        return Math.max(least, pace.shortWelcomeTimeout());
+    long welcomeTimeout() {
+        return pace.welcomeTimeout();
     }
 
-    /** Tries all addresses of a name. At the last one, it waits longer for the welcome: see {@link Dials}. */
+    /** Tries all addresses of a name. At the last one it waits longer for the welcome, to keep its place in the queue. */
     Connection dial(Endpoint endpoint, long timeout, long welcomeTimeout) throws IOException {
         List<? extends SocketAddress> addresses = endpoint.isUnix()
                 ? List.of(UnixDomainSocketAddress.of(endpoint.host()))
@@ -218,10 +218,7 @@ final class Route {
                 Connection connection = new Connection(endpoint, address);
                 within(connection, timeout, connection::connect);
                 boolean isLast = address.equals(addresses.get(addresses.size() - 1));
-                within(connection, isLast ? welcomeTimeout : timeout, () -> {
-                    connection.greet(settings.tls());
-                    return connection;
-                });
+                within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(settings.tls()));
                 // A late welcome measures the member's queue, not the network.
                 lastDial = Math.min(Clerk.mono() - began, timeout);
                 return connection;
@@ -234,29 +231,15 @@ final class Route {
         throw failure;
     }
 
-    /** Closes the connection if the exchange takes too long or fails. Some refusals leave it to the next round. */
-    <T> T within(Connection connection, long timeout, Exchange<T> exchange) throws IOException {
-        busy.add(connection);
+    /** Closes the connection if the exchange takes too long or fails. */
+    private static void within(Connection connection, long timeout, Exchange exchange) throws IOException {
         Timer deadline = Timer.after(timeout, () -> connection.close(silence()));
         try {
-            if (isStopped) {
-                throw new IOException("the client is closed");
-            }
-            return exchange.run();
-        } catch (Refusal refusal) {
-            dials.keep(connection, () -> keeps(connection, refusal));
-            throw refusal;
+            exchange.run();
         } catch (IOException e) {
             throw connection.close(e);
         } finally {
             deadline.cancel();
-            busy.remove(connection);
         }
-    }
-
-    void stop() {
-        isStopped = true;
-        dials.clear();
-        busy.forEach(connection -> connection.close(silence()));
     }
 }

@@ -16,7 +16,7 @@ final class Threads {
     static final Executor CALLBACKS = growing(named("callback"));
     /** A logger can block, so it has a thread of its own. */
     static final Executor LOGS = pool(1, named("log"));
-    /** Opens connections and asks members about their view. */
+    /** Opens connections, and makes the calls on those that carry no session. */
     static final ExecutorService DIALS = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), work -> new Vital("dial", work));
 

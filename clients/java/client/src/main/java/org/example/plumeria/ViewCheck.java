@@ -2,8 +2,6 @@ package org.example.plumeria;
 
 import java.io.IOException;
 import java.lang.System.Logger.Level;
-import java.util.List;
-import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ThreadLocalRandom;
 import org.example.plumeria.wire.Answers.Status;
@@ -11,30 +9,35 @@ import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.Refusal;
+import org.jspecify.annotations.Nullable;
 
 /**
- * Asks other members whether the silent member of a link is still the primary. A process that hangs keeps its
- * connections open, but a client must not leave a primary that is only slow. A client that waits for a lock or caches
- * one has no request that would show the hang. So it sends a status call, a probe, if nothing was answered for some time.
+ * Notices when the member of a link stops answering. A process that hangs keeps its connections open, but a client must
+ * not leave a primary that is only slow. So a late answer leads to {@link Questions}, and silence to a {@link Search},
+ * both while the link stays open. A client that waits for a lock or caches one has no request that would show the hang.
+ * So it sends a status call, a probe, if nothing was answered for some time.
  *
- * <p>A new connection is most of the work of a failover, above all with TLS. So in a large cluster, the connection to
- * the successor stays open as a spare one. It carries no session until the client leaves its primary (L32).
+ * <p>A link is silent if nothing at all has arrived for the silence timeout, although even a status call is waiting. Its
+ * member may hang, or a firewall may have dropped the connection. A member that is merely slow to commit is not silent,
+ * because a status call needs no commit.
+ *
+ * <p>A new connection is most of the work of a failover, above all with TLS. So in a large cluster, the client opens a
+ * spare connection to the successor in advance. It carries no session until the client leaves its primary (L32).
  */
 final class ViewCheck {
     private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
-    /** Questions in a row to one member. That member may be cut off together with the silent one. */
-    private static final int QUESTIONS_EACH = 3;
 
     private final Clerk clerk;
     private final Route route;
+    private final Pool pool;
     private final Link link;
     private final Connection current;
     /** The part of the spread for which the client waits if the member fails, from 0 to 1 (L32). */
     private final double lot = ThreadLocalRandom.current().nextDouble();
     /** Number of the view in which the member was the primary, or 0. */
-    long view;
+    private long view;
     /** The member that would replace this one. */
-    Optional<Endpoint> successor = Optional.empty();
+    private Optional<Endpoint> successor = Optional.empty();
     /** Whether the client knows the address of another member. Otherwise a probe is of no use. */
     private boolean hasOthers;
     // Monotonic times.
@@ -42,16 +45,15 @@ final class ViewCheck {
     private long nextQuestion;
     private long nextMembers;
     private long statusSent = Long.MAX_VALUE;
-    long lastAnswer;
+    private long lastAnswer;
 
     private boolean hasWarned;
-    private boolean isSuspect;
-    private boolean isAsking;
-    // Only the thread of the current question uses these counts.
-    private int answers;
-    private int failures;
-    /** Number of answers from members that do not serve. They may be cut off. */
-    private int doubts;
+    /** Whether the link is silent. Errands read it outside a step. */
+    volatile boolean isSilent;
+    /** The questions about the answer that is late, or null if none is. */
+    private @Nullable Questions questions;
+    /** Whether another thread asks a question or searches. */
+    private boolean hasErrand;
 
     /** Asks no question before the monotonic time {@code first}. */
     ViewCheck(Clerk clerk, Link link, Connection current, long first) {
@@ -59,26 +61,56 @@ final class ViewCheck {
         this.link = link;
         this.current = current;
         route = clerk.keeper.route;
+        pool = clerk.keeper.pool;
         quietUntil = first;
         nextMembers = first + clerk.pace.stagger(lot);
     }
 
     /** Time that the client must still wait before it dials other members. It waits for its part only once. */
     long pause() {
-        return isSuspect ? 0 : part();
-    }
-
-    private long part() {
-        return (long) (lot * clerk.pace.spread);
+        return questions != null || isSilent ? 0 : (long) (lot * clerk.pace.spread);
     }
 
     private long nextStatus() {
         if (statusSent != Long.MAX_VALUE) {
             return Long.MAX_VALUE;
         }
+        long next = nextMembers;
+        long since = awaitedSince();
+        if (since != Long.MAX_VALUE) {
+            next = Math.min(next, since + clerk.pace.silenceTimeout() / 2);
+        }
         boolean probes = hasOthers && !(clerk.waiters.isEmpty() && clerk.cache.isEmpty());
         long probe = lastAnswer + clerk.pace.probeInterval(clerk.settings.tls() != null);
-        return probes ? Math.min(nextMembers, probe) : nextMembers;
+        return probes ? Math.min(next, probe) : next;
+    }
+
+    /** Monotonic time since which the client has waited for an answer and received nothing, or {@code Long.MAX_VALUE}. */
+    private long awaitedSince() {
+        long sent = Math.min(link.oldestCall(), statusSent);
+        return sent == Long.MAX_VALUE ? sent : Math.max(sent, Clerk.mono() - current.quietTime());
+    }
+
+    /** Monotonic time from which the link is silent if nothing arrives. */
+    private long silentFrom() {
+        if (statusSent == Long.MAX_VALUE) {
+            return Long.MAX_VALUE;
+        }
+        long timeout = clerk.pace.silenceTimeout();
+        // After a pause of this process, the status call still gets its time.
+        return Math.max(awaitedSince() + timeout, statusSent + timeout / 2);
+    }
+
+    private void setSilent(boolean isSilent) {
+        if (this.isSilent != isSilent) {
+            this.isSilent = isSilent;
+            pool.wake();
+        }
+    }
+
+    void onAnswer() {
+        lastAnswer = clerk.now;
+        setSilent(false);
     }
 
     private void onStatus(Status status) {
@@ -100,9 +132,13 @@ final class ViewCheck {
                 : Math.max(quietUntil, due + clerk.pace.patience()) + clerk.pace.questionPause(0, lot);
     }
 
-    /** Monotonic time of the next status call or question. */
+    /** Monotonic time of the next status call, question or search. */
     long nextDue() {
-        return Math.min(nextStatus(), isAsking ? Long.MAX_VALUE : Math.max(suspectFrom(), nextQuestion));
+        if (hasErrand && isSilent) {
+            return nextStatus();
+        }
+        long question = hasErrand ? Long.MAX_VALUE : Math.max(suspectFrom(), nextQuestion);
+        return Math.min(Math.min(nextStatus(), silentFrom()), question);
     }
 
     void onTick() {
@@ -111,88 +147,73 @@ final class ViewCheck {
             nextMembers = clerk.now + MEMBERS_INTERVAL + clerk.pace.stagger(lot);
             link.send(Call.status(), false, this::onStatus, link::end);
         }
-        if (isAsking || clerk.now < nextQuestion) {
+        setSilent(clerk.now >= silentFrom());
+        if (hasErrand) {
             return;
         }
-        if (clerk.now >= suspectFrom()) {
-            long known = view;
-            long spread = clerk.pace.spread;
-            Threads.patient(Threads.DIALS).execute(() -> {
-                Optional<String> primary = newPrimary(known, spread);
-                clerk.step(() -> {
-                    isAsking = false;
-                    double drawn = ThreadLocalRandom.current().nextDouble();
-                    nextQuestion = clerk.now + clerk.pace.questionPause(answers + failures, drawn);
-                    clerk.ticker.plan();
-                    primary.ifPresent(address -> link.end(new Refusal(Refusal.Kind.NOT_PRIMARY, address)));
-                });
-            });
-            isAsking = true;
-            isSuspect = true;
-        } else if (isSuspect) {
-            isSuspect = false;
-            answers = 0;
-            failures = 0;
-            doubts = 0;
-            route.dials.trim(clerk.pace.keepsSpare, successor);
+        if (isSilent) {
+            hasErrand = true;
+            clerk.keeper.searchBeside(link, current.endpoint, this::onSilenceEnded);
+        } else if (clerk.now >= nextQuestion) {
+            if (clerk.now >= suspectFrom()) {
+                ask();
+            } else if (questions != null) {
+                questions = null;
+                closeDuplicates();
+            }
         }
     }
 
-    /** Opens or closes the spare connection after a renewal. */
-    void keepSpare() {
-        if (isSuspect) {
+    private void onSilenceEnded() {
+        hasErrand = false;
+        questions = null;
+        pool.tidy(current);
+        link.reclaimNotices();
+        clerk.ticker.plan();
+    }
+
+    private void ask() {
+        if (questions == null) {
+            questions = new Questions(pool, current, () -> link.isCurrent() && !isSilent);
+        }
+        Questions asking = questions;
+        long knownView = view;
+        long spread = clerk.pace.spread;
+        hasErrand = true;
+        clerk.keeper.runBeside(link, () -> asking.newPrimary(knownView, spread).ifPresent(this::leaveFor), () -> {
+            hasErrand = false;
+            double drawn = ThreadLocalRandom.current().nextDouble();
+            nextQuestion = clerk.now + clerk.pace.questionPause(asking.asked, drawn);
+            clerk.ticker.plan();
+        });
+    }
+
+    private void leaveFor(String primary) {
+        clerk.step(() -> link.end(new Refusal(Refusal.Kind.NOT_PRIMARY, primary)));
+    }
+
+    /** Several addresses can lead to the primary, and a search may have attached the session through each of them. */
+    void closeDuplicates() {
+        if (pool.tidy(current)) {
+            link.reclaimNotices();
+        }
+    }
+
+    /** Looks after the unused connections after a renewal, and opens the spare one if it is time for that. */
+    void onRenewed() {
+        if (hasErrand || questions != null) {
             return;
         }
-        route.dials.trim(clerk.pace.keepsSpare, successor);
-        Optional<IOException> failure = successor.flatMap(route.dials::failure).filter(Route::isOfTls);
+        Optional<IOException> failure = successor.flatMap(pool::failure).filter(Route::isOfTls);
         if (failure.isPresent() && !hasWarned) {
             hasWarned = true;
             clerk.log(Level.WARNING, "TLS fails on the spare connection, and so would a failover", failure.get());
         }
-        if (clerk.pace.opensSpare(
-                clerk.now, lot, successor.map(route.dials::has).orElse(true))) {
+        closeDuplicates();
+        boolean hasSpare = successor.map(pool::has).orElse(true);
+        if (clerk.pace.opensSpare(clerk.now, lot, hasSpare)) {
             long timeout = route.dialTimeout(route.endpoints().size(), 0) + clerk.pace.spread;
-            successor.ifPresent(member -> route.dials.open(member, timeout));
-        }
-    }
-
-    /** Returns the address of the primary if another member serves in a later view with another primary. */
-    private Optional<String> newPrimary(long known, long spread) {
-        List<Endpoint> others = route.endpointsAfter(current.endpoint);
-        others.remove(current.endpoint);
-        if (others.isEmpty()) {
-            failures++;
-            return Optional.empty();
-        }
-        long timeout = route.dialTimeout(others.size(), failures) + spread;
-        try {
-            Endpoint inTurn = others.get((answers / QUESTIONS_EACH + failures) % others.size());
-            Optional<Endpoint> spare = doubts < QUESTIONS_EACH ? route.dials.spare() : Optional.empty();
-            Connection other = take(spare.orElse(inTurn), timeout);
-            Status status = route.within(other, timeout, () -> other.ask(Call.status()));
-            // The next question can use the connection, and so can the session.
-            route.dials.keep(other, () -> current.isOpen() || route.dials.keepsSpare());
-            answers++;
-            doubts += status.isServing() ? 0 : 1;
-            boolean hasMoved = other.cluster().equals(current.cluster())
-                    && status.isServing()
-                    && status.view() > known
-                    && status.primary() != current.member();
-            return status.members().stream()
-                    .filter(member -> hasMoved && member.getKey() == status.primary())
-                    .map(Map.Entry::getValue)
-                    .findAny();
-        } catch (IOException e) {
-            failures++;
-            return Optional.empty();
-        }
-    }
-
-    private Connection take(Endpoint endpoint, long timeout) throws IOException {
-        try {
-            return route.dials.take(endpoint, timeout, current::isOpen);
-        } catch (Dials.Overtaken late) {
-            return route.dials.take(late.by, timeout, current::isOpen);
+            successor.ifPresent(member -> pool.open(member, timeout));
         }
     }
 }

@@ -81,7 +81,7 @@ class ClusterTest {
             primary();
             Connection spare = awaitSpare(client);
             assertFalse(first.isOpen());
-            // This spread takes eleven renewals to shrink.
+            // This spread takes nine renewals to shrink below 500 ms.
             client.clerk.step(() -> client.clerk.pace.onRenewed(0, 6000));
             long lastCall = spare.nextId();
             cluster.stopMember(primary);
@@ -96,16 +96,15 @@ class ClusterTest {
 
     /** Makes the cluster look large, until the client has opened a spare connection. */
     private static Connection awaitSpare(Plumeria client) throws Exception {
-        Dials dials = client.clerk.keeper.route.dials;
+        Keeper keeper = client.clerk.keeper;
         List<Connection> found = new ArrayList<>();
         waitUntil(() -> {
-            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 500));
-            synchronized (dials) {
-                for (Endpoint member : dials.spare().stream().toList()) {
-                    found.add(dials.take(member, 0, () -> true));
-                    dials.keep(found.get(0), () -> true);
-                }
-            }
+            // The next renewal takes a quarter off this spread, which must leave 500 ms.
+            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 700));
+            keeper.pool
+                    .firstOpen(keeper.route.endpoints())
+                    .flatMap(keeper.pool::connection)
+                    .ifPresent(found::add);
             return !found.isEmpty();
         });
         return found.get(0);

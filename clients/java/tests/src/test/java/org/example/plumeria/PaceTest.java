@@ -42,10 +42,7 @@ class PaceTest {
                 yield pace.spread / Clerk.MS;
             }
             case "interval" -> pace.renewalInterval(words.nextInt() == 1, words.nextInt() == 1) / Clerk.MS;
-            case "timeout" -> {
-                pace.silences += words.nextInt();
-                yield pace.renewalTimeout() / Clerk.MS;
-            }
+            case "timeout" -> pace.silenceTimeout() / Clerk.MS;
             case "dial" -> (route.dialTimeout(words.nextInt(), words.nextInt()) + pace.spread) / Clerk.MS;
             case "welcome" -> pace.welcomeTimeout() / Clerk.MS;
             case "late" -> pace.renewalDue() / Clerk.MS;
@@ -63,8 +60,7 @@ class PaceTest {
             case "slack" -> pace.statusSlack(words.nextInt() == 1) / Clerk.MS;
             case "stagger" -> pace.stagger(lot) / Clerk.MS;
             case "overlap" -> Pace.overlapInterval(words.nextLong() * Clerk.MS) / Clerk.MS;
-            case "search" -> Pace.searchWelcomeTimeout(words.nextLong() * Clerk.MS) / Clerk.MS;
-            case "keeps" -> pace.keepsSpare ? 1 : 0;
+            case "keeps" -> pace.needsSpare() ? 1 : 0;
             case "opens" -> pace.opensSpare(words.nextLong() * Clerk.MS, lot, words.nextInt() == 1) ? 1 : 0;
             default -> throw new IllegalArgumentException("the row has an unknown kind");
         };

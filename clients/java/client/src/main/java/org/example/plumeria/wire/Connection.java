@@ -6,6 +6,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.BufferedInputStream;
 import java.io.DataInputStream;
 import java.io.EOFException;
+import java.io.FilterInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
@@ -40,8 +41,6 @@ public final class Connection {
     private static final int BODY_MAX_BYTES = 4 << 20;
 
     public final Endpoint endpoint;
-    /** Monotonic time at which the member first refused the session during the current search, in ns. */
-    public long refusedAt = Long.MAX_VALUE;
 
     private final SocketAddress address;
     private final SocketChannel channel;
@@ -51,6 +50,9 @@ public final class Connection {
     private long member;
     private int revision;
     private long lastId;
+    /** The value of {@code System.nanoTime} when bytes last arrived. */
+    private volatile long lastHeard = System.nanoTime();
+
     private volatile @Nullable IOException closedBecause;
 
     /** Makes a socket, and does not connect it. */
@@ -101,7 +103,7 @@ public final class Connection {
             input = secured.getInputStream();
             out = secured.getOutputStream();
         }
-        in = new DataInputStream(new BufferedInputStream(input));
+        in = new DataInputStream(new BufferedInputStream(new TimedInput(input)));
         write(ByteBuffer.allocate(HELLO_BYTES).put(START).put((byte) 2).array());
         readWelcome(tls != null);
     }
@@ -153,6 +155,11 @@ public final class Connection {
         return revision >= Call.TRANSFER_REVISION;
     }
 
+    /** Time since the member last sent anything, even a part of a frame, in ns. */
+    public long quietTime() {
+        return System.nanoTime() - lastHeard;
+    }
+
     public UUID cluster() {
         return cluster;
     }
@@ -201,6 +208,20 @@ public final class Connection {
             first.addSuppressed(e);
         }
         return first;
+    }
+
+    /** Notes when bytes arrive. The buffer above it reads only arrays. */
+    private final class TimedInput extends FilterInputStream {
+        TimedInput(InputStream input) {
+            super(input);
+        }
+
+        @Override
+        public int read(byte[] bytes, int offset, int length) throws IOException {
+            int count = super.read(bytes, offset, length);
+            lastHeard = System.nanoTime();
+            return count;
+        }
     }
 
     /** The streams of {@code Channels} share a lock in Java 17, so a waiting read would block each write. */

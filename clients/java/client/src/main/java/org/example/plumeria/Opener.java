@@ -1,0 +1,113 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+import java.math.BigInteger;
+import java.net.InetAddress;
+import java.net.ProtocolException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import org.example.plumeria.wire.Answers.Opened;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Refusal;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Asks members for one new session, possibly several at a time. It sends the same nonce to each, so that a lost answer
+ * opens no second session.
+ */
+final class Opener {
+    /** A nonce, and the lease from its first transmission (L3). */
+    private record Opening(BigInteger nonce, Lease lease) {}
+
+    private final Clerk clerk;
+    private final Settings settings;
+    /** The greatest token before the search. A late attempt must not compare the new session with its own tokens. */
+    private final long seen;
+
+    private @Nullable Opening opening;
+    /** Why the client has refused its last new session, or null. */
+    private volatile @Nullable String regression;
+
+    Opener(Clerk clerk) {
+        this.clerk = clerk;
+        settings = clerk.settings;
+        seen = clerk.get(() -> clerk.greatestToken);
+    }
+
+    /** Returns a new session that is attached to this connection. */
+    Session open(Connection connection) throws IOException {
+        // Each attempt raises the cluster's counter, so attempts without a caller would soon hide the loss.
+        String refused = regression;
+        if (refused != null && !clerk.get(this::hasCaller)) {
+            throw new IOException(refused);
+        }
+        String host = hostName();
+        Opening own = nextOpening();
+        Opened opened = connection.ask(Call.open(
+                own.nonce,
+                settings.lease().toMillis(),
+                settings.name(),
+                host,
+                ProcessHandle.current().pid(),
+                settings.lockDelay().toMillis()));
+        if (opened.leaseMs() != settings.lease().toMillis()) {
+            throw new ProtocolException("it opened a session with a lease of " + opened.leaseMs() + " ms");
+        }
+        if (!connection.ask(Call.attach(opened.session(), own.nonce))) {
+            discardNonce();
+            throw new Refusal(Refusal.Kind.SESSION_GONE, "");
+        }
+        refuseSmallerTokens(connection, opened.session());
+        return new Session(opened.session(), own.nonce, connection.cluster(), own.lease);
+    }
+
+    private boolean hasCaller() {
+        return !clerk.waiters.isEmpty()
+                || !clerk.connecting.stream().allMatch(Promise::isDone)
+                || clerk.queries.size() > 0;
+    }
+
+    /** Takes a new nonce when half of the lease has passed. */
+    private synchronized Opening nextOpening() {
+        if (opening == null || Clerk.mono() - opening.lease.startMono() > opening.lease.length() / 2) {
+            opening = new Opening(
+                    new BigInteger(128, Keeper.SECRETS),
+                    clerk.get(() -> new Lease(settings.lease().toNanos(), clerk.now, clerk.wall, 0)));
+        }
+        return opening;
+    }
+
+    private synchronized void discardNonce() {
+        opening = null;
+    }
+
+    /** Session ids and tokens come from one counter, so a new session shows whether the cluster has lost data (C4). */
+    private void refuseSmallerTokens(Connection connection, long session) throws IOException {
+        if (session > seen) {
+            return;
+        }
+        String reason = "the cluster has lost data: its tokens are at " + session + ", but this client has seen "
+                + seen + "; restore the cluster with 'lock-server restore --token-floor " + seen
+                + "', or restart this program";
+        regression = reason;
+        discardNonce();
+        clerk.log(Level.ERROR, reason, null);
+        connection.ask(Call.close(session));
+        clerk.step(() -> clerk.refuseWithoutSession(name -> new UnavailableException(name, reason)));
+        throw new IOException(reason);
+    }
+
+    /** The JDK asks a name server for the host's own name, which can take seconds. Linux has it in a file. */
+    private static String hostName() {
+        try {
+            Path file = Path.of("/proc/sys/kernel/hostname");
+            return Files.isReadable(file)
+                    ? Files.readString(file).strip()
+                    : InetAddress.getLocalHost().getHostName();
+        } catch (IOException e) {
+            return "";
+        }
+    }
+}

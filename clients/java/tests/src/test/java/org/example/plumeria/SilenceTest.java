@@ -1,0 +1,88 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.lockctl;
+import static org.example.plumeria.Support.run;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotSame;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import org.example.plumeria.Listener.Change;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Endpoint;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+/** What a client does while its only member is paused. */
+class SilenceTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    private final List<Change> changes = new CopyOnWriteArrayList<>();
+
+    private Plumeria connect(Duration lease) throws InterruptedException {
+        return cluster.builder()
+                .lease(lease)
+                .connectTimeout(DEADLINE)
+                .listener(new Listener() {
+                    @Override
+                    public void onUse(Listener.Use use) {}
+
+                    @Override
+                    public void onChange(Change change) {
+                        changes.add(change);
+                    }
+                })
+                .connect();
+    }
+
+    /** Pauses the member until the result is closed. */
+    private static AutoCloseable pause() throws Exception {
+        String row = lockctl(cluster.endpoints(), "status")
+                .lines()
+                .filter(line -> line.contains(" primary "))
+                .findFirst()
+                .orElseThrow()
+                .strip();
+        String pid = row.substring(row.lastIndexOf(' ') + 1);
+        run("sh", "-c", "kill -STOP " + pid);
+        return () -> run("sh", "-c", "kill -CONT " + pid);
+    }
+
+    @Test
+    void aSilentLinkStaysOpenAndCountsAsDisconnectedUntilTheMemberAnswers() throws Exception {
+        try (Plumeria client = connect(Duration.ofMinutes(10));
+                Guard held = client.acquire("held")) {
+            Link link = client.clerk.link;
+            Pool pool = client.clerk.keeper.pool;
+            Endpoint member = Endpoint.parse(cluster.endpoints());
+            try (AutoCloseable paused = pause()) {
+                client.request("late").acquireAsync().thenAccept(Guard::close);
+                waitUntil(() -> changes.contains(Change.DISCONNECTED) && pool.has(member));
+                assertEquals(State.DISCONNECTED, client.state());
+                assertSame(link, client.clerk.link);
+            }
+            waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !pool.has(member));
+            assertEquals(List.of(Change.CONNECTED, Change.DISCONNECTED, Change.CONNECTED), changes);
+            assertEquals("", client.clerk.keeper.route.failures());
+            assertTrue(held.isValid());
+        }
+    }
+
+    @Test
+    void eightUnansweredRenewalsEndTheLink() throws Exception {
+        try (Plumeria client = connect(Duration.ofSeconds(2))) {
+            Link link = client.clerk.link;
+            try (AutoCloseable paused = pause()) {
+                waitUntil(() -> client.clerk.link == null);
+            }
+            client.acquire("afterwards", DEADLINE).close();
+            assertNotSame(link, client.clerk.link);
+        }
+    }
+}
