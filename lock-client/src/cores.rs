@@ -7,11 +7,12 @@
 pub use crate::api::hold::Hold;
 pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
-pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
+pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Pause};
 pub use crate::core::clock::Clocks;
 pub use crate::core::grace::Grace;
 pub use crate::core::opening::{OpenStep, Opening};
 pub use crate::core::outbox::BatchId;
+pub use crate::core::pool::{PoolEffect, PoolEvent};
 pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};

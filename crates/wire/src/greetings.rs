@@ -47,6 +47,12 @@ impl Greetings {
         self.lock().clear();
     }
 
+    /// Whether there is no connection to continue with.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
     pub(crate) fn resume(&self, address: SocketAddr) -> Option<Greeting<'_>> {
         let mut unfinished = self.lock();
         unfinished.retain(|other, (began, _)| *other != address || began.elapsed() < self.age_max);

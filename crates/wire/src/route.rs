@@ -75,6 +75,8 @@ pub struct Route {
     endpoints: Vec<Endpoint>,
     /// Number of configured endpoints.
     configured: usize,
+    /// The addresses that the last primary reported, including the configured ones.
+    members: Vec<Endpoint>,
     next: usize,
     hint: Option<Endpoint>,
     hints_followed: u32,
@@ -95,6 +97,7 @@ impl Route {
         (!endpoints.is_empty()).then_some(Route {
             configured: endpoints.len(),
             endpoints,
+            members: Vec::new(),
             next: 0,
             hint: None,
             hints_followed: 0,
@@ -163,22 +166,36 @@ impl Route {
     /// Returns a server other than `current`. `own_address` is the address that the current server
     /// has in its own view, and is excluded too. The next `attempt` gets the next server.
     pub fn other_server(&self, current: &Endpoint, own_address: Option<&str>, attempt: u32) -> Option<Endpoint> {
-        let own: Option<Endpoint> = own_address.and_then(|address| address.parse().ok());
-        // The reported members come first. A configured endpoint can be another name of `current`.
-        let others =
-            self.endpoints.iter().rev().filter(|endpoint| *endpoint != current && Some(*endpoint) != own.as_ref());
-        let others: Vec<&Endpoint> = others.collect();
+        let others = self.other_servers(current, own_address);
         let index = (attempt as usize).checked_rem(others.len())?;
         Some(others[index].clone())
+    }
+
+    /// All servers among which [`Route::other_server`] chooses, in its order.
+    #[doc(hidden)]
+    pub fn other_servers(&self, current: &Endpoint, own_address: Option<&str>) -> Vec<&Endpoint> {
+        let own: Option<Endpoint> = own_address.and_then(|address| address.parse().ok());
+        // The reported members come first. A configured endpoint can be another name of `current`.
+        self.endpoints.iter().rev().filter(|endpoint| *endpoint != current && Some(*endpoint) != own.as_ref()).collect()
+    }
+
+    /// Whether this address is known to lead to the same member each time. A primary has reported it, or its server
+    /// has named another configured endpoint as the primary, in `hint`.
+    #[doc(hidden)]
+    pub fn is_one_member(&self, endpoint: &Endpoint, hint: Option<&str>) -> bool {
+        let hint: Option<Endpoint> = hint.and_then(|hint| hint.parse().ok());
+        let configured = &self.endpoints[..self.configured];
+        self.members.contains(endpoint) || hint.is_some_and(|hint| hint != *endpoint && configured.contains(&hint))
     }
 
     /// The primary reported the addresses of the members. They replace the ones reported before.
     pub fn on_members<'a>(&mut self, addresses: impl IntoIterator<Item = &'a str>) {
         self.endpoints.truncate(self.configured);
         // The text comes from a peer, so it may be no endpoint.
-        for member in addresses.into_iter().take(MEMBERS_MAX).filter_map(|address| address.parse().ok()) {
-            if !self.endpoints.contains(&member) {
-                self.endpoints.push(member);
+        self.members = addresses.into_iter().take(MEMBERS_MAX).filter_map(|address| address.parse().ok()).collect();
+        for member in &self.members {
+            if !self.endpoints.contains(member) {
+                self.endpoints.push(member.clone());
             }
         }
     }

@@ -4,6 +4,10 @@
 //! 256 of them. Sessions that find no room wait in the order of their arrival. Those that free something
 //! have a queue of their own, which gets every second turn. Keep-alives have room of their own, so
 //! requests never delay a renewal.
+//!
+//! The connection is *silent* if nothing has arrived for the silence timeout, although even a status call is waiting.
+//! Its member may hang, or a firewall may have dropped it. A member that is merely slow to commit is not silent,
+//! because a status call needs no commit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,7 +16,7 @@ use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary};
 
 use crate::core::crowd::Crowd;
 use crate::core::outbox::BatchId;
-use crate::core::session::nanoseconds;
+use crate::core::session::{SILENCE_MAX, nanoseconds};
 use crate::core::view_check::{ViewCheck, ViewQuestion, quiet_time};
 
 /// Most submissions, lists of waits, reports and requests to end a session that are under way.
@@ -52,8 +56,8 @@ pub(crate) enum Priority {
 #[derive(Debug)]
 struct Attaching {
     sessions: Vec<SessionId>,
-    /// Boot time at which the client leaves the server, ns.
-    until_ns: u64,
+    /// Boot time at which it was sent, ns.
+    sent_ns: u64,
 }
 
 /// An open connection.
@@ -74,10 +78,10 @@ pub(crate) struct Connection {
     blocked: [VecDeque<SessionId>; 2],
     last_turn: Priority,
     /// Keep-alives that are not sent yet, each with the boot time from which its answer is late, ns.
-    /// A session adds at most seven before it leaves the server.
+    /// A session adds at most eight before it leaves the server.
     unsent: VecDeque<(KeepAlive, u64)>,
-    /// Boot time from which the answer to each message with keep-alives is late, ns.
-    renewals: VecDeque<u64>,
+    /// Boot time at which each message with keep-alives was sent, and from which its answer is late, ns.
+    renewals: VecDeque<(u64, u64)>,
     ask_members_ns: u64,
     /// Boot time of the question for the members that the server has not answered, and of its due answer, ns.
     members_ns: Option<(u64, u64)>,
@@ -87,6 +91,9 @@ pub(crate) struct Connection {
     pub(crate) probe_interval: Option<Duration>,
     /// Boot time of the last answer, ns.
     answered_ns: u64,
+    /// Boot time at which anything last arrived, including notices, ns.
+    pub(crate) heard_ns: u64,
+    pub(crate) silence_timeout: Duration,
     /// Boot time at which the connection was opened, ns.
     opened_ns: u64,
     pub(crate) is_shared: bool,
@@ -127,19 +134,22 @@ impl Connection {
             alert: BTreeSet::new(),
             probe_interval: None,
             answered_ns: now_ns,
+            heard_ns: now_ns,
+            silence_timeout: SILENCE_MAX,
             opened_ns: now_ns,
             view_check,
         }
     }
 
-    /// Whether the server has shown that it was the primary.
-    pub(crate) fn is_primary(&self) -> bool {
-        self.is_primary
-    }
-
     /// Plans to attach a session, for the first time or again.
     pub(crate) fn attach(&mut self, session: SessionId) {
         self.unattached.insert(session);
+    }
+
+    /// Plans to attach all sessions again. The server serves when it has accepted them.
+    pub(crate) fn attach_all(&mut self, sessions: impl Iterator<Item = SessionId>) {
+        self.unattached.extend(sessions);
+        self.is_serving = false;
     }
 
     /// Ends the pause after a busy server's refusal of an attach, if its time is over.
@@ -159,14 +169,12 @@ impl Connection {
         std::iter::from_fn(|| self.unattached.pop_first()).take(SESSIONS_IN_CALL_MAX).collect()
     }
 
-    /// The request to attach these sessions is under way. Its timeout ends at this boot time, ns.
-    pub(crate) fn on_attach_sent(&mut self, sessions: Vec<SessionId>, until_ns: u64) {
-        self.attaching = Some(Attaching { sessions, until_ns });
-    }
-
-    /// Whether the server has left the request to attach sessions without an answer.
-    pub(crate) fn is_attach_overdue(&self, now_ns: u64) -> bool {
-        self.attaching.as_ref().is_some_and(|attaching| now_ns >= attaching.until_ns)
+    /// The request to attach these sessions is under way.
+    pub(crate) fn on_attach_sent(&mut self, sessions: Vec<SessionId>, now_ns: u64) {
+        for session in &sessions {
+            self.unattached.remove(session);
+        }
+        self.attaching = Some(Attaching { sessions, sent_ns: now_ns });
     }
 
     /// The server was too busy to attach sessions. It is asked again at this boot time, ns.
@@ -239,12 +247,13 @@ impl Connection {
     }
 
     /// The keep-alives to send now.
-    pub(crate) fn next_renewal(&mut self) -> Option<Vec<KeepAlive>> {
+    pub(crate) fn next_renewal(&mut self, now_ns: u64) -> Option<Vec<KeepAlive>> {
         if self.renewals.len() >= RENEWALS_MAX {
             return None;
         }
         let count = self.unsent.len().min(SESSIONS_IN_CALL_MAX);
-        self.renewals.push_back(self.unsent.range(..count).map(|(_, late_ns)| *late_ns).min()?);
+        let late_ns = self.unsent.range(..count).map(|(_, late_ns)| *late_ns).min()?;
+        self.renewals.push_back((now_ns, late_ns));
         Some(self.unsent.drain(..count).map(|(keep_alive, _)| keep_alive).collect())
     }
 
@@ -273,9 +282,18 @@ impl Connection {
         }
     }
 
-    /// Boot time of the next question for the members, which is also the probe, ns.
+    /// Boot time of the next status call, ns. One is sent halfway to a silence, to tell a slow server from a silent one.
     fn next_members_ns(&self) -> Option<u64> {
-        if !self.is_primary || self.members_ns.is_some() {
+        if self.members_ns.is_some() {
+            return None;
+        }
+        let halfway_ns = self.awaited_since_ns().map(|ns| ns.saturating_add(nanoseconds(self.silence_timeout / 2)));
+        halfway_ns.into_iter().chain(self.next_probe_ns()).min()
+    }
+
+    /// Boot time of the next question for the members, which is also the probe, ns.
+    fn next_probe_ns(&self) -> Option<u64> {
+        if !self.is_primary {
             return None;
         }
         if !self.alert.is_empty()
@@ -311,16 +329,36 @@ impl Connection {
         self.view_check.due(now_ns, self.waiting_since_ns())
     }
 
-    /// Next boot time at which the connection needs attention, ns. It may be in the past.
+    /// Next boot time at which the connection has something to send, ns. It may be in the past.
     pub(crate) fn next_ns(&self) -> Option<u64> {
-        let attach = self.attaching.as_ref().map(|attaching| attaching.until_ns).or(self.attach_again_ns);
-        let members = self.next_members_ns();
-        [attach, members, self.view_check.next_ns(self.waiting_since_ns())].into_iter().flatten().min()
+        self.attach_again_ns.into_iter().chain(self.next_members_ns()).min()
+    }
+
+    /// Next boot time at which the lack of an answer leads to a question or to a search, ns. It may be in the past.
+    pub(crate) fn next_doubt_ns(&self) -> Option<u64> {
+        self.view_check.next_ns(self.waiting_since_ns()).into_iter().chain(self.silent_ns()).min()
+    }
+
+    /// Boot time from which the connection is silent if nothing arrives, ns.
+    pub(crate) fn silent_ns(&self) -> Option<u64> {
+        let (status_ns, _) = self.members_ns?;
+        let timeout_ns = nanoseconds(self.silence_timeout);
+        // After a pause of this process, the status call still gets its time.
+        Some(self.awaited_since_ns()?.saturating_add(timeout_ns).max(status_ns.saturating_add(timeout_ns / 2)))
+    }
+
+    /// Boot time since which the client has waited for an answer and received nothing, ns.
+    fn awaited_since_ns(&self) -> Option<u64> {
+        let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
+        let others = self.renewals.front().into_iter().chain(&self.members_ns).map(|(sent_ns, _)| *sent_ns);
+        let oldest_ns = self.calls.values().copied().chain(others).chain(attach_ns).min()?;
+        Some(oldest_ns.max(self.heard_ns))
     }
 
     /// Boot time since which the oldest call is unanswered, ns. Keep-alives count when their tick is
     /// late.
     fn waiting_since_ns(&self) -> Option<u64> {
-        self.calls.values().chain(&self.renewals).copied().chain(self.members_ns.map(|(_, due_ns)| due_ns)).min()
+        let others = self.renewals.iter().chain(&self.members_ns).map(|(_, due_ns)| *due_ns);
+        self.calls.values().copied().chain(others).min()
     }
 }

@@ -15,19 +15,12 @@ use crate::core::session::nanoseconds;
 
 /// The spread is at most the shortest lease divided by this number.
 const SPREAD_PART: u32 = 5;
-/// Announced spread from which a client keeps a spare connection. It closes that connection below half of this.
+/// Announced spread from which a client opens a spare connection.
 const SPARE_FROM: Duration = Duration::from_millis(500);
 /// A client opens its spare connection after a random delay of at most this multiple of the announced spread.
 const SPARE_DELAY_FACTOR: f64 = 8.0;
 /// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
-pub(crate) const WELCOME_MAX: Duration = Duration::from_secs(10);
-/// In a large cluster, that wait lasts for this multiple of the announced spread, because the queue is long.
-const WELCOME_SPREADS: u32 = 8;
-/// A client without a session waits for a welcome for this multiple of the time for which it has searched.
-/// It waits for at least [`WELCOME_MAX`].
-const SEARCH_FACTOR: u32 = 4;
-/// Longest wait for a welcome of a client without a session.
-const WELCOME_WITHOUT_SESSION_MAX: Duration = Duration::from_secs(60);
+const WELCOME_MAX: Duration = Duration::from_secs(10);
 /// Shortest time without an answer after which a client that waits or caches sends a probe.
 const PROBE_MIN: Duration = Duration::from_millis(250);
 /// Connections for which a primary announces a spread of 1 ms. It must equal the server's constant in
@@ -36,10 +29,9 @@ const CONNECTIONS_PER_MS: u32 = 6;
 /// Like [`CONNECTIONS_PER_MS`], for connections with TLS.
 const TLS_CONNECTIONS_PER_MS: u32 = 2;
 
-/// The wait for a welcome of a client that knows no spread. If a crowd of them dialled at a fixed rate, it could keep
-/// the members busy for ever.
-pub(crate) fn search_welcome_timeout(age: Duration) -> Duration {
-    age.saturating_mul(SEARCH_FACTOR).clamp(WELCOME_MAX, WELCOME_WITHOUT_SESSION_MAX)
+/// Time for which a dial that has connected continues while the client tries other members.
+pub(crate) fn welcome_timeout(lease: Duration) -> Duration {
+    (lease / 2).min(WELCOME_MAX)
 }
 
 /// Time between two dials of a load balancer.
@@ -55,7 +47,6 @@ pub(crate) struct Crowd {
     pub(crate) has_tls: bool,
     /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few connections at first.
     announced: Duration,
-    keeps_spare: bool,
     /// Boot time since which the client waits to open a spare connection, ns.
     missing_since_ns: Option<u64>,
 }
@@ -64,19 +55,11 @@ impl Crowd {
     /// A renewal has announced this spread.
     pub(crate) fn on_renewed(&mut self, spread: Duration) {
         self.announced = spread.max(self.announced / 4 * 3);
-        // With two thresholds, a load near one of them does not open and close the connection in turn.
-        let threshold = if self.keeps_spare { SPARE_FROM / 2 } else { SPARE_FROM };
-        self.keeps_spare = self.announced >= threshold;
     }
 
     /// The spread for a client with this lease.
     pub(crate) fn spread(&self, lease: Duration) -> Duration {
         self.announced.min(lease / SPREAD_PART)
-    }
-
-    /// Time for which a dial that has connected continues while the client tries other members.
-    pub(crate) fn welcome_timeout(&self, lease: Duration) -> Duration {
-        (lease / 2).min(WELCOME_MAX).max(self.announced * WELCOME_SPREADS)
     }
 
     /// Time without an answer before a probe: 1 ms for each connection of the primary, and at least [`PROBE_MIN`]. So
@@ -99,9 +82,9 @@ impl Crowd {
         spread.mul_f64(4.0 * self.lot)
     }
 
-    /// Whether the client keeps a connection to another member open.
-    pub(crate) fn keeps_spare(&self) -> bool {
-        self.keeps_spare
+    /// Whether the client needs a spare connection.
+    pub(crate) fn needs_spare(&self) -> bool {
+        self.announced >= SPARE_FROM
     }
 
     /// The client leaves a server. The wait begins anew, so that the end of an outage brings no wave of dials.
@@ -112,7 +95,7 @@ impl Crowd {
     /// Whether to open a spare connection now. Call it after each renewal. The wait begins anew if the dial fails,
     /// and if it ends while renewals are slow.
     pub(crate) fn opens_spare(&mut self, now_ns: u64, has_spare: bool, is_slow: bool) -> bool {
-        if has_spare || !self.keeps_spare {
+        if has_spare || !self.needs_spare() {
             self.missing_since_ns = None;
             return false;
         }
@@ -176,11 +159,7 @@ mod tests {
                     crowd.on_renewed(Duration::from_millis(announced_ms));
                     nanoseconds(crowd.spread(lease)) / MS
                 }
-                ("timeout", &[silences, _]) => {
-                    send(&mut session);
-                    (0..silences).for_each(|_| session.on_silence());
-                    (session.overdue_ns().expect("it is unanswered") + nanoseconds(crowd.spread(lease))) / MS
-                }
+                ("timeout", [_]) => nanoseconds(session.silence_timeout() + crowd.spread(lease)) / MS,
                 ("interval", &[is_waiting, is_unanswered, _]) => {
                     send(&mut session);
                     if is_unanswered == 0 {
@@ -193,9 +172,8 @@ mod tests {
                     (0..silences).for_each(|_| route.on_silence());
                     nanoseconds(route.dial_timeout(lease) + crowd.spread(lease)) / MS
                 }
-                ("welcome", [_]) => nanoseconds(crowd.welcome_timeout(lease)) / MS,
-                ("search", &[age_ms, _]) => nanoseconds(search_welcome_timeout(Duration::from_millis(age_ms))) / MS,
-                ("keeps", [_]) => crowd.keeps_spare().into(),
+                ("welcome", [_]) => nanoseconds(welcome_timeout(lease)) / MS,
+                ("keeps", [_]) => crowd.needs_spare().into(),
                 ("opens", &[at_ms, has_spare, _]) => {
                     crowd.opens_spare(at_ms * MS, has_spare == 1, session.is_slow(PATIENCE_MIN)).into()
                 }
@@ -206,8 +184,7 @@ mod tests {
                     check.next_ns(Some(0)).expect("it may ask") / MS
                 }
                 ("question", &[asked, _]) => {
-                    let Pause { least, most } = Pause::new(question_pause(asked as u32), crowd.spread(lease));
-                    nanoseconds(least + (most - least).mul_f64(crowd.lot)) / MS
+                    nanoseconds(Pause::new(question_pause(asked as u32), crowd.spread(lease)).at(crowd.lot)) / MS
                 }
                 ("quiet", [_]) => nanoseconds(quiet_time(crowd.spread(lease))) / MS,
                 ("stagger", [_]) => nanoseconds(crowd.stagger(crowd.spread(lease))) / MS,

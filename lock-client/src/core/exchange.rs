@@ -18,15 +18,15 @@ use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::outbox::{Batch, BatchId, Outbox, SUBMISSIONS_IN_FLIGHT};
-use crate::core::session::{Session, nanoseconds};
+use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::view_check::renewal_due;
 use crate::core::wait_check::{ROUND_INTERVAL, WaitCheck};
 use crate::mutant::{self, Mutant};
 
-/// Least timeout of a submission, see [`Session::growing_timeout`]. After it the client leaves the server.
-pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// As a last resort, the client leaves a server that has not answered this many keep-alives of a session.
+const UNANSWERED_MAX: usize = 8;
 /// Pause after a server said that it is busy.
 pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// Pause before a server that did not end the session is asked again.
@@ -45,25 +45,12 @@ pub(crate) struct Departure {
     pub(crate) answer: String,
     /// The address of the primary, as this server knows it.
     pub(crate) hint: Option<String>,
-    pub(crate) cause: Cause,
-}
-
-/// What a server has done before the client leaves it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// It has not answered a keep-alive or a submission in time.
-    Silence,
-    /// It has answered that it does not serve as the primary, so the connection works.
-    NotPrimary,
-    /// It has not answered a dial in time.
-    LateWelcome,
-    Other,
 }
 
 impl Departure {
     /// The client leaves a server that has not named another primary.
     pub(crate) fn elsewhere(answer: impl Into<String>) -> Self {
-        Departure { answer: answer.into(), hint: None, cause: Cause::Other }
+        Departure { answer: answer.into(), hint: None }
     }
 }
 
@@ -71,8 +58,7 @@ impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
         let answer = refusal.to_string();
         match refusal {
-            Refusal::NotPrimary { hint } => Departure { answer, hint, cause: Cause::NotPrimary },
-            Refusal::ViewChanging => Departure { answer, hint: None, cause: Cause::NotPrimary },
+            Refusal::NotPrimary { hint } => Departure { answer, hint },
             _ => Departure::elsewhere(answer),
         }
     }
@@ -84,8 +70,8 @@ pub(crate) struct Exchange {
     session: SessionId,
     /// Whether the server knows transfers and claims.
     knows_tickets: bool,
-    /// Each unanswered submission, with the boot time at which it was sent, ns.
-    submissions: BTreeMap<BatchId, (u64, Vec<Request>)>,
+    /// Each unanswered submission.
+    submissions: BTreeMap<BatchId, Vec<Request>>,
     pub(crate) wait_check: WaitCheck,
     /// Boot times, ns.
     sweep_ns: u64,
@@ -126,7 +112,7 @@ impl Exchange {
     /// Does the periodic work that is due. `spread` is added to all timeouts.
     ///
     /// # Errors
-    /// The server does not answer in time, so the client must leave it.
+    /// Too many keep-alives are unanswered, so the client must leave it.
     pub(crate) fn on_time(
         &mut self,
         locks: &impl SharedSession,
@@ -135,9 +121,6 @@ impl Exchange {
         spread: Duration,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
-        // An earlier time for the check has the same effect as longer timeouts.
-        self.check_timeouts(&locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
-
         if !self.knows_tickets {
             deny_tickets(locks);
         }
@@ -164,6 +147,9 @@ impl Exchange {
         if now_ns >= keep_alive_ns(locks, connection) {
             let floor = locks.outbox().floor();
             let mut session = locks.session();
+            if session.unanswered() >= UNANSWERED_MAX {
+                return Err(Departure::elsewhere("it does not answer keep-alives"));
+            }
             let late_ns = now_ns.saturating_add(nanoseconds(renewal_due(&session, spread)));
             connection.renew(session.keep_alive(now, floor), late_ns);
         }
@@ -181,17 +167,6 @@ impl Exchange {
         if is_due || locks.table().is_sweeping() {
             locks.table().sweep();
         }
-    }
-
-    fn check_timeouts(&self, session: &Session, now_ns: u64) -> Result<(), Departure> {
-        let answer = if session.overdue_ns().is_some_and(|overdue_ns| now_ns > overdue_ns) {
-            "it does not answer keep-alives"
-        } else if self.submit_timeout_ns(session).is_some_and(|timeout_ns| now_ns >= timeout_ns) {
-            "it left a submission without an answer"
-        } else {
-            return Ok(());
-        };
-        Err(Departure { cause: Cause::Silence, ..Departure::elsewhere(answer) })
     }
 
     /// Sends the calls that are due, as far as the connection has room. `turn` is the queue in which the
@@ -271,7 +246,7 @@ impl Exchange {
         }
 
         let Batch { id, floor, requests } = outbox.take()?;
-        self.submissions.insert(id, (now_ns, requests.clone()));
+        self.submissions.insert(id, requests.clone());
         Some((id, Submission { session: self.session, floor, requests }))
     }
 
@@ -286,7 +261,7 @@ impl Exchange {
         batch: BatchId,
         answer: Result<Vec<Outcome>, Refusal>,
     ) -> Result<(), Departure> {
-        let Some((_, requests)) = self.submissions.remove(&batch) else { return Ok(()) };
+        let Some(requests) = self.submissions.remove(&batch) else { return Ok(()) };
         match answer {
             Ok(outcomes) if outcomes.len() == requests.len() => {
                 let (requests, outcomes) = locks.outbox().on_outcomes(batch, requests, outcomes);
@@ -377,21 +352,10 @@ impl Exchange {
 
     /// Next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have something to do,
     /// ns. It may be in the past.
-    pub(crate) fn next_ns(
-        &self,
-        locks: &impl SharedSession,
-        now_ns: u64,
-        connection: &Connection,
-        spread: Duration,
-    ) -> u64 {
+    pub(crate) fn next_ns(&self, locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> u64 {
         let call_ns = self.next_call_ns(locks, now_ns);
         let always = self.next_sweep_ns(locks).min(keep_alive_ns(locks, connection));
-        let session = locks.session();
-        // A keep-alive is overdue only after its time, not at it.
-        let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
-        let timeouts = [overdue, self.submit_timeout_ns(&session)].into_iter().flatten();
-        let timeouts = timeouts.map(|timeout_ns| timeout_ns.saturating_add(nanoseconds(spread)));
-        timeouts.chain(call_ns).chain(self.attach_ns).chain(self.wait_check.round_ns).fold(always, u64::min)
+        call_ns.into_iter().chain(self.attach_ns).chain(self.wait_check.round_ns).fold(always, u64::min)
     }
 
     /// Earliest boot time at which a call that waits for its time can be sent, ns.
@@ -414,11 +378,6 @@ impl Exchange {
         } else {
             self.sweep_ns
         }
-    }
-
-    fn submit_timeout_ns(&self, session: &Session) -> Option<u64> {
-        let (first_ns, _) = self.submissions.values().next()?;
-        Some(first_ns.saturating_add(nanoseconds(session.growing_timeout(SUBMIT_TIMEOUT))))
     }
 }
 

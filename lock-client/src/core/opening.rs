@@ -78,7 +78,13 @@ impl Opening {
         self.open.clone()
     }
 
-    /// The answer to the last transmission.
+    /// Whether this is the nonce of the last transmission. An answer to any other nonce must not be used, because its
+    /// lease has begun earlier (L3).
+    pub(crate) fn has_nonce(&self, nonce: u128) -> bool {
+        self.open.nonce == nonce
+    }
+
+    /// The answer to a transmission with the current nonce.
     pub fn on_answer(&mut self, answer: Result<Opened, Refusal>, now: Clocks) -> OpenStep {
         match answer {
             Ok(opened) => match self.session_of(opened, now) {

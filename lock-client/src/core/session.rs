@@ -28,6 +28,8 @@ use crate::mutant::{self, Mutant};
 
 /// The lease of a client that asks for no other.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(15);
+/// Longest silence timeout in a cluster that answers promptly.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of stamps to remember. The client sends fewer within one lease.
 const STAMPS_MAX: usize = 64;
 
@@ -55,8 +57,6 @@ pub struct Session {
     next_stamp: u64,
     /// The clocks at the last keep-alive. `None` if the next one is due at once.
     last_sent: Option<Clocks>,
-    /// Number of silent servers that the client has left since the last answer to a keep-alive.
-    silent: u32,
     /// Longest recent time that a primary took to commit and answer a keep-alive or the open, ns. It
     /// shrinks by a quarter with each faster answer.
     answer_time_ns: u64,
@@ -84,7 +84,6 @@ impl Session {
             live: true,
             next_stamp: 1,
             last_sent: None,
-            silent: 0,
             answer_time_ns: 0,
             sent: BTreeMap::new(),
         })
@@ -157,7 +156,6 @@ impl Session {
         self.on_answered(now.boot_ns.saturating_sub(sent.boot_ns));
         // Only later keep-alives can extend the lease further.
         self.sent = self.sent.split_off(&(stamp + 1));
-        self.silent = 0;
 
         // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two known bugs,
         // which only tests switch on, count from the answer instead.
@@ -179,7 +177,7 @@ impl Session {
         change
     }
 
-    /// A busy primary has refused the oldest keep-alive, so that one shows no silence.
+    /// A busy primary has refused the oldest keep-alive, so that one is not unanswered.
     pub(crate) fn on_refused(&mut self) {
         self.sent.pop_first();
     }
@@ -198,12 +196,6 @@ impl Session {
     /// recent answers take more than half of that. They raise it to at most one lease.
     pub fn timeout(&self, least: Duration) -> Duration {
         least.max(Duration::from_nanos(self.answer_time_ns.saturating_mul(2).min(self.lease_ns)))
-    }
-
-    /// Like [`Session::timeout`], but `least` doubles for each of the last two servers that were
-    /// silent. So the client also learns the answer time of a cluster that is slower than `least`.
-    pub fn growing_timeout(&self, least: Duration) -> Duration {
-        self.timeout(least * (1 << self.silent.min(2)))
     }
 
     /// Suspends the session if its lease has run out. After a step of real time, a keep-alive is due at once.
@@ -226,11 +218,6 @@ impl Session {
         self.sent.clear();
     }
 
-    /// The client leaves a server that has not answered a keep-alive or a submission in time.
-    pub fn on_silence(&mut self) {
-        self.silent = self.silent.saturating_add(1);
-    }
-
     /// Time between two keep-alives that are answered, ns. Only a keep-alive shows a queued waiter that its
     /// notice is lost. So a session that waits renews at least as often as one with the default lease.
     pub(crate) fn renewal_interval_ns(&self, is_waiting: bool) -> u64 {
@@ -244,15 +231,16 @@ impl Session {
         self.last_sent.map_or(0, |sent| sent.boot_ns.saturating_add(interval_ns))
     }
 
-    /// Boot time after which the client leaves the server because a keep-alive is unanswered, ns.
-    ///
-    /// The client waits for a fifth of the lease, and for at least two ticks of the server. It
-    /// doubles this for each server that was silent before, up to the lease. Otherwise the clients
-    /// of a slow server would reconnect forever. See also [`Session::timeout`].
-    pub fn overdue_ns(&self) -> Option<u64> {
-        let least = (self.lease() / 5).max(tick_interval(self.lease()) * 2 + Duration::from_millis(100));
-        let timeout = least.saturating_mul(1 << self.silent.min(8)).min(self.lease().max(least));
-        self.sent.first_key_value().map(|(_, sent)| sent.boot_ns.saturating_add(nanoseconds(self.timeout(timeout))))
+    /// Number of keep-alives without an answer on the current connection.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.sent.len()
+    }
+
+    /// Time without any answer after which the client looks for another connection. It is a fifth of the lease, at most
+    /// [`SILENCE_MAX`], and at least two ticks of the server. See also [`Session::timeout`].
+    pub(crate) fn silence_timeout(&self) -> Duration {
+        let two_ticks = tick_interval(self.lease()) * 2 + Duration::from_millis(100);
+        self.timeout((self.lease() / 5).min(SILENCE_MAX).max(two_ticks))
     }
 
     fn holds(&self, now: Clocks) -> bool {
@@ -360,26 +348,10 @@ pub(crate) mod tests {
         );
         let sent = session.keep_alive(at(102), RequestNumber(1));
         assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 104 * SECOND);
-        assert_eq!(session.overdue_ns(), Some(104 * SECOND));
+        assert_eq!(session.unanswered(), 1);
         session.on_renewed(sent.stamp, at(102));
         assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 104 * SECOND);
-        assert_eq!(session.overdue_ns(), None);
-    }
-
-    #[test]
-    fn the_client_waits_twice_as_long_after_each_silent_server_up_to_the_lease() {
-        let mut session = session();
-        let patience = |session: &mut Session| {
-            session.on_connected();
-            session.keep_alive(at(102), RequestNumber(1));
-            let overdue_ns = session.overdue_ns().expect("a keep-alive is unanswered");
-            session.on_silence();
-            (overdue_ns - at(102).boot_ns) / SECOND
-        };
-        assert_eq!([(); 4].map(|()| patience(&mut session)), [2, 4, 8, 10]);
-        let heard = session.keep_alive(at(102), RequestNumber(1));
-        session.on_renewed(heard.stamp, at(103));
-        assert_eq!(patience(&mut session), 2, "an answer makes it short again");
+        assert_eq!(session.unanswered(), 0);
     }
 
     #[test]

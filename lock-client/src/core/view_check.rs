@@ -4,7 +4,7 @@
 //! silent for a moment: a slow primary would lose all its clients, which then reconnect at the same
 //! time. So the client asks another member for its view, on a separate connection. It leaves its
 //! server only if another member has become the primary in a later view. It keeps asking until the
-//! server answers or the client leaves it.
+//! server answers or the search for the primary begins.
 //!
 //! A client that waits for a lock or caches one has no request that would show the hang. So it sends a *probe*, a
 //! status call, if nothing was answered for some time.
@@ -36,20 +36,17 @@ const AVERAGED_ANSWERS: u64 = 8;
 /// Pause before a question.
 const PAUSE: Duration = Duration::from_millis(100);
 /// After this many questions, the pause doubles with each further one, up to the maximum.
-pub(crate) const QUICK_QUESTIONS: u32 = 5;
+const QUICK_QUESTIONS: u32 = 5;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After this many answers of a member that does not serve, the client asks the next. The first may be cut off.
+const DOUBTS_EACH: u32 = 3;
 
 /// What to do on the separate connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ViewQuestion {
-    /// Ask a member for its view.
-    Ask {
-        /// Number of questions before this one. If a member did not answer, another one is next.
-        asked: u32,
-        /// Pause before the question.
-        pause: Duration,
-    },
-    /// The server has answered: close the connection.
+    /// Ask a member for its view, after this pause.
+    Ask(Duration),
+    /// The server has answered: ask no more.
     Stop,
 }
 
@@ -67,6 +64,8 @@ pub(crate) struct ViewCheck {
     is_asking: bool,
     /// Number of questions that have failed since the server last answered.
     failures: u32,
+    /// Number of answers since then from members that do not serve.
+    doubts: u32,
     /// Boot time before which the client asks no question, ns.
     pub(crate) quiet_until_ns: u64,
 }
@@ -93,17 +92,14 @@ impl ViewCheck {
         address_in(view, *member)
     }
 
-    /// Address of the member that usually becomes the primary if the server fails: the backup with the
-    /// next greater id, or else the first one. The primary of an earlier view counts as a backup.
-    ///
-    /// Returns `None` if `endpoint` differs from the address that the members use for the server. The
-    /// client may then be unable to reach the other members' addresses, too.
-    pub(crate) fn successor_of(&self, endpoint: &Endpoint) -> Option<&str> {
-        let is_own = self.own_address()?.parse().ok().as_ref() == Some(endpoint);
-        if is_own { self.successor() } else { None }
+    /// Whether the members use this address for the server. If not, the client may be unable to reach the other
+    /// members' addresses, too.
+    pub(crate) fn is_own_address(&self, endpoint: &Endpoint) -> bool {
+        self.own_address().and_then(|address| address.parse().ok()).as_ref() == Some(endpoint)
     }
 
-    /// Like [`ViewCheck::successor_of`], whichever address the client uses for the server.
+    /// Address of the member that usually becomes the primary if the server fails: the backup with the
+    /// next greater id, or else the first one. The primary of an earlier view counts as a backup.
     pub(crate) fn successor(&self) -> Option<&str> {
         let (member, view) = self.own.as_ref()?;
         let others = view.members.iter().filter(|other| other.id != *member);
@@ -111,14 +107,10 @@ impl ViewCheck {
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
     }
 
-    /// Number of questions that have failed since the server last answered.
-    pub(crate) fn failures(&self) -> u32 {
-        self.failures
-    }
-
-    /// Whether the client has begun to ask other members, and the server has not answered since.
-    pub(crate) fn has_asked(&self) -> bool {
-        self.asked > 0
+    /// Number of members that the client has given up on. It stays with one member while that one serves, because each
+    /// further one costs a handshake.
+    pub(crate) fn turn(&self) -> usize {
+        (self.failures + self.doubts / DOUBTS_EACH) as usize
     }
 
     /// Boot time from which [`ViewCheck::due`] has something to do, ns. The oldest request without
@@ -134,10 +126,8 @@ impl ViewCheck {
     pub(crate) fn due(&mut self, now_ns: u64, waiting_since_ns: Option<u64>) -> Option<ViewQuestion> {
         let is_suspected = waiting_since_ns.is_some_and(|since_ns| now_ns >= self.suspect_ns(since_ns));
         if !is_suspected {
-            let has_asked = self.has_asked();
-            self.asked = 0;
-            self.is_asking = false;
-            self.failures = 0;
+            let has_asked = self.asked > 0;
+            self.stop();
             return if has_asked { Some(ViewQuestion::Stop) } else { None };
         }
         if self.is_asking {
@@ -145,17 +135,26 @@ impl ViewCheck {
         }
         let asked = self.asked;
         (self.is_asking, self.asked) = (true, asked + 1);
-        Some(ViewQuestion::Ask { asked, pause: question_pause(asked) })
+        Some(ViewQuestion::Ask(question_pause(asked)))
     }
 
-    /// Another member reported its view, or could not be asked. Returns the address of the new
-    /// primary if the server was replaced.
-    pub(crate) fn on_other_view(&mut self, other: Option<ViewSummary>) -> Option<String> {
+    /// Forgets the questions so far.
+    pub(crate) fn stop(&mut self) {
+        (self.asked, self.is_asking, self.failures, self.doubts) = (0, false, 0, 0);
+    }
+
+    /// The member could not be asked in time.
+    pub(crate) fn on_failure(&mut self) {
         self.is_asking = false;
-        let Some(other) = other else {
-            self.failures = self.failures.saturating_add(1);
-            return None;
-        };
+        self.failures += 1;
+    }
+
+    /// Another member reported its view, if it knows one. Returns the address of the new primary if the server was
+    /// replaced.
+    pub(crate) fn on_other_view(&mut self, other: Option<ViewSummary>, is_serving: bool) -> Option<String> {
+        self.is_asking = false;
+        self.doubts += u32::from(!is_serving);
+        let other = other?;
 
         // A server that has reported no view counts as the primary of the first view that another member reports.
         let (member, own) = self.own.get_or_insert_with(|| (other.primary, other.clone()));
@@ -164,11 +163,6 @@ impl ViewCheck {
             return None;
         }
         address_in(&other, other.primary).map(str::to_owned)
-    }
-
-    /// The shell drops the question under way, so no answer will come.
-    pub(crate) fn on_question_dropped(&mut self) {
-        self.is_asking = false;
     }
 
     fn suspect_ns(&self, waiting_since_ns: u64) -> u64 {
@@ -217,8 +211,8 @@ mod tests {
         check
     }
 
-    fn ask(asked: u32, pause_ms: u64) -> Option<ViewQuestion> {
-        Some(ViewQuestion::Ask { asked, pause: Duration::from_millis(pause_ms) })
+    fn ask(pause_ms: u64) -> Option<ViewQuestion> {
+        Some(ViewQuestion::Ask(Duration::from_millis(pause_ms)))
     }
 
     #[test]
@@ -226,21 +220,21 @@ mod tests {
         let mut check = check();
         assert_eq!(check.next_ns(Some(10 * MS)), Some(110 * MS));
         assert_eq!(check.due(109 * MS, Some(10 * MS)), None);
-        assert_eq!(check.due(110 * MS, Some(10 * MS)), ask(0, 100));
+        assert_eq!(check.due(110 * MS, Some(10 * MS)), ask(100));
         assert_eq!((check.due(200 * MS, Some(10 * MS)), check.next_ns(Some(10 * MS))), (None, None));
-        assert_eq!(check.on_other_view(Some(view(5, 1))), None);
-        assert_eq!(check.due(300 * MS, Some(10 * MS)), ask(1, 100));
+        assert_eq!(check.on_other_view(Some(view(5, 1)), true), None);
+        assert_eq!(check.due(300 * MS, Some(10 * MS)), ask(100));
         assert_eq!(check.due(301 * MS, Some(290 * MS)), Some(ViewQuestion::Stop), "the old request was answered");
         assert_eq!(check.due(302 * MS, None), None);
-        assert_eq!(check.due(400 * MS, Some(290 * MS)), ask(0, 100));
+        assert_eq!(check.due(400 * MS, Some(290 * MS)), ask(100));
     }
 
     #[test]
     fn pauses_grow_so_that_clients_do_not_overload_the_other_members() {
         let mut check = check();
         let mut pause = |_| match check.due(1_000 * MS, Some(0)) {
-            Some(ViewQuestion::Ask { pause, .. }) => {
-                check.on_other_view(None);
+            Some(ViewQuestion::Ask(pause)) => {
+                check.on_failure();
                 pause.as_millis()
             }
             other => panic!("{other:?}"),
@@ -266,24 +260,24 @@ mod tests {
         for (server, successor) in [(1, "h:2"), (2, "h:3"), (3, "h:1")] {
             let mut check = ViewCheck::default();
             check.on_own_view(server, old.clone());
-            assert_eq!(check.successor_of(&Endpoint::Tcp(format!("h:{server}"))), Some(successor));
+            assert_eq!(check.successor(), Some(successor));
         }
     }
 
     #[test]
     fn only_a_later_view_with_another_primary_replaces_the_server() {
-        assert_eq!(check().on_other_view(Some(view(6, 2))), Some("h:2".to_owned()));
+        assert_eq!(check().on_other_view(Some(view(6, 2)), true), Some("h:2".to_owned()));
         for other in [view(6, 1), view(5, 1), view(4, 2)] {
-            assert_eq!(check().on_other_view(Some(other)), None);
+            assert_eq!(check().on_other_view(Some(other), true), None);
         }
-        assert_eq!(check().on_other_view(None), None);
+        assert_eq!(check().on_other_view(None, true), None);
         // The server became the primary in view 6, but the last view that it reported is view 5.
         let mut new_primary = ViewCheck::default();
         new_primary.on_own_view(2, view(5, 1));
-        assert_eq!(new_primary.on_other_view(Some(view(6, 2))), None);
-        assert_eq!(new_primary.on_other_view(Some(view(7, 1))), Some("h:1".to_owned()));
+        assert_eq!(new_primary.on_other_view(Some(view(6, 2)), true), None);
+        assert_eq!(new_primary.on_other_view(Some(view(7, 1)), true), Some("h:1".to_owned()));
         let mut unknown = ViewCheck::default();
-        assert_eq!(unknown.on_other_view(Some(view(5, 1))), None, "it is the view of the server");
-        assert_eq!(unknown.on_other_view(Some(view(6, 2))), Some("h:2".to_owned()));
+        assert_eq!(unknown.on_other_view(Some(view(5, 1)), true), None, "it is the view of the server");
+        assert_eq!(unknown.on_other_view(Some(view(6, 2)), true), Some("h:2".to_owned()));
     }
 }

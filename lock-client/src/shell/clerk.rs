@@ -6,10 +6,6 @@
 //!
 //! While the connection is free, a user writes its own request ([`ShortPath`]). It holds the clerk's mutex for one
 //! write that cannot block, and never waits for that mutex. All answers arrive on the clerk's thread.
-//!
-//! The core's `crowd` adapts the client to a primary with many other clients (L32). It decides whether to keep a
-//! *spare* connection to the likely next primary. It also sets the timeout for a *welcome*, a member's first answer to
-//! a dial.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -154,7 +150,7 @@ impl Link {
 
 /// Serves sessions until the last one has ended.
 async fn run(
-    mut route: Route,
+    route: Route,
     link: Arc<Link>,
     runtime: Arc<Background>,
     Join { search, start }: Join,
@@ -162,7 +158,7 @@ async fn run(
 ) -> Vec<InUse> {
     mark_clerk();
     // Boxed, so that a connection does not keep the memory of the search.
-    let (opened, found) = match Box::pin(search.run(&mut route, &link.cluster)).await {
+    let (opened, found, route) = match Box::pin(search.run(route, &link.cluster)).await {
         Ok(found) => found,
         Err(error) => {
             link.refuse(joins);
@@ -171,6 +167,7 @@ async fn run(
     };
     let mut core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
     (core.crowd.lot, core.crowd.has_tls) = (rand::random(), link.cluster.tls.is_some());
+    core.revision = found.server.revision;
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
@@ -251,18 +248,9 @@ impl ClerkTask {
         let ClerkTask { state, context, connection, timer, served, .. } = self;
         let ClerkState { core, line, timer_ns } = &mut *unpoisoned(state.lock());
 
-        // The core does no I/O, so each turn copies what the core and the connection need to know of each other. The
-        // core needs the spare before the event, which can make it choose another server. The comparison only saves a
-        // clone. The settings of `crowd` are copied afterwards, because the event can change them.
-        if core.spare.as_ref() != connection.spare() {
-            core.spare = connection.spare().cloned();
-        }
         if let Some(event) = event {
             core.on_event(Clocks::now(), event);
         }
-        connection.keeps_spare = core.crowd.keeps_spare();
-        core.revision = connection.revision();
-        connection.set_welcome_timeout(core.crowd.welcome_timeout(core.lease()));
 
         // The inbox names the sessions for which users have left work.
         context.inbox.take(|session| core.on_work(session));

@@ -204,15 +204,9 @@ impl SimulatedClient {
         self.clerk.on_event(now, event);
     }
 
-    /// Sets the other member to which the client has a connection.
-    #[cfg(test)]
-    pub(crate) fn set_spare(&mut self, member: Option<Endpoint>) {
-        self.clerk.spare = member;
-    }
-
-    /// Sets the revision of the servers that attach sessions from now on. The default is the current one.
-    pub fn set_revision(&mut self, revision: u32) {
-        self.clerk.revision = revision;
+    /// Sets the random number, from 0 to 1, that orders this client among the others. The default is 0.
+    pub fn set_lot(&mut self, lot: f64) {
+        self.clerk.crowd.lot = lot;
     }
 
     /// The hook for a dead session has ended.

@@ -15,13 +15,11 @@ async fn l32_a_spare_connection_is_replaced_when_it_ends_and_saves_the_dial_of_a
     control.spread_ms.store(500, SeqCst);
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
     let client = soon("a session", builder.connect()).await.expect("the cluster runs");
-    until("the spare connection", || control.hellos.load(SeqCst) >= 2 && control.statuses.load(SeqCst) >= 2).await;
+    until("the spare connection", || control.hellos.load(SeqCst) >= 2).await;
     control.kill(1);
-    let (hellos, statuses) = (control.hellos.load(SeqCst), control.statuses.load(SeqCst));
+    let hellos = control.hellos.load(SeqCst);
     cluster.restart(1).await;
     until("the next spare connection", || control.hellos.load(SeqCst) > hellos).await;
-    until("its answer", || control.statuses.load(SeqCst) > statuses).await;
-    // The client reads that answer before the later one to this request.
     drop(soon("a lock", client.acquire("before", Exclusive)).await.expect("the lock"));
 
     // Without the third member, no further spare connection can raise the count.

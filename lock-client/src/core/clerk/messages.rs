@@ -9,24 +9,9 @@ use lock_protocol::{
 use wire::Endpoint;
 
 use crate::core::outbox::BatchId;
+use crate::core::pool::{PoolEffect, PoolEvent};
 
-/// Why a connection was not made, or ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The reason, for logs and error messages.
-    pub answer: String,
-    /// The server did not answer the dial in time.
-    pub is_timeout: bool,
-}
-
-impl Failure {
-    /// The failure of a connection that had been open.
-    pub fn broken(answer: impl Into<String>) -> Self {
-        Failure { answer: answer.into(), is_timeout: false }
-    }
-}
-
-/// A time that the shell chooses at random, so that clients do not act together.
+/// A time that each client chooses at random, so that clients do not act together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pause {
     /// Shortest time.
@@ -40,20 +25,34 @@ impl Pause {
     pub fn new(pause: Duration, spread: Duration) -> Self {
         Pause { least: pause / 2, most: pause + spread }
     }
+
+    /// The time for a client whose random number, from 0 to 1, is `lot`.
+    pub(crate) fn at(self, lot: f64) -> Duration {
+        self.least + self.most.saturating_sub(self.least).mul_f64(lot)
+    }
 }
 
 /// What the shell reports. After [`ClerkEffect::Disconnect`] it reports nothing about the
 /// connection before it.
 #[derive(Debug)]
 pub enum ClerkEvent {
-    /// The connection is open.
-    Connected,
-    /// Like `Connected`, but the server belongs to a cluster that has replaced that of the sessions.
-    Replaced,
+    /// Something has happened to the pool's dial or connection with this address.
+    Pool(Endpoint, PoolEvent),
+    /// Like [`PoolEvent::Welcomed`], but the server belongs to a cluster that has replaced that of the sessions.
+    Replaced(Endpoint),
+    /// The answer to [`ClerkEffect::AttachAt`].
+    AttachedAt {
+        /// The server.
+        endpoint: Endpoint,
+        /// Its [`wire::REVISION`].
+        revision: u32,
+        /// Whether each of the sessions may still exist.
+        answer: Result<Vec<bool>, Refusal>,
+    },
     /// These releases were written to the socket.
     Written(Vec<(SessionId, RequestNumber)>),
-    /// The connection was not made, or has ended.
-    Disconnected(Failure),
+    /// The connection of the sessions has ended for this reason.
+    Disconnected(String),
     /// The answer to [`ClerkEffect::Attach`]: whether each of its sessions may still exist.
     Attached(Result<Vec<bool>, Refusal>),
     /// Notices have come, or the server has stopped sending them.
@@ -85,40 +84,41 @@ pub enum ClerkEvent {
     /// The answer to [`ClerkEffect::AskMembers`]: the server's member id and its view, if it knows
     /// one.
     Members(Option<(u64, ViewSummary)>),
-    /// The answer to [`ClerkEffect::AskOther`]. `None` if the member could not be asked in time or
-    /// knows no view.
-    OtherView(Option<ViewSummary>),
+    /// The answer to [`ClerkEffect::AskOther`].
+    OtherView {
+        /// The member.
+        endpoint: Endpoint,
+        /// Its view, if it knows one.
+        view: Option<ViewSummary>,
+        /// Whether it is a primary that serves, or a backup that hears from one.
+        is_serving: bool,
+    },
+}
+
+impl ClerkEvent {
+    /// Whether this has arrived on the connection of the sessions.
+    pub(super) fn is_from_server(&self) -> bool {
+        use ClerkEvent::{AttachedAt, Disconnected, OtherView, Pool, Replaced, Written};
+        !matches!(self, Pool(..) | Replaced(_) | AttachedAt { .. } | OtherView { .. } | Written(_) | Disconnected(_))
+    }
 }
 
 /// What the shell has to do, in this order.
 #[derive(Debug)]
 pub enum ClerkEffect {
-    /// Drop the connection and every request under way. Report no answer of another member.
-    /// [`ClerkEffect::Dial`] follows.
-    Disconnect {
-        /// The server that the client leaves.
-        endpoint: Endpoint,
-        /// Why, for the log.
-        answer: String,
-        /// Whether the connection stays open for a later dial of this search.
-        keeps: bool,
-    },
-    /// Dial a server. The shell may use the connection of [`ClerkEffect::AskOther`] instead, if it
-    /// leads to this server and has answered by the end of the longest pause. A spare or kept
-    /// connection is used only after the pause.
-    Dial {
-        /// The server.
-        endpoint: Endpoint,
-        /// Pause before the dial.
-        pause: Pause,
-        /// Timeout for each round trip of the dial.
-        timeout: Duration,
-    },
+    /// Close the connection of the sessions, and drop every request under way on it.
+    Disconnect,
+    /// Dial or close another connection.
+    Pool(PoolEffect),
+    /// Like `Attach`, on the pool's connection to this address.
+    AttachAt(Endpoint, Vec<SessionProof>),
+    /// Take the connection to this address out of the pool. It carries the sessions from now on.
+    Adopt(Endpoint),
     /// Ask the server to send the notices of these sessions on this connection. One such request is
     /// under way at a time.
     Attach(Vec<SessionProof>),
     /// The server is the primary and knows all sessions. Receive notices from now on, and let the
-    /// program use the connection.
+    /// program use the connection. This is repeated when a silent connection has answered again.
     Serve,
     /// Send these requests.
     Submit {
@@ -147,16 +147,6 @@ pub enum ClerkEffect {
     Close(SessionId, Option<SessionEnd>),
     /// Ask the server who the members are. The answer also shows that it does not hang.
     AskMembers,
-    /// Ask another member for its view, on a connection that is kept for further questions.
-    AskOther {
-        /// The member.
-        endpoint: Endpoint,
-        /// Pause before the question.
-        pause: Pause,
-        /// Timeout for each round trip of the dial, and for the answer.
-        timeout: Duration,
-    },
-    /// Drop the question of [`ClerkEffect::AskOther`] that is under way. Drop its connection, too, unless the clerk
-    /// keeps a spare one.
-    LeaveOther,
+    /// Ask another member for its view, on the pool's connection to this address.
+    AskOther(Endpoint),
 }

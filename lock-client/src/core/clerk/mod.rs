@@ -12,21 +12,19 @@
 //! - **The clients of a failed primary do not dial at once (L32).** Each waits for a random part of
 //!   the time that the primary has announced, unless it has already waited for a whole timeout.
 //!   It gives its next server that much longer to answer.
-//! - **A slow primary gets no more dials and renewals than a fast one (L32)**, up to the timeout of
-//!   a renewal. In a large cluster, questions and the next attach use a spare connection, see
-//!   [`crowd`](crate::core::crowd).
+//! - **A late answer never closes a connection (L32).** The clerk leaves its server only after an error, a redirect, a
+//!   successful attach elsewhere, or eight unanswered keep-alives.
 //!
-//! If the server does not answer, the clerk asks another member who the primary is, see
-//! [`view_check`](crate::core::view_check).
+//! This file serves the sessions on their connection. [`failover`] finds the next one.
 //!
 //! # Terms
 //!
 //! - A session *attaches* by proving its nonce on a connection. Its [`Exchange`] is its state on that connection.
 //! - The *spread* is the announced time over which the clients of a failed primary spread their dials.
 //! - The *successor* is the backup that tries first to replace the primary. The *spare connection* leads to it.
-//! - A [`Departure`] is the reason to leave a server. As an error, it makes the clerk dial the next one.
+//! - A [`Departure`] is the reason to leave a server. As an error, it makes the clerk search for the primary.
 
-mod detours;
+mod failover;
 mod messages;
 mod schedule;
 
@@ -34,8 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, SessionProof,
-    Submission, ViewSummary,
+    Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, Submission, ViewSummary,
 };
 use wire::Endpoint;
 use wire::route::Route;
@@ -43,44 +40,32 @@ use wire::route::Route;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::crowd::Crowd;
-use crate::core::exchange::{BUSY_PAUSE, Cause, Departure, Exchange, SUBMIT_TIMEOUT};
+use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange};
 use crate::core::outbox::BatchId;
-use crate::core::session::{DEFAULT_LEASE, nanoseconds};
+use crate::core::search::{Pace, Search};
+use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
-use crate::core::view_check::{PATIENCE_MIN, QUICK_QUESTIONS, ViewQuestion};
+use crate::core::view_check::PATIENCE_MIN;
 use crate::mutant::{self, Mutant};
-use detours::Detours;
-pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
+pub use messages::{ClerkEffect, ClerkEvent, Pause};
 use schedule::{Entry, Schedule};
-
-/// Timeout for asking another member for its view, as a multiple of the pause between two such
-/// requests. The time for a dial is added.
-const ANSWER_PAUSES: u32 = 4;
-/// Round trips of a dial with TLS and of one request.
-const DIAL_ROUND_TRIPS: u32 = 4;
-/// After this many failed questions, the member of the spare connection is only one among the others.
-const SPARE_FAILURES: u32 = 3;
 
 /// The clerk of one connection.
 #[derive(Debug)]
 pub(crate) struct Clerk<L> {
-    route: Route,
+    search: Search,
+    /// The server of the current or last connection.
     endpoint: Endpoint,
-    /// Revision of the server. The shell sets it before that server attaches sessions.
+    /// Revision of that server.
     pub(crate) revision: u32,
-    /// Whether the server is still the one that has opened the first session.
-    is_opener: bool,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
-    /// Last measured round trip to a server.
-    round_trip: Duration,
     pub(crate) crowd: Crowd,
-    /// The other member to which the shell has a connection. The shell sets it.
-    pub(crate) spare: Option<Endpoint>,
-    detours: Detours,
+    /// The sessions of the last [`ClerkEffect::AttachAt`] to each address, during a search.
+    offered: Vec<(Endpoint, Vec<SessionId>)>,
     sessions: Schedule<L>,
-    /// Exists while the connection is open.
+    /// Exists while the connection of the sessions is open. It is silent if the search runs, too.
     connection: Option<Connection>,
     /// Empty between calls. It keeps its memory.
     due: Vec<SessionId>,
@@ -90,16 +75,15 @@ pub(crate) struct Clerk<L> {
 impl<L: SharedSession> Clerk<L> {
     /// A clerk without sessions, whose connection to `endpoint` is open.
     pub(crate) fn new(now: Clocks, endpoint: Endpoint, route: Route) -> Self {
+        let pace =
+            Pace { lease: DEFAULT_LEASE, spread: Duration::ZERO, is_crowd: false, silence: SILENCE_MAX, lot: 0.0 };
         Clerk {
-            route,
+            search: Search::new(route, pace),
             endpoint,
             revision: wire::REVISION,
-            is_opener: true,
             view: None,
-            round_trip: Duration::ZERO,
             crowd: Crowd::default(),
-            spare: None,
-            detours: Detours::default(),
+            offered: Vec::new(),
             sessions: Schedule::new(now),
             connection: Some(Connection::new(now.boot_ns, [].into(), None, &Crowd::default(), Duration::ZERO)),
             due: Vec::new(),
@@ -138,15 +122,16 @@ impl<L: SharedSession> Clerk<L> {
         let entry = self.sessions.get(session).filter(|entry| entry.locks.stage() == Stage::Open)?;
         let (batch, submission) = entry.exchange.as_mut()?.next_submission(&mut entry.locks.outbox(), now_ns, false)?;
         connection.on_sent(session, CallKey::Submission(batch), now_ns);
-        let wake_ns = entry.wake_ns.unwrap_or(u64::MAX).min(now_ns.saturating_add(nanoseconds(SUBMIT_TIMEOUT)));
-        self.sessions.plan(session, Some(wake_ns));
         Some((batch, submission))
     }
 
     /// Takes in what happened. Call [`Clerk::act`] afterwards.
     pub(crate) fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
-        if let Err(departure) = self.dispatch(now, event) {
-            self.depart(departure, self.spread());
+        let is_heard = event.is_from_server();
+        match self.dispatch(now, event) {
+            Ok(()) if is_heard => self.on_heard(now.boot_ns),
+            Ok(()) => {}
+            Err(departure) => self.depart(now.boot_ns, departure, self.spread()),
         }
     }
 
@@ -155,10 +140,13 @@ impl<L: SharedSession> Clerk<L> {
     fn dispatch(&mut self, now: Clocks, event: ClerkEvent) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         match event {
-            ClerkEvent::Connected => self.on_connected(now_ns),
-            ClerkEvent::Replaced => self.on_cluster_replaced(now_ns),
+            ClerkEvent::Pool(endpoint, event) => self.on_pool_event(now_ns, &endpoint, event),
+            ClerkEvent::Replaced(endpoint) => self.on_cluster_replaced(now_ns, &endpoint),
+            ClerkEvent::AttachedAt { endpoint, revision, answer } => {
+                self.on_attached_at(now, endpoint, revision, answer)?;
+            }
             ClerkEvent::Written(releases) => self.on_written(releases),
-            ClerkEvent::Disconnected(failure) => return Err(self.on_disconnected(failure)),
+            ClerkEvent::Disconnected(reason) => return Err(Departure::elsewhere(reason)),
             // A busy server is no reason to leave. The client attaches again after a pause.
             ClerkEvent::Attached(Err(Refusal::Busy(_))) => {
                 if let Some(connection) = &mut self.connection {
@@ -182,7 +170,7 @@ impl<L: SharedSession> Clerk<L> {
             ClerkEvent::Submitted { session, batch, answer } => {
                 // Only a primary executes requests, so the search for it has succeeded.
                 if answer.is_ok() {
-                    self.route.on_success();
+                    self.search.route.on_success();
                 }
                 if let Some((exchange, locks)) = self.end_call(now_ns, session, CallKey::Submission(batch)) {
                     exchange.on_submitted(locks, now_ns, batch, answer)?;
@@ -203,7 +191,9 @@ impl<L: SharedSession> Clerk<L> {
                 }
             }
             ClerkEvent::Members(answer) => self.on_members(now, answer),
-            ClerkEvent::OtherView(view) => self.on_other_view(view),
+            ClerkEvent::OtherView { endpoint, view, is_serving } => {
+                self.on_other_view(now_ns, &endpoint, view, is_serving)
+            }
         }
         Ok(())
     }
@@ -221,14 +211,17 @@ impl<L: SharedSession> Clerk<L> {
             self.visit(now, session, None, &mut visited);
         }
         self.due = due;
+        self.update_pace();
         self.act_on_connection(now.boot_ns);
+        self.act_on_other_members(now.boot_ns);
         std::mem::take(&mut self.effects)
     }
 
     /// Boot time at which [`Clerk::act`] has something to do if nothing happens before, ns. It may
     /// have passed.
     pub(crate) fn next_ns(&self) -> Option<u64> {
-        self.sessions.next_ns().into_iter().chain(self.connection.as_ref().and_then(Connection::next_ns)).min()
+        let connection_ns = self.connection.as_ref().and_then(Connection::next_ns);
+        [self.sessions.next_ns(), connection_ns, self.next_failover_ns()].into_iter().flatten().min()
     }
 
     /// Does what is due for one session, and plans its next visit. A session that has ended is removed instead.
@@ -261,7 +254,7 @@ impl<L: SharedSession> Clerk<L> {
             result = exchange.on_time(locks, now, connection, spread);
             if result.is_ok() {
                 exchange.send(locks, now.boot_ns, (connection, turn), &mut self.effects);
-                exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, connection, spread));
+                exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, connection));
             }
         }
         visited(locks);
@@ -269,7 +262,7 @@ impl<L: SharedSession> Clerk<L> {
         let next_ns = Self::next_visit_ns(locks, now, exchange_ns);
         self.sessions.plan(session, next_ns);
         if let Err(departure) = result {
-            self.depart(departure, spread);
+            self.depart(now.boot_ns, departure, spread);
         }
     }
 
@@ -282,125 +275,37 @@ impl<L: SharedSession> Clerk<L> {
         [exchange_ns, lease_end_ns, locks.promise_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min()
     }
 
-    /// Sends the due calls that all sessions share. Leaves a server that has not answered an attach in time.
+    /// Sends the due calls that all sessions share: an attach, the keep-alives that the visits have planned, and the
+    /// status call.
     fn act_on_connection(&mut self, now_ns: u64) {
         let spread = self.spread();
         let Some(connection) = &mut self.connection else { return };
-        if connection.is_attach_overdue(now_ns) {
-            self.route.on_silence();
-            return self.depart(Departure::elsewhere("it does not answer"), spread);
-        }
-
         connection.expire_attach_pause(now_ns);
         if connection.is_attach_due() {
-            self.attach_sessions(now_ns, spread);
+            let proofs = self.sessions.proofs(connection.take_unattached());
+            connection.on_attach_sent(proofs.iter().map(|proof| proof.session).collect(), now_ns);
+            self.effects.push(ClerkEffect::Attach(proofs));
         }
-        self.send_renewals_and_questions(now_ns, spread);
-    }
-
-    /// Asks the server to attach the next sessions. It leaves out those that were removed while they waited.
-    fn attach_sessions(&mut self, now_ns: u64, spread: Duration) {
-        let until_ns = now_ns.saturating_add(nanoseconds(self.attach_timeout(spread)));
-        let Some(connection) = &mut self.connection else { return };
-
-        let mut proofs = Vec::new();
-        for session in connection.take_unattached() {
-            if let Some(entry) = self.sessions.get(session) {
-                proofs.push(SessionProof { session, nonce: entry.nonce });
-            }
-        }
-        connection.on_attach_sent(proofs.iter().map(|proof| proof.session).collect(), until_ns);
-        self.effects.push(ClerkEffect::Attach(proofs));
-    }
-
-    /// Time that the server gets to answer an attach.
-    fn attach_timeout(&self, spread: Duration) -> Duration {
-        let lease = self.lease();
-        let timeout = self.route.dial_timeout(lease) + self.round_trip * DIAL_ROUND_TRIPS + spread;
-        if self.connection.as_ref().is_some_and(Connection::is_primary) {
-            return timeout.max(SUBMIT_TIMEOUT);
-        }
-        // No spread is known yet, and a new dial could wait behind a crowd for the whole lease.
-        if self.is_opener {
-            return timeout.max(self.crowd.welcome_timeout(lease));
-        }
-        // All clients with a spare connection come at once.
-        if self.crowd.keeps_spare() {
-            return timeout + spread;
-        }
-        timeout
-    }
-
-    /// Sends the keep-alives that the visits have planned, and the questions that show whether the server is still the
-    /// primary.
-    fn send_renewals_and_questions(&mut self, now_ns: u64, spread: Duration) {
-        let Some(connection) = &mut self.connection else { return };
-        while let Some(keep_alives) = connection.next_renewal() {
+        while let Some(keep_alives) = connection.next_renewal(now_ns) {
             self.effects.push(ClerkEffect::Renew(keep_alives));
         }
         if connection.asks_members(now_ns, &self.crowd, spread) {
             self.effects.push(ClerkEffect::AskMembers);
         }
-
-        match connection.view_question(now_ns) {
-            Some(ViewQuestion::Ask { asked, pause }) => {
-                let Some(endpoint) = self.member_to_ask(asked) else { return };
-                let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS + spread;
-                self.effects.push(ClerkEffect::AskOther { endpoint, pause: Pause::new(pause, spread), timeout });
-            }
-            Some(ViewQuestion::Stop) => self.effects.push(ClerkEffect::LeaveOther),
-            None => {}
-        }
     }
 
-    /// The member to ask for its view while the server does not answer. `asked` is the number of earlier questions.
-    /// Returns `None` if the client knows no other member.
-    fn member_to_ask(&self, asked: u32) -> Option<Endpoint> {
-        let check = &self.connection.as_ref()?.view_check;
-
-        // The spare connection needs no dial (L32).
-        let prefers_spare = self.crowd.keeps_spare() && check.failures() < SPARE_FAILURES;
-        if prefers_spare && let Some(spare) = &self.spare {
-            return Some(spare.clone());
+    /// Passes on the times that follow from the sessions and from the last renewals.
+    fn update_pace(&mut self) {
+        let (lease, spread) = (self.lease(), self.spread());
+        let silence = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + spread;
+        self.search.pace = Pace { lease, spread, is_crowd: self.crowd.needs_spare(), silence, lot: self.crowd.lot };
+        if let Some(connection) = &mut self.connection {
+            connection.silence_timeout = silence;
         }
-
-        // The successor comes before the other members, because the client can keep that connection after a failover.
-        let prefers_successor = asked < QUICK_QUESTIONS && check.failures() == 0;
-        if prefers_successor
-            && let Some(address) = check.successor_of(&self.endpoint)
-            && let Ok(successor) = address.parse()
-        {
-            return Some(successor);
-        }
-
-        self.route.other_server(&self.endpoint, check.own_address(), asked)
     }
 
     fn spread(&self) -> Duration {
         if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.crowd.spread(self.lease()) }
-    }
-
-    /// The server's member id and the last view, if that view lists the server's address.
-    fn known_server(&self) -> Option<(u64, ViewSummary)> {
-        let view = self.view.as_ref()?;
-        let listed = view.members.iter().find(|listed| listed.address.parse().ok().as_ref() == Some(&self.endpoint))?;
-        Some((listed.id, view.clone()))
-    }
-
-    /// A connection is open. Plans to attach all sessions to it (L30).
-    fn on_connected(&mut self, now_ns: u64) {
-        let count = if mutant::is(Mutant::AttachesOne) { 1 } else { usize::MAX };
-        let sessions = self.sessions.ids().take(count).collect();
-        self.connection = Some(Connection::new(now_ns, sessions, self.known_server(), &self.crowd, self.spread()));
-    }
-
-    /// A connection to another cluster is open. The sessions and the view of the former cluster mean nothing there.
-    fn on_cluster_replaced(&mut self, now_ns: u64) {
-        for entry in self.sessions.all() {
-            entry.locks.end(Stage::Lost);
-        }
-        self.view = None;
-        self.on_connected(now_ns);
     }
 
     /// Reports to each session that its release was written to the socket. A user may wait for that (C2).
@@ -410,16 +315,6 @@ impl<L: SharedSession> Clerk<L> {
                 entry.locks.on_written(release);
             }
         }
-    }
-
-    /// A dial has failed, or the connection has ended. Returns the reason for leaving the server.
-    fn on_disconnected(&mut self, failure: Failure) -> Departure {
-        let mut departure = Departure::elsewhere(failure.answer);
-        if failure.is_timeout {
-            self.route.on_silence();
-            departure.cause = Cause::LateWelcome;
-        }
-        departure
     }
 
     /// Takes in the answer to an attach. `live` says for each of its sessions whether it may still exist. Those that
@@ -489,7 +384,7 @@ impl<L: SharedSession> Clerk<L> {
             let Some(Entry { locks, exchange: Some(exchange), .. }) = self.sessions.wake(session) else { continue };
             match answer {
                 Ok(renewed) => {
-                    self.route.on_success();
+                    self.search.route.on_success();
                     exchange.on_renewed(&**locks, now, renewed);
                     is_slow |= locks.session().is_slow(PATIENCE_MIN);
                     // A new version of the session's waits makes the client check for a lost notice of a grant (L11).
@@ -508,7 +403,11 @@ impl<L: SharedSession> Clerk<L> {
             }
         }
 
-        self.keep_spare(now.boot_ns, Duration::from_millis(load.spread_ms.into()), is_slow);
+        self.crowd.on_renewed(Duration::from_millis(load.spread_ms.into()));
+        if let Some(Connection { probe_interval: Some(interval), .. }) = &mut self.connection {
+            *interval = self.crowd.probe_interval();
+        }
+        self.open_spare_if_due(now.boot_ns, is_slow);
         result
     }
 
@@ -527,54 +426,11 @@ impl<L: SharedSession> Clerk<L> {
             return Ok(());
         }
 
-        // A busy server is not silent, so this keep-alive must not cause a timeout.
+        // A busy server is not silent, so this keep-alive does not count as unanswered.
         if matches!(refusal, Refusal::Busy(_)) {
             locks.session().on_refused();
         }
         exchange.on_refusal(locks, now.boot_ns, refusal)
-    }
-
-    /// Opens or closes the spare connection after a renewal that has announced this spread. The interval of probes
-    /// follows the spread, too. `is_slow` says whether recent renewals were slow.
-    fn keep_spare(&mut self, now_ns: u64, announced: Duration, is_slow: bool) {
-        let has_kept = self.crowd.keeps_spare();
-        self.crowd.on_renewed(announced);
-        let Some(Connection { view_check, probe_interval, .. }) = &mut self.connection else { return };
-        if let Some(interval) = probe_interval {
-            *interval = self.crowd.probe_interval();
-        }
-
-        // The primary has too few clients left to justify a spare connection.
-        if has_kept && !self.crowd.keeps_spare() {
-            view_check.on_question_dropped();
-            self.effects.push(ClerkEffect::LeaveOther);
-        }
-
-        // No dial begins while the client asks other members, because the end of the questions would also end it.
-        if !view_check.has_asked() {
-            self.open_spare_if_due(now_ns, is_slow);
-        }
-    }
-
-    /// Dials the successor if the client needs a spare connection to it, and its random delay is over.
-    fn open_spare_if_due(&mut self, now_ns: u64, is_slow: bool) {
-        let wanted = self.wanted_spare();
-        let lacks_spare = wanted.is_some() && wanted != self.spare;
-        let is_due = self.crowd.opens_spare(now_ns, !lacks_spare, is_slow);
-        if is_due && let Some(endpoint) = wanted {
-            // A question for the view opens the connection, and the shell keeps it.
-            let timeout = self.route.dial_timeout(self.lease()) + self.spread();
-            self.effects.push(ClerkEffect::AskOther { endpoint, pause: Pause::default(), timeout });
-        }
-    }
-
-    /// The successor, if the client should have a spare connection and knows that member's address.
-    fn wanted_spare(&self) -> Option<Endpoint> {
-        if !self.crowd.keeps_spare() {
-            return None;
-        }
-        let address = self.connection.as_ref()?.view_check.successor()?;
-        address.parse().ok()
     }
 
     /// Frees the room of an answered call, and makes its session due. Returns that session, unless it was removed or
@@ -592,90 +448,14 @@ impl<L: SharedSession> Clerk<L> {
         let round_trip = connection.on_members(now.boot_ns);
         let Some((member, view)) = answer else { return };
         if let Some(round_trip) = round_trip {
-            self.round_trip = round_trip;
             // A dial takes at least two round trips.
-            self.route.on_dialled(2 * round_trip);
+            self.search.route.on_dialled(2 * round_trip);
         }
-        self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
+        self.search.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
         connection.view_check.on_own_view(member, view.clone());
         // A probe is useful only if the client can ask another member when the probe gets no answer.
-        let other = self.route.other_server(&self.endpoint, connection.view_check.own_address(), 0);
+        let other = self.search.route.other_server(&self.endpoint, connection.view_check.own_address(), 0);
         connection.probe_interval = other.map(|_| self.crowd.probe_interval());
         self.view = Some(view);
-    }
-
-    /// If the server was replaced, it may hang, so the search for the primary skips it. The dial needs
-    /// no pause, because the question had one.
-    fn on_other_view(&mut self, view: Option<ViewSummary>) {
-        let Some(Connection { view_check, .. }) = &mut self.connection else { return };
-        let Some(primary) = view_check.on_other_view(view) else { return };
-        if let Some(own) = view_check.own_address() {
-            self.route.avoid(own);
-        }
-        let answer = "it does not answer, and another member has become the primary";
-        self.depart(Departure { hint: Some(primary), ..Departure::elsewhere(answer) }, Duration::ZERO);
-    }
-
-    /// Leaves the server, and dials the next one. If the server was the primary, that dial waits for up to `spread`.
-    fn depart(&mut self, departure: Departure, spread: Duration) {
-        let primary = self.connection.take().filter(Connection::is_primary);
-        self.is_opener = false;
-        self.crowd.on_departure();
-
-        // The connection to a backup stays open for a later turn of this search, if the view lists its address.
-        // Another address may lead to another member next time.
-        let keeps = primary.is_none() && departure.cause == Cause::NotPrimary && self.known_server().is_some();
-
-        // If the server has named no primary, its successor is the best guess.
-        let successor = primary.as_ref().and_then(|primary| primary.view_check.successor_of(&self.endpoint));
-        self.route.on_failure(&self.endpoint, departure.answer.clone(), departure.hint.as_deref().or(successor));
-        if primary.is_some() {
-            self.begin_search(departure.cause, spread);
-        }
-        // In a large cluster, the search prefers members to which a connection is open (L32).
-        if self.crowd.keeps_spare() {
-            self.detours.on_departure(&mut self.route, &self.endpoint, &departure, keeps);
-        }
-
-        let (endpoint, pause) = self.route.next_server();
-        let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
-        self.detach_sessions(departure.cause);
-
-        // The lease in the cluster runs again from the end of an outage, which may be the start of this pause.
-        let pause = pause.min(self.lease() / 10);
-        let pause = Pause::new(pause, self.detours.spread_before(&endpoint));
-        let timeout = self.route.dial_timeout(self.lease()) + self.spread();
-        self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer: departure.answer, keeps });
-        self.effects.push(ClerkEffect::Dial { endpoint, pause, timeout });
-    }
-
-    /// The client leaves its primary. Sets the member that the search prefers, and the spread of its first dial.
-    fn begin_search(&mut self, cause: Cause, spread: Duration) {
-        if !self.crowd.keeps_spare() {
-            self.detours = Detours::new(None, spread);
-            return;
-        }
-        // The timeout of a silent server has included the spread.
-        let spread = if cause == Cause::Silence { Duration::ZERO } else { spread };
-        self.detours = Detours::new(self.spare.clone(), spread);
-    }
-
-    /// Ends the exchanges of all sessions. The next connection sends their unanswered requests again.
-    fn detach_sessions(&mut self, cause: Cause) {
-        for Entry { locks, exchange, .. } in self.sessions.all() {
-            let was_attached = exchange.take().is_some();
-            if was_attached {
-                locks.outbox().on_disconnected();
-                // All sessions raise their timeouts. Otherwise each in turn would make all of them leave a slow server.
-                if cause == Cause::Silence {
-                    locks.session().on_silence();
-                }
-            }
-            // While the client has no server, each new lock name that a user wants adds an entry to
-            // the cache.
-            if locks.table().is_full() {
-                locks.table().sweep();
-            }
-        }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{SessionId, lease_margin};
+use lock_protocol::{SessionId, SessionProof, lease_margin};
 
 use crate::core::clock::Clocks;
 use crate::core::exchange::Exchange;
@@ -42,15 +42,15 @@ pub(super) struct Schedule<L> {
     by_time: BTreeSet<(u64, SessionId)>,
     /// Sessions that need attention at once.
     ready: Vec<SessionId>,
-    /// Number of sessions with each lease.
-    leases: BTreeMap<Duration, usize>,
+    /// The sessions in the order of their leases.
+    leases: BTreeSet<(Duration, SessionId)>,
     /// [`Clocks::lead_ns`] at the last visit to all sessions.
     lead_ns: i64,
 }
 
 impl<L: SharedSession> Schedule<L> {
     pub(super) fn new(now: Clocks) -> Self {
-        let (entries, by_time, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let (entries, by_time, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         Schedule { entries, by_time, ready: Vec::new(), leases, lead_ns: now.lead_ns() }
     }
 
@@ -60,7 +60,7 @@ impl<L: SharedSession> Schedule<L> {
             (session.id(), session.lease())
         };
         self.remove(id);
-        *self.leases.entry(lease).or_default() += 1;
+        self.leases.insert((lease, id));
         self.entries.insert(id, Entry { locks, nonce, exchange: None, wake_ns: None, is_ready: false });
         self.wake(id);
         id
@@ -70,12 +70,7 @@ impl<L: SharedSession> Schedule<L> {
         self.plan(id, None);
         let Some(entry) = self.entries.remove(&id) else { return };
         let lease = entry.locks.session().lease();
-        if let Some(count) = self.leases.get_mut(&lease) {
-            *count -= 1;
-            if *count == 0 {
-                self.leases.remove(&lease);
-            }
-        }
+        self.leases.remove(&(lease, id));
     }
 
     pub(super) fn len(&self) -> usize {
@@ -83,11 +78,23 @@ impl<L: SharedSession> Schedule<L> {
     }
 
     pub(super) fn shortest_lease(&self) -> Option<Duration> {
-        self.leases.first_key_value().map(|(lease, _)| *lease)
+        self.leases.first().map(|(lease, _)| *lease)
+    }
+
+    /// The silence timeout of the session with the shortest lease.
+    pub(super) fn silence_timeout(&self) -> Option<Duration> {
+        let (_, id) = self.leases.first()?;
+        Some(self.entries.get(id)?.locks.session().silence_timeout())
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = SessionId> {
         self.entries.keys().copied()
+    }
+
+    /// The proofs of these sessions, without those that were removed.
+    pub(super) fn proofs(&self, ids: impl IntoIterator<Item = SessionId>) -> Vec<SessionProof> {
+        let proof = |session| Some(SessionProof { session, nonce: self.entries.get(&session)?.nonce });
+        ids.into_iter().filter_map(proof).collect()
     }
 
     pub(super) fn get(&mut self, id: SessionId) -> Option<&mut Entry<L>> {

@@ -10,7 +10,6 @@ use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
-use crate::core::crowd::WELCOME_MAX;
 use crate::error::DATA_LOST;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
@@ -132,15 +131,7 @@ impl Cluster {
         timeout: Duration,
         greetings: Option<&Greetings>,
     ) -> Result<Connected, DialError> {
-        let mut greetings = greetings.cloned();
-        // An address that is no member's own may be a load balancer's. A member that hangs behind it must not block
-        // the way to the others for long, so an unfinished dial is replaced sooner.
-        let is_indirect = !self.is_member(endpoint) && self.knows_members();
-        if is_indirect && let Some(greetings) = &mut greetings {
-            greetings.age_max = greetings.age_max.min(WELCOME_MAX);
-        }
-
-        let dialled = dial_service(endpoint, self.tls.as_ref(), timeout, greetings.as_ref()).await;
+        let dialled = dial_service(endpoint, self.tls.as_ref(), timeout, greetings).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled
             && (error.is_tls_mismatch() || error.wants_tls())
@@ -197,23 +188,9 @@ impl Cluster {
         }
     }
 
-    pub(super) fn is_configured(&self, endpoint: &Endpoint) -> bool {
-        self.endpoints.contains(endpoint)
-    }
-
     /// Whether the address may lead to another member each time, like that of a load balancer.
     pub(super) fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
         self.endpoints == std::slice::from_ref(endpoint) && !self.is_member(endpoint)
-    }
-
-    /// The unfinished dials, unless a new dial of this address may reach another member.
-    pub(super) fn resumable<'a>(&self, endpoint: &Endpoint, greetings: &'a Greetings) -> Option<&'a Greetings> {
-        if self.may_be_shared(endpoint) { None } else { Some(greetings) }
-    }
-
-    /// Whether a primary has named any address. It names none on a forwarded connection.
-    pub(super) fn knows_members(&self) -> bool {
-        self.identity.addresses().iter().any(|address| !address.is_empty())
     }
 
     /// Whether a primary has named this address.

@@ -1,14 +1,15 @@
 //! Dials a server.
 
 use std::future::poll_fn;
+use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::task::JoinHandle;
 use wire::{Endpoint, Expected, Greetings, Hello, Role, Tls};
 
-use crate::core::clerk::Pause;
 use crate::shell::connection::line::{CALL_DEADLINE, Line, Service};
 
 /// Timeout for each round trip of a dial that no other server can replace, or that delays no other
@@ -42,27 +43,21 @@ pub(crate) struct Connected {
     pub(super) line: Line,
     /// Reads the line, unless the owner does that.
     pub(super) reader: Option<Task>,
-    /// When the server first refused a session during the current search.
-    pub(super) refused_at: Option<Instant>,
+    /// Duration of the last part of the dial, without the earlier waits for a slow member's welcome.
+    pub(super) dial_time: Duration,
 }
 
 impl Connected {
-    /// The server has refused a session. Returns whether the search may use the connection again. After `limit` it
-    /// dials again, because the address may lead to another host by then.
-    pub(super) fn on_refused(&mut self, limit: Duration) -> bool {
-        self.refused_at.get_or_insert_with(Instant::now).elapsed() < limit
-    }
-
     /// Starts a task that reads the line.
-    pub(super) fn read_in_task(&mut self) {
+    fn read_in_task(&mut self) {
         let line = self.line.clone();
         // Without submissions, the only event is the end.
         self.reader = Some(Task::spawn(poll_fn(move |context| line.poll_event(context).map(drop))));
     }
 
-    /// Whether that task has not seen the end of the connection.
-    pub(super) fn is_read(&self) -> bool {
-        self.reader.as_ref().is_some_and(|reader| !reader.0.is_finished())
+    /// Waits until that task has seen the end of the connection.
+    pub(super) fn poll_end(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        self.reader.as_mut().map_or(Poll::Pending, |reader| reader.0.poll_unpin(context).map(drop))
     }
 }
 
@@ -101,17 +96,11 @@ pub(crate) async fn dial_service(
 ) -> Result<Connected, wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
+    let began = Instant::now();
     let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
     let (revision, line) = (connection.revision(), Line::new(connection));
     let server = Server { endpoint: endpoint.clone(), service: line.clone().into(), revision };
-    let mut connected = Connected { server, cluster, line, reader: None, refused_at: None };
+    let mut connected = Connected { server, cluster, line, reader: None, dial_time: began.elapsed() };
     connected.read_in_task();
     Ok(connected)
-}
-
-/// Sleeps for a random time. A timer of zero would wait for the runtime's next millisecond.
-pub(crate) async fn pause_for(Pause { least, most }: Pause) {
-    if !most.is_zero() {
-        tokio::time::sleep(rand::random_range(least..=most)).await;
-    }
 }

@@ -24,7 +24,7 @@ use tarpc::context::Context as CallContext;
 use tarpc::{ClientMessage, Request, Response, ServerError};
 use tokio::sync::oneshot;
 
-use crate::core::clerk::{ClerkEvent, Failure};
+use crate::core::clerk::ClerkEvent;
 use crate::core::outbox::BatchId;
 use crate::shell::sync::unpoisoned;
 
@@ -136,7 +136,7 @@ impl Line {
             event.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the connection to the server broke");
                 self.close();
-                ClerkEvent::Disconnected(Failure::broken("the connection broke"))
+                ClerkEvent::Disconnected("the connection broke".to_owned())
             })
         })
     }

@@ -1,8 +1,10 @@
-//! The dials of an address that may be a load balancer's.
+//! A dial that waits for the welcome of a slow member, and so keeps its place in that member's queue (L32).
 //!
-//! The balancer may lead a dial to a member that hangs, so the client soon begins another one. The first dial
-//! continues, because its member may only be slow (L32). The others are brief, so at most five wait at a time.
+//! A load balancer may lead a dial to a member that hangs, so at an address that may be a balancer's, the client soon
+//! begins another one. The first dial continues, because its member may only be slow. The others are brief, so at most
+//! five wait at a time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -13,8 +15,22 @@ use crate::core::crowd::overlap_interval;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::Connected;
 
-/// Begins attempts until one succeeds, none is left, or the limit is reached. `timeout` applies to each round trip.
-pub(super) async fn overlap(
+/// Dials until the limit. `timeout` applies to the TCP connect, and to each address of a name that has several.
+pub(super) async fn dial_patiently(
+    cluster: Arc<Cluster>,
+    endpoint: Endpoint,
+    timeout: Duration,
+    limit: Duration,
+) -> Result<Connected, DialError> {
+    if cluster.may_be_shared(&endpoint) {
+        overlap(&cluster, &endpoint, timeout, limit).await
+    } else {
+        attempt(&cluster, &endpoint, timeout, limit).await
+    }
+}
+
+/// Begins attempts until one succeeds, none is left, or the limit is reached.
+async fn overlap(
     cluster: &Cluster,
     endpoint: &Endpoint,
     timeout: Duration,
@@ -36,7 +52,7 @@ pub(super) async fn overlap(
     }
 }
 
-/// Waits for a welcome up to the limit. A connect without an answer is repeated, at the name's next address.
+/// Waits for a welcome up to the limit. A connect without an answer fails, because it has no place to lose.
 async fn attempt(
     cluster: &Cluster,
     endpoint: &Endpoint,
@@ -47,7 +63,7 @@ async fn attempt(
     greetings.age_max = limit;
     loop {
         match cluster.dial(endpoint, timeout, Some(&greetings)).await {
-            Err(DialError::Timeout(_)) if began.elapsed() < limit => {}
+            Err(DialError::Timeout(_)) if began.elapsed() < limit && !greetings.is_empty() => {}
             result => return result,
         }
     }

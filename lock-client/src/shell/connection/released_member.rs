@@ -16,7 +16,7 @@ use tarpc::server::{BaseChannel, Channel};
 use tokio::sync::mpsc;
 use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
-use crate::core::clerk::{ClerkEvent, Failure};
+use crate::core::clerk::ClerkEvent;
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Task, broke, context};
@@ -138,7 +138,7 @@ impl Callback {
         let events = self.events.clone();
         BaseChannel::with_defaults(wire::transport(connection)).execute(self.serve()).for_each(|call| call).await;
         // An error means that the clerk has left the server.
-        drop(events.send(ClerkEvent::Disconnected(Failure::broken("the callback connection broke"))).await);
+        drop(events.send(ClerkEvent::Disconnected("the callback connection broke".to_owned())).await);
     }
 }
 

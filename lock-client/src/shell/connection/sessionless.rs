@@ -12,13 +12,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 use wire::route::Route;
 
+use crate::core::exchange::Departure;
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::{CallError, Calls};
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, Task, broke, context};
+use crate::shell::connection::dial::{Connected, Server, Task, broke, context};
+use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::{Answer, Service};
-use crate::shell::connection::search::{Candidate, Dials};
 use crate::shell::platform::boot_ns;
 use crate::shell::sync::Mutex;
 
@@ -28,8 +29,6 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without an answered probe after which the cluster counts as silent.
 const SILENCE: Duration = Duration::from_secs(9);
-/// Length of one search for the next primary. The timeouts grow only within a search.
-const SEARCH_MAX: Duration = Duration::from_secs(30);
 /// The probe of a client that may list all names.
 const ANY_QUERY: Query = Query::Kept { after: None, limit: 1 };
 const UNANSWERED: &str = "it left a query without an answer";
@@ -50,6 +49,9 @@ struct Prober {
     last: watch::Sender<Answered>,
 }
 
+/// The view of a serving primary, or the refusal of any other server.
+type Probed = Result<Option<ViewSummary>, Refusal>;
+
 /// A probe that the primary has answered.
 #[derive(Clone, Copy, Debug)]
 struct Answered {
@@ -60,11 +62,11 @@ struct Answered {
 impl Sessionless {
     /// Searches for the primary for at most `limit`.
     pub(crate) async fn connect(cluster: Arc<Cluster>, limit: Duration) -> Result<Self, ConnectError> {
-        let mut route = cluster.route().ok_or(ConnectError::NoEndpoint)?;
+        let route = cluster.route().ok_or(ConnectError::NoEndpoint)?;
         let query = Mutex::new(Some(ANY_QUERY));
         let last = watch::Sender::new(Answered { at: Instant::now(), took: Duration::ZERO });
         let prober = Arc::new(Prober { cluster, calls: Calls::new(), query, last });
-        let primary = prober.search(&mut route, limit).await?;
+        let (primary, route) = prober.search(route, limit).await?;
         Ok(Sessionless { _task: Task::spawn(Arc::clone(&prober).follow(route, primary)), prober })
     }
 
@@ -124,7 +126,7 @@ impl Prober {
             self.calls.set_server(Some(server));
             let probes = async {
                 sleep(PROBE_PAUSE).await;
-                while self.probe(&mut route, &primary, self.timeout()).await {
+                while self.keeps_primary(&mut route, &primary).await {
                     sleep(PROBE_PAUSE).await;
                 }
             };
@@ -134,56 +136,62 @@ impl Prober {
             }
             drop(primary);
             self.calls.set_server(None);
-            primary = loop {
-                if let Ok(found) = self.search(&mut route, SEARCH_MAX).await {
-                    break found;
-                }
-            };
+            let Ok(found) = self.search(route, Duration::MAX).await else { unreachable!("this search has no limit") };
+            (primary, route) = found;
         }
     }
 
-    async fn search(&self, route: &mut Route, limit: Duration) -> Result<Connected, ConnectError> {
-        let (mut dials, mut patience) = (Dials::new(Instant::now(), limit), self.timeout());
+    async fn search(self: &Arc<Self>, route: Route, limit: Duration) -> Result<(Connected, Route), ConnectError> {
+        let mut finder = Finder::new(route, &self.cluster, (Instant::now(), limit), UNANSWERED);
+        let probe = |server: Server| {
+            let (prober, began) = (Arc::clone(self), Instant::now());
+            async move { Ok((began, prober.ask(&server.service).await.map_err(broke)?)) }
+        };
         loop {
-            let Candidate { connected, dial_time, left } = dials.next(route, &self.cluster).await?;
-            let began = Instant::now();
-            if self.probe(route, &connected, (patience + dial_time).min(left)).await {
-                return Ok(connected);
+            let (endpoint, (began, answer)) = finder.next_answer(probe).await?;
+            let cluster = finder.cluster_at(&endpoint);
+            match self.on_answer(finder.route(), cluster, began, answer) {
+                Ok(()) => return Ok(finder.finish(&endpoint)),
+                Err(Departure { answer, hint }) => finder.on_refusal(&endpoint, answer, hint.as_deref()),
             }
-            patience = patience.max(2 * began.elapsed());
         }
     }
 
-    /// Returns whether the server is the primary, and reports its answer to `route`.
-    async fn probe(&self, route: &mut Route, Connected { server, cluster, .. }: &Connected, limit: Duration) -> bool {
+    /// Sends a probe, and returns whether the server is still the primary. Reports its answer to `route`.
+    async fn keeps_primary(&self, route: &mut Route, Connected { server, cluster, .. }: &Connected) -> bool {
         let (began, endpoint) = (Instant::now(), &server.endpoint);
-        let (answer, hint) = match timeout(limit, self.ask(route, &server.service)).await {
-            // The client moves to another cluster only after a silence, as a session does after its lease.
-            Ok(Ok(Ok(()))) => match self.cluster.on_opened(*cluster, boot_ns() + nanoseconds(SILENCE)) {
-                Ok(()) => {
-                    route.on_success();
-                    self.last.send_replace(Answered { at: Instant::now(), took: began.elapsed() });
-                    return true;
-                }
-                Err(answer) => (answer, None),
-            },
-            Ok(Ok(Err(refusal))) => {
-                (refusal.to_string(), if let Refusal::NotPrimary { hint } = refusal { hint } else { None })
-            }
-            Ok(Err(error)) => (broke(error), None),
+        let result = match timeout(self.timeout(), self.ask(&server.service)).await {
+            Ok(Ok(answer)) => self.on_answer(route, *cluster, began, answer),
+            Ok(Err(error)) => Err(Departure::elsewhere(broke(error))),
             Err(_) => {
                 route.avoid(&endpoint.to_string());
-                (UNANSWERED.to_owned(), None)
+                Err(Departure::elsewhere(UNANSWERED))
             }
         };
+        let Err(Departure { answer, hint }) = result else { return true };
         tracing::debug!(%endpoint, %answer, "looking for the primary");
         route.on_failure(endpoint, answer, hint.as_deref());
         false
     }
 
-    /// Sends one probe together with a status call. If the server is the serving primary, stores the addresses of the
-    /// members. Otherwise returns a refusal. The outer error means that the connection broke.
-    async fn ask(&self, route: &mut Route, service: &Service) -> Result<Result<(), Refusal>, RpcError> {
+    /// Takes in the answer to a probe that was sent at `began`, from a server with this cluster id. Returns an error
+    /// unless that server is the client's primary.
+    fn on_answer(&self, route: &mut Route, cluster: u128, began: Instant, answer: Probed) -> Result<(), Departure> {
+        let view = answer?;
+        // The client moves to another cluster only after a silence, as a session does after its lease.
+        self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE)).map_err(Departure::elsewhere)?;
+        // The next search can then try members that are not among the configured endpoints.
+        if let Some(view) = &view {
+            self.cluster.on_view(view);
+            route.on_members(view.members.iter().map(|member| member.address.as_str()));
+        }
+        route.on_success();
+        self.last.send_replace(Answered { at: Instant::now(), took: began.elapsed() });
+        Ok(())
+    }
+
+    /// Sends one probe together with a status call. An error means that the connection broke.
+    async fn ask(&self, service: &Service) -> Result<Probed, RpcError> {
         let query = self.query.lock().clone();
         let answer = async {
             // A query that was denied once is not sent again, and counts as denied.
@@ -206,13 +214,7 @@ impl Prober {
             }
             Err(refusal) => return Ok(Err(refusal)),
         }
-
-        // The next search can then try members that are not among the configured endpoints.
-        if let Some(view) = &status.view {
-            self.cluster.on_view(view);
-            route.on_members(view.members.iter().map(|member| member.address.as_str()));
-        }
-        Ok(Ok(()))
+        Ok(Ok(status.view))
     }
 }
 

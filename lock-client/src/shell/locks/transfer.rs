@@ -11,7 +11,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 
 use crate::core::cache::uses::CacheMode;
-use crate::core::exchange::SUBMIT_TIMEOUT;
+use crate::core::session::SILENCE_MAX;
 use crate::core::tickets::{GrantKey, Transfer};
 use crate::error::{AcquireError, ClaimError, TransferError};
 use crate::shell::locks::acquire::Wanted;
@@ -94,7 +94,7 @@ impl LockGuard {
         }
 
         let is_over = || shared.is_over() || shared.outbox.lock().tickets.is_answered(&pending.grant);
-        shared.within(shared.lease_length().max(SUBMIT_TIMEOUT), until(&context.stepped, is_over)).await;
+        shared.within(shared.lease_length().max(SILENCE_MAX), until(&context.stepped, is_over)).await;
         match pending.end() {
             Some(Transfer::Answered(Outcome::Released { .. })) => Ok(ticket),
             Some(Transfer::Answered(Outcome::NotHeld)) => Err(TransferError::NotHeld),

@@ -14,7 +14,6 @@ struct Work {
 /// The client's shell and the members. Member 1 is the primary.
 #[derive(Default)]
 struct Members {
-    spare: Option<Endpoint>,
     /// Answers, each with its boot time in ns.
     due: Vec<(u64, ClerkEvent)>,
 }
@@ -36,15 +35,17 @@ impl Members {
                     ClerkEffect::AskMembers => {
                         self.due.push((now_ns, ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3]))))));
                     }
-                    ClerkEffect::AskOther { endpoint, .. } => {
-                        work.dials += u32::from(self.spare.replace(endpoint.clone()) != Some(endpoint));
-                        self.due.push((now_ns + 100 * MS, ClerkEvent::OtherView(Some(view(1, 1, [1, 2, 3])))));
+                    ClerkEffect::AskOther(endpoint) => {
+                        let view = Some(view(1, 1, [1, 2, 3]));
+                        self.due.push((now_ns + 100 * MS, ClerkEvent::OtherView { endpoint, view, is_serving: true }));
                     }
-                    ClerkEffect::Dial { .. } => work.dials += 1,
+                    ClerkEffect::Pool(PoolEffect::Dial { .. }) => {
+                        work.dials += 1;
+                        script.welcome();
+                    }
                     _ => {}
                 }
             }
-            script.client.set_spare(self.spare.clone());
             self.due.extract_if(.., |(due_ns, _)| *due_ns <= now_ns).for_each(|(_, event)| script.event(event));
             script.run(100);
         }
@@ -58,7 +59,7 @@ fn with_spare(run: impl Fn(Script, Members) + Send + Sync + 'static) {
         let (mut script, mut members) = (Script::with_lease(LIMITS, true, 15_000), Members::default());
         script.use_lock(5);
         assert_eq!(members.serve(&mut script, 10_000, 0).dials, 1);
-        assert_eq!(members.spare, Some(endpoint(2)));
+        assert_eq!(script.dialled, [endpoint(2)]);
         run(script, members);
     };
     shuttle::check_random(run, 1);
@@ -79,55 +80,29 @@ fn l32_a_slow_primary_gets_no_more_dials_and_renewals_than_a_fast_one() {
 fn l32_a_successor_that_needs_time_is_asked_again_on_its_connection_and_then_the_search_goes_on() {
     with_spare(|mut script, _| {
         script.disconnect();
+        for _ in 0..=3 {
+            assert_eq!(script.dialling, []);
+            assert_eq!(script.refuse_attach(Refusal::ViewChanging), Some(endpoint(2)));
+        }
+        assert_eq!(script.dialling, [endpoint(1)]);
+    });
+}
+
+#[test]
+fn l32_a_slow_welcome_of_the_named_primary_causes_no_dial_to_a_third_member_for_half_of_the_lease() {
+    with_spare(|mut script, _| {
+        script.disconnect();
+        // Each visit lasts 4 s, so the third refusal closes the spare connection.
         for _ in 0..3 {
-            assert!(
-                script
-                    .any_clerk(|effect| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(2)))
-            );
+            let asked = script.refuse_attach(Refusal::NotPrimary { hint: Some("h:3".into()) });
+            assert_eq!((asked, &script.dialling), (Some(endpoint(2)), &vec![endpoint(3)]));
             script.effects.clear();
-            script.event(ClerkEvent::Connected);
-            script.event(ClerkEvent::Attached(Err(Refusal::ViewChanging)));
-            assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Disconnect { keeps: true, .. })));
+            while script.dialling.len() == 1 && !script.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(..)))
+            {
+                script.run(100);
+            }
         }
-        script.disconnect();
-        script.disconnect();
-        assert!(
-            script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(3)))
-        );
-    });
-}
-
-#[test]
-fn l32_a_slow_welcome_of_the_named_primary_causes_no_dial_to_a_third_member_for_eight_timeouts() {
-    with_spare(|mut script, _| {
-        let dials = |script: &Script, port| {
-            script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(port)))
-        };
-        script.disconnect();
-        for _ in 0..8 {
-            assert!(dials(&script, 2));
-            script.event(ClerkEvent::Connected);
-            script.event(ClerkEvent::Attached(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-            assert!(dials(&script, 3) && !dials(&script, 1));
-            script.effects.clear();
-            script.event(ClerkEvent::Disconnected(Failure { answer: "late".into(), is_timeout: true }));
-        }
-        assert!(dials(&script, 1));
-    });
-}
-
-#[test]
-fn a_client_asks_a_third_member_after_three_failed_questions_on_its_spare_connection() {
-    with_spare(|mut script, _| {
-        script.run(6_500);
-        // From the fourth question on, the other members take turns.
-        for port in [2, 2, 2, 2, 3] {
-            let asks =
-                |effect: &_| matches!(effect, ClerkEffect::AskOther { endpoint: to, .. } if *to == endpoint(port));
-            assert!(script.any_clerk(asks), "{port}");
-            script.effects.clear();
-            script.event(ClerkEvent::OtherView(None));
-        }
+        assert_eq!(script.dialling, [endpoint(3), endpoint(1)]);
     });
 }
 
@@ -139,22 +114,6 @@ fn a_client_stays_with_a_primary_that_is_too_busy_for_a_renewal() {
         assert!(!script.has_left_server());
         assert_eq!(script.stamps().len(), 2);
     });
-}
-
-#[test]
-fn l32_a_new_session_waits_for_half_of_its_lease_before_it_leaves_the_server_that_has_opened_it() {
-    let run = || {
-        let mut script = Script::unattached(LIMITS, true, 15_000);
-        script.run(7_400);
-        assert!(!script.has_left_server());
-        script.run(200);
-        assert!(script.has_left_server());
-        script.effects.clear();
-        script.event(ClerkEvent::Connected);
-        script.run(1_100);
-        assert!(script.has_left_server(), "another server may not be the primary");
-    };
-    shuttle::check_random(run, 1);
 }
 
 #[test]
@@ -170,18 +129,12 @@ fn l32_no_spare_connection_is_opened_while_renewals_are_slow() {
 #[test]
 fn l32_the_spread_delays_the_first_new_dial_and_not_the_use_of_the_spare_connection() {
     with_spare(|mut script, _| {
-        let dials = |script: &Script, port, most_ms| {
-            script.any_clerk(|effect| match effect {
-                ClerkEffect::Dial { endpoint: to, pause, .. } => {
-                    *to == endpoint(port) && pause.most.as_millis() == most_ms
-                }
-                _ => false,
-            })
-        };
+        script.client.set_lot(0.5);
         script.disconnect();
-        assert!(dials(&script, 2, 0));
-        script.event(ClerkEvent::Connected);
-        script.event(ClerkEvent::Attached(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-        assert!(dials(&script, 3, 3_000));
+        assert_eq!(script.refuse_attach(Refusal::NotPrimary { hint: Some("h:3".into()) }), Some(endpoint(2)));
+        script.run(1_499);
+        assert_eq!(script.dialling, []);
+        script.run(2);
+        assert_eq!(script.dialling, [endpoint(3)]);
     });
 }

@@ -7,6 +7,7 @@ mod hot;
 mod loan;
 pub(crate) mod promises;
 pub(crate) mod sharing;
+mod silence;
 mod slow;
 pub(crate) mod waits;
 
@@ -22,9 +23,10 @@ use wire::Endpoint;
 use super::name;
 use crate::core::cache::reuse::Caching;
 use crate::core::cache::uses::CacheMode;
-use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure};
+use crate::core::clerk::{ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;
+use crate::core::pool::{PoolEffect, PoolEvent};
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::error::{AcquireError, CloseError};
@@ -42,6 +44,11 @@ struct Script {
     client: SimulatedClient,
     now: Clocks,
     effects: Vec<ClientEffect>,
+    /// The addresses of all dials so far, and of those that are under way.
+    dialled: Vec<Endpoint>,
+    dialling: Vec<Endpoint>,
+    /// Revision of the servers that accept the sessions from now on.
+    revision: u32,
     waiting: BTreeMap<char, BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>>>,
     guards: BTreeMap<char, Vec<LockGuard>>,
     errors: BTreeMap<char, AcquireError>,
@@ -91,6 +98,9 @@ impl Script {
             client,
             now,
             effects: Vec::new(),
+            dialled: Vec::new(),
+            dialling: Vec::new(),
+            revision: wire::REVISION,
             waiting: BTreeMap::new(),
             guards: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -118,6 +128,18 @@ impl Script {
             let effects = self.client.act(self.now);
             if effects.is_empty() && !is_answered {
                 return;
+            }
+            for effect in &effects {
+                match effect {
+                    ClientEffect::Clerk(ClerkEffect::Pool(PoolEffect::Dial { endpoint, .. })) => {
+                        self.dialled.push(endpoint.clone());
+                        self.dialling.push(endpoint.clone());
+                    }
+                    ClientEffect::Clerk(ClerkEffect::Pool(PoolEffect::StopDial(endpoint))) => {
+                        self.dialling.retain(|dialled| dialled != endpoint);
+                    }
+                    _ => {}
+                }
             }
             self.effects.extend(effects);
         }
@@ -147,26 +169,88 @@ impl Script {
             self.now.real_ns += step_ns;
             self.settle();
         }
-        self.advance(end_ns.saturating_sub(self.now.boot_ns) / MS);
+        let rest_ns = end_ns.saturating_sub(self.now.boot_ns);
+        self.now.boot_ns += rest_ns;
+        self.now.real_ns += rest_ns;
         self.settle();
     }
 
+    /// Like [`Script::run`], with a server that answers status calls and so is not silent.
+    fn run_awake(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
+            let is_status = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::AskMembers));
+            if self.effects.extract_if(.., is_status).count() > 0 {
+                self.event(ClerkEvent::Members(None));
+            }
+            self.run(100);
+        }
+    }
+
     fn disconnect(&mut self) {
-        self.event(ClerkEvent::Disconnected(Failure::broken("gone")));
+        self.event(ClerkEvent::Disconnected("gone".into()));
+    }
+
+    /// Ends the dial of this address, which must be under way.
+    fn end_dial(&mut self, to: Endpoint, event: PoolEvent) {
+        assert_eq!(self.dialling.extract_if(.., |dialled| *dialled == to).count(), 1, "dials of {to}");
+        self.event(ClerkEvent::Pool(to, event));
+    }
+
+    fn last_dial(&self) -> Endpoint {
+        self.dialling.last().expect("it dials").clone()
+    }
+
+    /// The latest dial succeeds.
+    fn welcome(&mut self) {
+        self.end_dial(self.last_dial(), PoolEvent::Welcomed);
+    }
+
+    /// The latest dial fails.
+    fn fail_dial(&mut self) {
+        self.end_dial(self.last_dial(), PoolEvent::DialFailed("refused".into()));
     }
 
     fn connect(&mut self) {
-        self.event(ClerkEvent::Connected);
+        self.welcome();
         self.attach();
     }
 
     /// Accepts the last request to attach sessions, and returns them.
     fn attach(&mut self) -> Vec<SessionId> {
-        let is_attach = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Attach(_)));
-        let last = self.effects.extract_if(.., is_attach).last();
-        let Some(ClientEffect::Clerk(ClerkEffect::Attach(proofs))) = last else { panic!("no session is attached") };
-        self.event(ClerkEvent::Attached(Ok(vec![true; proofs.len()])));
-        proofs.iter().map(|proof| proof.session).collect()
+        self.answer_attach(|count| Ok(vec![true; count])).1
+    }
+
+    /// Refuses the last request to attach sessions. Returns its address if it belongs to a search.
+    fn refuse_attach(&mut self, refusal: Refusal) -> Option<Endpoint> {
+        self.answer_attach(|_| Err(refusal)).0
+    }
+
+    fn answer_attach(
+        &mut self,
+        answer: impl FnOnce(usize) -> Result<Vec<bool>, Refusal>,
+    ) -> (Option<Endpoint>, Vec<SessionId>) {
+        let is_attach =
+            |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Attach(_) | ClerkEffect::AttachAt(..)));
+        let (to, proofs) = match self.effects.extract_if(.., is_attach).last() {
+            Some(ClientEffect::Clerk(ClerkEffect::Attach(proofs))) => (None, proofs),
+            Some(ClientEffect::Clerk(ClerkEffect::AttachAt(to, proofs))) => (Some(to), proofs),
+            _ => panic!("no session is attached"),
+        };
+        let answer = answer(proofs.len());
+        self.event(match to.clone() {
+            Some(endpoint) => ClerkEvent::AttachedAt { endpoint, revision: self.revision, answer },
+            None => ClerkEvent::Attached(answer),
+        });
+        (to, proofs.iter().map(|proof| proof.session).collect())
+    }
+
+    /// Answers the last question to another member, and returns its address.
+    fn answer_question(&mut self, view: ViewSummary, is_serving: bool) -> Endpoint {
+        let is_question = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::AskOther(_)));
+        let last = self.effects.extract_if(.., is_question).last();
+        let Some(ClientEffect::Clerk(ClerkEffect::AskOther(endpoint))) = last else { panic!("no member is asked") };
+        self.event(ClerkEvent::OtherView { endpoint: endpoint.clone(), view: Some(view), is_serving });
+        endpoint
     }
 
     fn acquire(&mut self, mode: Mode, user: char) {
@@ -274,7 +358,7 @@ impl Script {
     }
 
     fn has_left_server(&self) -> bool {
-        self.any_clerk(|effect| matches!(effect, ClerkEffect::Disconnect { .. }))
+        self.any_clerk(|effect| matches!(effect, ClerkEffect::Disconnect))
     }
 }
 
@@ -408,7 +492,6 @@ fn a_request_whose_answer_was_lost_is_sent_again_under_the_same_number() {
         script.acquire(Exclusive, 'a');
         let first = script.submitted().remove(0);
         script.disconnect();
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { .. })));
         script.connect();
         let again = script.submitted().remove(0);
         assert_eq!(again.1, first.1);
@@ -499,42 +582,42 @@ fn view<const N: usize>(id: u64, primary: u64, members: [u64; N]) -> ViewSummary
     ViewSummary { id, primary, in_sync: Vec::new(), members: members.map(member).into() }
 }
 
+impl Script {
+    /// The server leaves a call without an answer, and member 3 replaces it.
+    fn follows_view_change(&mut self) {
+        self.run(149);
+        assert_eq!(self.dialled, []);
+        self.run(2);
+        self.welcome();
+        self.answer_question(view(1, 1, [1, 2, 3]), true);
+        assert!(!self.has_left_server());
+        self.run(100);
+        // A client that had no view has learned of the successor only from that answer.
+        if !self.dialling.is_empty() {
+            self.welcome();
+        }
+        assert_eq!(self.answer_question(view(2, 3, [1, 2, 3]), true), endpoint(2));
+        assert!(self.has_left_server());
+        if !self.dialling.is_empty() {
+            self.welcome();
+        }
+        assert_eq!(self.dialled.len(), 2, "one dial of each backup");
+        assert!(self.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(to, _) if *to == endpoint(3))));
+    }
+}
+
 #[test]
 fn a_client_whose_primary_hangs_goes_to_the_new_one_within_half_a_second() {
     script(|mut script| {
         script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
         script.acquire(Exclusive, 'a');
-        let is_question = |effect: &ClerkEffect| matches!(effect, ClerkEffect::AskOther { .. });
-        script.run(99);
-        assert!(!script.any_clerk(is_question));
-        script.run(2);
-        assert!(script.any_clerk(is_question));
-        script.effects.clear();
-        script.run(100);
-        script.event(ClerkEvent::OtherView(Some(view(1, 1, [1, 2, 3]))));
-        assert!(!script.has_left_server() && script.any_clerk(is_question), "it asks again");
-        script.run(100);
-        script.event(ClerkEvent::OtherView(Some(view(2, 3, [1, 2, 3]))));
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
-        assert!(script.has_left_server() && script.any_clerk(dials));
+        script.follows_view_change();
     });
 }
 
 #[test]
 fn a_client_whose_primary_hangs_before_it_has_reported_its_view_goes_to_the_new_one_as_fast() {
-    script(|mut script| {
-        let is_question = |effect: &ClerkEffect| matches!(effect, ClerkEffect::AskOther { .. });
-        script.run(101);
-        assert!(script.any_clerk(is_question));
-        script.effects.clear();
-        script.run(100);
-        script.event(ClerkEvent::OtherView(Some(view(1, 1, [1, 2, 3]))));
-        assert!(!script.has_left_server() && script.any_clerk(is_question));
-        script.run(100);
-        script.event(ClerkEvent::OtherView(Some(view(2, 3, [1, 2, 3]))));
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
-        assert!(script.has_left_server() && script.any_clerk(dials));
-    });
+    script(|mut script| script.follows_view_change());
 }
 
 #[test]
@@ -543,8 +626,7 @@ fn a_client_whose_primary_fails_first_tries_the_member_that_usually_succeeds_it(
         script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 3])))));
         script.effects.clear();
         script.disconnect();
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
-        assert!(script.any_clerk(dials));
+        assert_eq!(script.dialled, [endpoint(3)]);
     });
 }
 
@@ -559,12 +641,13 @@ fn a_client_that_has_reconnected_asks_for_the_view_after_half_a_second() {
         script.acquire(Exclusive, 'a');
         script.run(499);
         assert_eq!((script.submitted().len(), script.stamps().len()), (1, 0));
-        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers | ClerkEffect::AskOther { .. })));
+        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)));
         script.run(2);
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)));
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskOther { .. })));
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)) && script.dialling.is_empty());
+        script.run(50);
+        script.welcome();
         // The new primary hangs before it has reported its view, and is replaced.
-        script.event(ClerkEvent::OtherView(Some(view(3, 3, [1, 2, 3]))));
+        script.answer_question(view(3, 3, [1, 2, 3]), true);
         assert!(script.has_left_server());
     });
 }
@@ -574,14 +657,11 @@ fn members_that_the_server_names_are_tried_after_the_configured_servers() {
     script(|mut script| {
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)), "asked on a new connection");
         script.event(ClerkEvent::Members(Some((4, view(1, 4, [4, 5])))));
-        for _ in 0..5 {
-            script.disconnect();
+        script.disconnect();
+        for _ in 0..4 {
+            script.fail_dial();
         }
-        let dialled = script.effects.iter().filter_map(|effect| match effect {
-            ClientEffect::Clerk(ClerkEffect::Dial { endpoint, .. }) => Some(endpoint.to_string()),
-            _ => None,
-        });
-        let mut dialled: Vec<String> = dialled.collect();
+        let mut dialled: Vec<String> = script.dialled.iter().map(Endpoint::to_string).collect();
         dialled.sort();
         assert_eq!(dialled, ["h:1", "h:2", "h:3", "h:4", "h:5"]);
     });
@@ -604,8 +684,7 @@ fn a_close_flushes_first_and_follows_the_hint_of_a_server_that_is_not_the_primar
         assert!(script.any_clerk(closes));
         script.effects.clear();
         script.event(ClerkEvent::Closed(SESSION, Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(3));
-        assert!(script.any_clerk(dials));
+        assert_eq!(script.dialled, [endpoint(3)]);
         script.connect();
         assert!(script.any_clerk(closes));
         script.event(ClerkEvent::Closed(SESSION, Ok(())));
@@ -646,25 +725,6 @@ fn a_session_that_the_server_ended_is_lost_with_its_guards_and_waiters() {
             (&AcquireError::SessionLost, &AcquireError::SessionLost)
         );
         assert_eq!(script.client.stage(), Stage::Lost);
-    });
-}
-
-#[test]
-fn a_server_that_answers_no_keep_alive_or_no_submission_is_left() {
-    script(|mut script| {
-        script.run(2_500);
-        assert!(script.has_left_server(), "no keep-alive was answered for a fifth of the lease");
-        script.connect();
-        script.acquire(Exclusive, 'a');
-        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
-        for _ in 0..8 {
-            assert!(!script.has_left_server() || script.now.boot_ns > 107_000 * MS);
-            script.run(700);
-            for stamp in script.stamps() {
-                script.renew(stamp, Vec::new());
-            }
-        }
-        assert!(script.has_left_server(), "the submission was not answered for five seconds");
     });
 }
 

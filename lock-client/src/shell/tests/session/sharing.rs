@@ -42,16 +42,6 @@ impl Script {
         }
         messages.len()
     }
-
-    fn last_dial(&self) -> (String, Duration, Duration) {
-        let dial = self.effects.iter().rev().find_map(|effect| match effect {
-            ClientEffect::Clerk(ClerkEffect::Dial { endpoint, pause, timeout }) => {
-                Some((endpoint.to_string(), pause.most, *timeout))
-            }
-            _ => None,
-        });
-        dial.expect("it dials")
-    }
 }
 
 fn granted_lease(KeepAlive { stamp, .. }: KeepAlive) -> Result<Renewed, Refusal> {
@@ -64,7 +54,7 @@ pub(crate) fn l30_no_session_sends_on_a_new_connection_before_all_are_attached()
         let _companions = script.companions(2);
         script.disconnect();
         script.effects.clear();
-        script.event(ClerkEvent::Connected);
+        script.welcome();
         script.acquire(Exclusive, 'a');
         assert!(script.submitted().is_empty() && script.renewals().is_empty());
         assert_eq!(script.attach(), [7, 100, 101].map(SessionId));
@@ -76,13 +66,15 @@ pub(crate) fn l30_no_session_sends_on_a_new_connection_before_all_are_attached()
 fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_server() {
     script(|mut script| {
         script.disconnect();
-        script.event(ClerkEvent::Connected);
-        script.event(ClerkEvent::Attached(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-        assert_eq!(script.last_dial().0, "h:3");
-        script.event(ClerkEvent::Connected);
-        script.effects.clear();
+        script.welcome();
+        script.refuse_attach(Refusal::NotPrimary { hint: Some("h:3".into()) });
+        assert_eq!(script.last_dial(), endpoint(3));
+        script.welcome();
         script.run(1_100);
-        assert!(script.has_left_server());
+        assert_eq!(script.dialling, [endpoint(2)]);
+        script.attach();
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Adopt(to) if *to == endpoint(3))));
+        assert_eq!(script.dialling, [], "the late answer has ended the search");
     });
 }
 
@@ -90,7 +82,7 @@ fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_serve
 fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
     script(|mut script| {
         script.event(ClerkEvent::Notices(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-        assert_eq!(script.last_dial().0, "h:3");
+        assert_eq!(script.last_dial(), endpoint(3));
     });
 }
 
@@ -123,8 +115,8 @@ pub(crate) fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
         );
         assert!(!script.has_left_server() && !companions[1].lease_left().is_zero());
         script.disconnect();
-        script.event(ClerkEvent::Connected);
-        script.event(ClerkEvent::Attached(Ok(vec![false, true, true])));
+        script.welcome();
+        script.answer_attach(|_| Ok(vec![false, true, true]));
         assert_eq!((script.client.stage(), companions[2].stage()), (Stage::Lost, Stage::Open));
     });
 }
@@ -201,15 +193,16 @@ pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_i
         let stamp = script.stamps()[0];
         let answer = Ok(Renewed { stamp, notices: Vec::new(), more: false });
         script.event(renewed(answer, Load { spread_ms: 60_000, is_crowded: false }));
+        script.client.set_lot(0.5);
         script.disconnect();
-        let (_, pause, timeout) = script.last_dial();
-        assert_eq!((pause.as_secs(), timeout.as_secs()), (2, 3), "the spread is at most a fifth of the lease");
-        script.disconnect();
-        assert_eq!(script.last_dial().1, Duration::ZERO, "it waits only once");
-        script.event(ClerkEvent::Connected);
-        script.effects.clear();
+        script.run(999);
+        assert_eq!(script.dialled.len(), 0);
+        script.run(2);
+        assert_eq!(script.dialled.len(), 1, "the spread is at most a fifth of the lease");
+        script.fail_dial();
+        assert_eq!(script.dialled.len(), 2, "it waits only once");
         script.run(2_900);
-        assert!(!script.has_left_server());
+        assert_eq!(script.dialled.len(), 2);
     });
 }
 
@@ -217,24 +210,25 @@ pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_i
 fn an_idle_client_asks_the_successor_for_the_view_when_the_tick_of_its_keep_alive_is_late() {
     script(|mut script| {
         script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
-        let asks = |effect: &_| matches!(effect, ClerkEffect::AskOther { endpoint: to, .. } if *to == endpoint(2));
-        script.run(1_090);
-        assert!(!script.any_clerk(asks));
+        script.run(1_140);
+        assert_eq!(script.dialled, []);
         script.run(20);
-        assert!(script.any_clerk(asks));
+        assert_eq!(script.dialled, [endpoint(2)]);
     });
 }
 
 #[test]
-fn all_sessions_of_a_connection_wait_longer_after_one_has_found_the_server_slow() {
+fn l30_a_session_that_the_search_has_not_offered_is_attached_before_the_server_serves() {
     script(|mut script| {
-        let _companions = script.companions(5);
-        script.run(2_100);
-        assert!(script.has_left_server());
-        script.effects.clear();
-        script.connect();
-        script.run(3_900);
-        assert!(!script.has_left_server());
+        script.disconnect();
+        script.welcome();
+        let session = Session::opened(Opened { session: SessionId(100), lease_ms: 10_000 }, script.now);
+        let _late = script.client.add_companion((session.expect("an allowed lease"), 100), LIMITS);
+        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::AttachAt(..))));
+        assert_eq!(script.attach(), [SESSION]);
+        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::Serve)));
+        assert_eq!(script.attach(), [SessionId(100)]);
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Serve)));
     });
 }
 
@@ -242,10 +236,9 @@ fn all_sessions_of_a_connection_wait_longer_after_one_has_found_the_server_slow(
 fn a_server_that_is_too_busy_to_attach_a_session_is_asked_again() {
     script(|mut script| {
         script.disconnect();
-        script.event(ClerkEvent::Connected);
-        script.effects.clear();
-        script.event(ClerkEvent::Attached(Err(Refusal::Busy("full".into()))));
-        assert!(script.effects.is_empty());
+        script.welcome();
+        script.refuse_attach(Refusal::Busy("full".into()));
+        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(..))) && script.dialled.len() == 1);
         script.run(25);
         assert_eq!(script.attach(), [SESSION]);
     });

@@ -18,7 +18,7 @@ impl Script {
         let answers = vec![(SESSION, Ok(Renewed { stamp, notices: Vec::new(), more: false }))];
         let renewed = RenewedSessions { answers, load: Load::default() };
         self.event(ClerkEvent::RenewedWaits(Ok(RenewedWaits { renewed, versions: vec![Some(WaitsVersion(version))] })));
-        self.run(2000);
+        self.run_awake(2000);
     }
 
     /// Number of requests for the list since the last look.
@@ -108,13 +108,13 @@ fn l11_an_older_member_is_asked_again_on_a_new_connection_and_after_three_second
     script(|mut script| {
         script.queue();
         script.disconnect();
-        script.client.set_revision(WAITS_REVISION - 1);
+        script.revision = WAITS_REVISION - 1;
         script.connect();
         let batch = script.repeated();
         script.answer(batch, Outcome::Queued);
         for _ in 0..2 {
             script.renew_newest(Vec::new());
-            script.run(2000);
+            script.run_awake(2000);
         }
         let batch = script.repeated();
         script.answer(batch, granted(5));

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lock_client::cores::{CacheLimits, ClerkEvent, Failure, OpenStep, Opening, Pause, Route, SimulatedClient};
+use lock_client::cores::{CacheLimits, OpenStep, Opening, Pause, Route, SimulatedClient};
 use lock_client::{CloseError, Endpoint};
 use lock_protocol::{ClientIdentity, Open, OpenWith, RecoveryToken, SessionId};
 
 use super::clock::ClientClock;
 use super::companions::Companions;
 use super::line::{LineId, Packet};
-use super::other_member::OtherMember;
 use super::pending::Pending;
 use super::plan::LockPlan;
+use super::pool::Pool;
 use super::users::User;
 use super::{ClientRun, LockEvent};
 use crate::simulator::dice::Dice;
@@ -61,42 +61,16 @@ pub(crate) struct Opener {
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) session: SimulatedClient,
-    pub(super) connection: Option<Connection>,
-    pub(super) other: OtherMember,
+    /// The connection that carries the session.
+    pub(super) line: Option<LineId>,
+    pub(super) pool: Pool,
     pub(super) companions: Companions,
-    /// Number of the last connection that was dialled.
-    pub(super) attempts: u64,
     pub(super) suspended: bool,
     /// The session is being closed.
     pub(super) closing: Option<Pending<Result<(), CloseError>>>,
     /// Dead sessions whose recovery hook runs.
     pub(super) hooks: BTreeSet<(SessionId, RecoveryToken)>,
     pub(crate) conduct: Conduct,
-}
-
-/// A connection of a session, from the moment at which the client decides to dial it.
-#[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) attempt: u64,
-    pub(super) endpoint: Endpoint,
-    /// Longest time until the welcome, µs.
-    pub(super) timeout_us: u64,
-    /// `None` during the pause before the dial.
-    pub(super) line: Option<LineId>,
-    /// The member has welcomed the client.
-    pub(super) is_open: bool,
-}
-
-impl Opened {
-    /// The connection of that attempt.
-    fn connection(&mut self, attempt: u64) -> Option<&mut Connection> {
-        self.connection.as_mut().filter(|connection| connection.attempt == attempt)
-    }
-
-    /// The line of the connection.
-    pub(super) fn line(&self) -> Option<LineId> {
-        self.connection.as_ref().and_then(|connection| connection.line)
-    }
 }
 
 impl State {
@@ -197,7 +171,7 @@ impl World {
     }
 
     /// Chooses the length of a pause, and adds a little time for the dial that failed. Returns µs.
-    pub(super) fn draw_pause(&mut self, Pause { least, most }: Pause) -> u64 {
+    fn draw_pause(&mut self, Pause { least, most }: Pause) -> u64 {
         self.dice.between((least.as_micros() as u64, most.as_micros() as u64)) + 100
     }
 
@@ -208,60 +182,24 @@ impl World {
         if it.run != run {
             return;
         }
-        let (endpoint, timeout_us) = match &mut it.state {
-            State::Opening(opener) if opener.attempt == attempt => (opener.endpoint.clone(), DIAL_TIMEOUT_US),
-            State::Open(opened) => {
-                let Some(connection) = opened.connection(attempt) else { return };
-                (connection.endpoint.clone(), connection.timeout_us)
-            }
-            _ => return,
-        };
+        let State::Opening(opener) = &mut it.state else { return };
+        if opener.attempt != attempt {
+            return;
+        }
+        let endpoint = &opener.endpoint;
         let member = index_of(&endpoint.to_string()).filter(|index| *index < self.members.len()).unwrap_or(0);
         self.trace.note(self.now, [25, client as u64, attempt], || format!("  client {client} dials {endpoint}"));
         let line = self.locks.lines.make(client, run, member);
-        match &mut self.locks.clients[client].state {
-            State::Opening(opener) => opener.line = Some(line),
-            State::Open(opened) => {
-                if let Some(connection) = opened.connection(attempt) {
-                    connection.line = Some(line);
-                }
-            }
-            State::Down => return,
-        }
+        opener.line = Some(line);
         self.send_on(line, true, Packet::Hello);
-        self.schedule(timeout_us, Event::Lock(LockEvent::DialTimeout { client, run, attempt }));
+        self.schedule(DIAL_TIMEOUT_US, Event::Lock(LockEvent::DialTimeout { client, run, attempt }));
     }
 
-    pub(crate) fn on_dial_timeout(&mut self, client: usize, run: ClientRun, attempt: u64) -> Check {
-        let it = &mut self.locks.clients[client];
-        if it.run != run {
-            return Ok(());
+    pub(crate) fn on_dial_timeout(&mut self, client: usize, run: ClientRun, attempt: u64) {
+        let it = &self.locks.clients[client];
+        if it.run == run && matches!(&it.state, State::Opening(opener) if opener.attempt == attempt) {
+            self.opening_failed(client, "no answer", None);
         }
-        match &mut it.state {
-            State::Opening(opener) if opener.attempt == attempt => self.opening_failed(client, "no answer", None),
-            State::Open(opened) => {
-                let waits = opened.connection(attempt).is_some_and(|connection| !connection.is_open);
-                if waits {
-                    return self.connection_ended(client, Failure { answer: "no answer".to_owned(), is_timeout: true });
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// A connection of a session was not made, or has ended.
-    pub(super) fn connection_ended(&mut self, client: usize, failure: Failure) -> Check {
-        let now = self.now;
-        let it = &mut self.locks.clients[client];
-        let clocks = it.clock.read(now);
-        let Some(opened) = it.opened_mut() else { return Ok(()) };
-        let ended = opened.connection.take();
-        opened.session.on_event(clocks, ClerkEvent::Disconnected(failure));
-        if let Some(line) = ended.and_then(|connection| connection.line) {
-            self.close_at_client(line);
-        }
-        self.client_goes_on(client)
     }
 
     // ----- what comes from members
@@ -318,20 +256,18 @@ impl World {
         let (flushes, group) = (plan.flushes, plan.features.options[client].recovery.clone());
         let it = &mut self.locks.clients[client];
         let State::Opening(opener) = std::mem::replace(&mut it.state, State::Down) else { return };
-        let Opener { mut route, endpoint, attempt, line, .. } = *opener;
+        let Opener { mut route, endpoint, line, .. } = *opener;
         route.on_success();
         let id = session.id();
         let clocks = it.clock.read(now);
-        let mut session =
-            SimulatedClient::new(clocks, (session, nonce), endpoint.clone(), route, limits, flushes, group);
+        let mut session = SimulatedClient::new(clocks, (session, nonce), endpoint, route, limits, flushes, group);
         session.set_cache_mode(plan.others.cache_mode);
-        let connection = Connection { attempt, endpoint, timeout_us: 0, line, is_open: true };
+        session.set_lot(self.lock_dice.below(1_000) as f64 / 1_000.0);
         it.state = State::Open(Box::new(Opened {
             session,
-            connection: Some(connection),
-            other: OtherMember::default(),
+            line,
+            pool: Pool::default(),
             companions: Companions::default(),
-            attempts: attempt,
             suspended: false,
             closing: None,
             hooks: BTreeSet::new(),

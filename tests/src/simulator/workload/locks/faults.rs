@@ -1,6 +1,5 @@
 //! Faults of clients, of their machines and of their connections.
 
-use super::client::Opened;
 use super::line::Line;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
@@ -113,7 +112,7 @@ impl World {
                 lines.into_iter().for_each(|line| self.break_line(line));
             }
             ClientFault::Silence => {
-                let line = self.locks.clients[client].opened().and_then(Opened::line);
+                let line = self.locks.clients[client].opened().and_then(|opened| opened.line);
                 line.and_then(|line| self.locks.lines.get_mut(line)).into_iter().for_each(Line::silence);
             }
             ClientFault::Misroute => {

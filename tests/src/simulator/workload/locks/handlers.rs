@@ -95,6 +95,7 @@ impl World {
                 self.on_submission(Submitter::Line(id, submission.session, batch), index, submission, &tickets)
             }
             Packet::Hello => self.send_on(id, false, Packet::Welcome),
+            Packet::AskStatus => self.on_status(id, index),
             Packet::Attach(proofs) => self.on_attach(id, (index, run), &proofs),
             Packet::ListWaits(session) => self.on_list_waits(id, (index, run), session),
             Packet::Renew(keep_alives) => self.on_renew(id, (index, run), keep_alives),

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use lock_client::cores::BatchId;
 use lock_protocol::{
     KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber,
-    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, TicketUse,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
 };
 
 use super::LockEvent;
@@ -33,6 +33,12 @@ pub(crate) enum Packet {
     Attached(Result<Vec<bool>, Refusal>),
     Renew(Vec<KeepAlive>),
     Renewed(Result<RenewedWaits, Refusal>),
+    AskStatus,
+    Status {
+        member: u64,
+        view: Option<ViewSummary>,
+        is_serving: bool,
+    },
     ListWaits(SessionId),
     Waits(SessionId, Result<SessionWaits, Refusal>),
     /// The client asks to end its session, see `ClerkEffect::Close`.

@@ -22,9 +22,9 @@ mod lapses;
 mod line;
 mod mode_changes;
 mod operators;
-mod other_member;
 mod pending;
 mod plan;
+mod pool;
 mod recoveries;
 mod reservers;
 mod rest;
@@ -41,7 +41,7 @@ mod watchers;
 use std::collections::BTreeMap;
 
 use lock_client::cores::HookCall;
-use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId, ViewSummary};
+use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId};
 
 use super::super::invariants::{Check, Run};
 use super::super::world::{Event, World};
@@ -87,7 +87,7 @@ pub(crate) struct LockWorld {
 pub(crate) enum LockEvent {
     /// A client process starts.
     Start(usize),
-    /// A client dials.
+    /// A client without a session dials.
     Dial { client: usize, run: ClientRun, attempt: u64 },
     /// The time for a dial or an open is over.
     DialTimeout { client: usize, run: ClientRun, attempt: u64 },
@@ -95,10 +95,8 @@ pub(crate) enum LockEvent {
     Packet { line: LineId, at_member: bool, packet: Packet },
     /// A client looks at its clocks.
     Time { client: usize, run: ClientRun },
-    /// A client asks another member for its view.
-    AskOther { client: usize, run: ClientRun, question: u64, member: usize, timeout_us: u64 },
-    /// The answer to that question, or the end of the time for it.
-    OtherView { client: usize, run: ClientRun, question: u64, view: Option<ViewSummary> },
+    /// The time for a dial of a client with a session is over, or the time for its TCP connect.
+    WelcomeTimeout { client: usize, run: ClientRun, line: LineId, is_last: bool },
     /// A local user takes its next step.
     User { client: usize, run: ClientRun, user: usize, attempt: u64 },
     /// A local user gives up waiting.
@@ -194,15 +192,12 @@ impl World {
         match event {
             LockEvent::Start(client) => self.on_client_start(client),
             LockEvent::Dial { client, run, attempt } => self.on_dial(client, run, attempt),
-            LockEvent::DialTimeout { client, run, attempt } => return self.on_dial_timeout(client, run, attempt),
+            LockEvent::DialTimeout { client, run, attempt } => self.on_dial_timeout(client, run, attempt),
             LockEvent::Packet { line, at_member: true, packet } => return self.on_packet_at_member(line, packet),
             LockEvent::Packet { line, at_member: false, packet } => return self.on_packet_at_client(line, packet),
             LockEvent::Time { client, run } => return self.on_client_time(client, run),
-            LockEvent::AskOther { client, run, question, member, timeout_us } => {
-                self.on_ask_other((client, run, question), member, timeout_us);
-            }
-            LockEvent::OtherView { client, run, question, view } => {
-                return self.on_other_view((client, run, question), view);
+            LockEvent::WelcomeTimeout { client, run, line, is_last } => {
+                return self.on_welcome_timeout(client, run, line, is_last);
             }
             LockEvent::User { client, run, user, attempt } => return self.on_user(client, run, user, attempt),
             LockEvent::GiveUp { client, run, user, attempt } => return self.on_give_up(client, run, user, attempt),
@@ -248,8 +243,7 @@ impl World {
             LockEvent::Dial { client, .. }
             | LockEvent::DialTimeout { client, .. }
             | LockEvent::Time { client, .. }
-            | LockEvent::AskOther { client, .. }
-            | LockEvent::OtherView { client, .. }
+            | LockEvent::WelcomeTimeout { client, .. }
             | LockEvent::User { client, .. }
             | LockEvent::GiveUp { client, .. }
             | LockEvent::Job { client, .. }

@@ -1,18 +1,13 @@
 //! An open session of a client: the simulator acts as the threads and the connections of the
 //! client.
 
-use std::time::Duration;
-
-use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, Failure, HookCall, SessionEvent, Stage};
+use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, HookCall, PoolEffect, SessionEvent, Stage};
 use lock_protocol::{Refusal, RenewedWaits, SessionNotices};
-use wire::Endpoint;
 
-use super::client::{Connection, Opened, State};
+use super::client::{Opened, State};
 use super::line::{LineId, Packet};
-use super::other_member::view_of;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::{Check, is_paid};
-use crate::simulator::workload::asking::index_of;
 use crate::simulator::world::{Event, World};
 
 /// A hook that failed, or that found no lease, is called again after this time, µs.
@@ -44,14 +39,11 @@ impl World {
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let State::Open(opened) = &mut it.state else { return Ok(()) };
-        let Some(connection) = opened.connection.as_mut().filter(|connection| connection.line == Some(id)) else {
-            return Ok(());
-        };
+        if opened.line != Some(id) {
+            return self.on_packet_of_pool(client, id, packet);
+        }
         let event = match packet {
-            Packet::Welcome => {
-                connection.is_open = true;
-                ClerkEvent::Connected
-            }
+            Packet::Status { member, view, .. } => ClerkEvent::Members(view.map(|view| (member, view))),
             Packet::Attached(answer) => ClerkEvent::Attached(answer),
             Packet::Opened(answer) => return self.on_companion_opened(client, answer),
             Packet::Submitted(session, batch, answer) => {
@@ -68,7 +60,7 @@ impl World {
                 return self.client_goes_on(client);
             }
             Packet::Notices(refused) => ClerkEvent::Notices(refused),
-            Packet::End => return self.connection_ended(client, Failure::broken("the connection broke")),
+            Packet::End => ClerkEvent::Disconnected("the connection broke".to_owned()),
             _ => return Ok(()),
         };
         opened.session.on_event(clocks, event);
@@ -246,11 +238,8 @@ impl World {
     }
 
     fn on_clerk_effect(&mut self, client: usize, effect: ClerkEffect) -> Check {
-        let now = self.now;
-        let it = &mut self.locks.clients[client];
-        let clocks = it.clock.read(now);
-        let Some(opened) = it.opened_mut() else { return Ok(()) };
-        let service = opened.line();
+        let Some(opened) = self.locks.clients[client].opened_mut() else { return Ok(()) };
+        let service = opened.line;
         let tickets =
             if let ClerkEffect::SubmitTickets { tickets, .. } = &effect { tickets.clone() } else { Vec::new() };
         match effect {
@@ -271,46 +260,29 @@ impl World {
             ClerkEffect::ListWaits(session) => self.send_up(service, Packet::ListWaits(session)),
             ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
             ClerkEffect::Close(session, end) => self.send_up(service, Packet::Close(session, end)),
-            ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let pause = self.draw_pause(pause);
-                self.dial(client, endpoint, pause, timeout);
+            ClerkEffect::Pool(effect) => self.on_pool_effect(client, effect),
+            ClerkEffect::AttachAt(endpoint, proofs) => {
+                let line = opened.pool.line(&endpoint).expect("a call needs a connection");
+                self.send_on(line, true, Packet::Attach(proofs));
             }
-            ClerkEffect::Disconnect { answer, .. } => {
-                if answer.contains("another member has become the primary") {
-                    self.invariants.counters.hit("silent primaries left for a later view");
-                }
-                opened.other.leave();
+            ClerkEffect::Adopt(endpoint) => {
+                assert_eq!(service, None, "the sessions have one connection");
+                opened.line = Some(opened.pool.take(&endpoint).expect("the connection has answered"));
+            }
+            ClerkEffect::Disconnect => {
                 opened.conduct.callback_is_alive();
-                opened.connection = None;
-                service.into_iter().for_each(|line| self.close_at_client(line));
+                if let Some(line) = opened.line.take() {
+                    self.close_at_client(line);
+                }
             }
-            // Answered at once: nothing depends on the time.
-            ClerkEffect::AskMembers => {
-                let endpoint = opened.connection.as_ref().map(|connection| connection.endpoint.to_string());
-                let member =
-                    endpoint.and_then(|endpoint| index_of(&endpoint)).and_then(|index| self.members.get(index));
-                let view = member.and_then(|member| Some((member.store.identity.member.0, view_of(member)?)));
-                opened.session.on_event(clocks, ClerkEvent::Members(view));
-            }
-            ClerkEffect::AskOther { endpoint, pause, timeout } => {
+            ClerkEffect::AskMembers => self.send_up(service, Packet::AskStatus),
+            ClerkEffect::AskOther(endpoint) => {
+                let line = opened.pool.line(&endpoint).expect("a call needs a connection");
                 self.invariants.counters.hit("other members asked for the view");
-                let pause = self.draw_pause(pause);
-                self.ask_other(client, &endpoint, pause, timeout);
+                self.send_on(line, true, Packet::AskStatus);
             }
-            ClerkEffect::LeaveOther => opened.other.leave(),
         }
         Ok(())
-    }
-
-    fn dial(&mut self, client: usize, endpoint: Endpoint, pause_us: u64, timeout: Duration) {
-        let it = &mut self.locks.clients[client];
-        let run = it.run;
-        let Some(opened) = it.opened_mut() else { return };
-        opened.attempts += 1;
-        let attempt = opened.attempts;
-        let timeout_us = timeout.as_micros() as u64;
-        opened.connection = Some(Connection { attempt, endpoint, timeout_us, line: None, is_open: false });
-        self.schedule(pause_us, Event::Lock(LockEvent::Dial { client, run, attempt }));
     }
 
     fn send_up(&mut self, line: Option<LineId>, packet: Packet) {
@@ -338,7 +310,9 @@ impl World {
 
 fn effect_code(effect: &ClientEffect) -> u64 {
     match effect {
-        ClientEffect::Clerk(ClerkEffect::Dial { pause, .. }) => 1 << 32 | pause.most.as_micros() as u64,
+        ClientEffect::Clerk(ClerkEffect::Pool(PoolEffect::Dial { timeout, .. })) => {
+            1 << 32 | timeout.as_micros() as u64
+        }
         ClientEffect::Clerk(ClerkEffect::Submit { submission, .. }) => {
             2 << 32 | submission.floor.0 << 8 | submission.requests.len() as u64
         }
