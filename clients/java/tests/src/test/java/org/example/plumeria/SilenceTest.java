@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
 import static org.example.plumeria.Support.lockctl;
 import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
@@ -12,6 +13,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Future;
 import org.example.plumeria.Listener.Change;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.wire.Endpoint;
@@ -61,12 +63,14 @@ class SilenceTest {
             Link link = client.clerk.link;
             Pool pool = client.clerk.keeper.pool;
             Endpoint member = Endpoint.parse(cluster.endpoints());
+            Future<Guard> late;
             try (AutoCloseable paused = pause()) {
-                client.request("late").acquireAsync().thenAccept(Guard::close);
+                late = client.request("late").acquireAsync();
                 waitUntil(() -> changes.contains(Change.DISCONNECTED) && pool.has(member));
                 assertEquals(State.DISCONNECTED, client.state());
                 assertSame(link, client.clerk.link);
             }
+            get(late).close();
             waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !pool.has(member));
             assertEquals(List.of(Change.CONNECTED, Change.DISCONNECTED, Change.CONNECTED), changes);
             assertEquals("", client.clerk.keeper.route.failures());
