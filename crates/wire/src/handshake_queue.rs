@@ -4,8 +4,6 @@
 //! member must then keep the leases of its current clients, and spend the rest of its time on handshakes that succeed:
 //!
 //! - **Only two handshakes begin in each turn of the runtime**, so the calls on open connections go first.
-//! - **The newest caller is next.** In a long queue, the oldest callers are about to give up, and would leave before
-//!   they have got any use out of their handshake.
 //! - **A caller that has gone costs no handshake.** It leaves the queue at once, and the queue checks again right
 //!   before the cryptography.
 
@@ -13,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::connection::Socket;
@@ -25,26 +23,20 @@ const STARTS_AT_ONCE: usize = 2;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct HandshakeQueue {
-    /// Callers take the lanes in turn. Each lane has one permit, which passes to its newest waiter.
-    lanes: [Notify; STARTS_AT_ONCE],
+    starts: Semaphore,
     /// The arrival time of each caller whose handshake has not finished. Later callers have greater keys.
-    arrivals: Mutex<BTreeMap<usize, Instant>>,
+    arrivals: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// A caller whose handshake is queued or running.
 pub(crate) struct Waiting<'a> {
-    key: usize,
+    key: u64,
     queue: &'a HandshakeQueue,
 }
 
-/// The permit of a lane. Dropping it passes it on.
-pub(crate) struct Permit<'a>(&'a Notify);
-
 impl Default for HandshakeQueue {
     fn default() -> Self {
-        let queue = HandshakeQueue { lanes: Default::default(), arrivals: Mutex::default() };
-        queue.lanes.iter().for_each(Notify::notify_last);
-        queue
+        HandshakeQueue { starts: Semaphore::new(STARTS_AT_ONCE), arrivals: Mutex::default() }
     }
 }
 
@@ -53,7 +45,7 @@ impl HandshakeQueue {
     /// bounds the queue.
     pub(crate) fn arrive(&self) -> Waiting<'_> {
         let mut arrivals = self.arrivals();
-        let key = arrivals.keys().next_back().map_or(0, |last| last.wrapping_add(1));
+        let key = arrivals.keys().next_back().map_or(0, |last| last + 1);
         arrivals.insert(key, Instant::now());
         Waiting { key, queue: self }
     }
@@ -63,7 +55,7 @@ impl HandshakeQueue {
         self.arrivals().values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
 
-    fn arrivals(&self) -> MutexGuard<'_, BTreeMap<usize, Instant>> {
+    fn arrivals(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
         self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -73,7 +65,7 @@ impl Waiting<'_> {
     pub(crate) async fn turn_of(&self, socket: &Socket) -> bool {
         tokio::select! {
             biased;
-            // A caller at the bottom of the queue may never get its turn, and must not keep its file descriptor.
+            // Callers can leave much faster than their turns come, and would fill the queue.
             () = socket.ended() => false,
             // The runtime may not have noticed the end yet.
             () = self.turn() => !socket.has_ended(),
@@ -81,7 +73,7 @@ impl Waiting<'_> {
     }
 
     async fn turn(&self) {
-        let _permit = Permit::of(&self.queue.lanes[self.key % STARTS_AT_ONCE]).await;
+        let _permit = self.queue.starts.acquire().await;
         // Other tasks run while the caller has the permit. On a member that lacks CPU time, that takes long.
         tokio::task::yield_now().await;
     }
@@ -93,31 +85,17 @@ impl Drop for Waiting<'_> {
     }
 }
 
-impl<'a> Permit<'a> {
-    /// If this future is dropped just as the permit arrives, [`Notify`] passes the permit to the next waiter.
-    async fn of(lane: &'a Notify) -> Self {
-        lane.notified().await;
-        Permit(lane)
-    }
-}
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        self.0.notify_last();
-    }
-}
-
 #[cfg(test)]
 impl HandshakeQueue {
     /// Keeps all callers waiting until the result is dropped.
-    pub(crate) async fn block(&self) -> Vec<Permit<'_>> {
-        futures::future::join_all(self.lanes.iter().map(Permit::of)).await
+    pub(crate) fn block(&self) -> impl Sized {
+        self.starts.try_acquire_many(STARTS_AT_ONCE as u32).expect("no caller has a permit")
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::cell::Cell;
 
     use futures::future::{FutureExt, join_all};
     use tokio::net::UnixStream;
@@ -132,16 +110,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_callers_go_first_and_all_get_their_turn() {
-        let (queue, order) = (HandshakeQueue::default(), RefCell::new(Vec::new()));
-        let blocked = queue.block().await;
-        let caller = async |number: usize| {
-            let waiting = queue.arrive();
-            waiting.turn().await;
-            order.borrow_mut().push(number / STARTS_AT_ONCE);
+    async fn other_tasks_run_after_every_two_handshakes() {
+        let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
+        let caller = async |_| {
+            queue.arrive().turn().await;
+            begun.set(begun.get() + 1);
         };
-        tokio::join!(biased; join_all((0..8).map(caller)), async { drop(blocked) });
-        assert_eq!(*order.borrow(), [3, 3, 2, 2, 1, 1, 0, 0]);
+        let other_task = async {
+            while begun.get() < 20 {
+                let before = begun.get();
+                tokio::task::yield_now().await;
+                assert!(begun.get() - before <= STARTS_AT_ONCE);
+            }
+        };
+        tokio::join!(biased; join_all((0..20).map(caller)), other_task);
     }
 
     #[tokio::test]
@@ -158,21 +140,9 @@ mod tests {
     #[tokio::test]
     async fn a_caller_that_leaves_does_not_wait_for_its_turn() {
         let (queue, (socket, caller)) = (HandshakeQueue::default(), connection());
-        let _blocked = queue.block().await;
+        let _blocked = queue.block();
         let waiting = queue.arrive();
         assert!(!tokio::join!(waiting.turn_of(&socket), async { drop(caller) }).0);
-    }
-
-    #[tokio::test]
-    async fn a_caller_that_leaves_just_as_the_permit_arrives_passes_it_on() {
-        let queue = HandshakeQueue::default();
-        let blocked = queue.block().await;
-        let callers: Vec<Waiting<'_>> = (0..=STARTS_AT_ONCE).map(|_| queue.arrive()).collect();
-        let (mut older, mut newer) = (Box::pin(callers[0].turn()), Box::pin(callers[STARTS_AT_ONCE].turn()));
-        assert_eq!((older.as_mut().now_or_never(), newer.as_mut().now_or_never()), (None, None));
-        drop(blocked);
-        drop(newer);
-        older.await;
     }
 
     #[tokio::test(start_paused = true)]

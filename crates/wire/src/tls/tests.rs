@@ -242,7 +242,7 @@ fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() 
             connection.secured_in_turn(&member, Some(&queue)).await.expect("no refusal").is_some()
         };
         let dial = async |expected, limit| drop(dial_with(Some((&member, expected)), &at, &HELLO, limit).await);
-        let blocked = queue.block().await;
+        let blocked = queue.block();
         assert!(tokio::join!(secured(), dial(Expected::Member(1), DEADLINE)).0);
         let impatient = async {
             dial(Expected::AnyMember, Duration::from_millis(500)).await;
