@@ -58,32 +58,15 @@ func (s *search[T]) run(ctx context.Context) (*attempt[T], error) {
 		s.endpoints, s.hint = route.endpointsAfter(s.left), route.onFailure(s.left.Endpoint, cause)
 	}
 	for ctx.Err() == nil {
-		ended, err := s.step(ctx)
-		var last final
-		switch {
-		case err != nil:
-			return nil, err
-		case ended == nil:
-			continue
-		case ended.err == nil:
-			route.onFound(ended.conn.Cluster, s.pool.take(ended.endpoint))
-			return ended, nil
-		case errors.As(ended.err, &last):
-			return nil, last.error
-		}
-		s.onFailure(ended)
-		// A session that exists keeps trying, because the operator can still repair these faults.
-		if s.left == nil && route.allFailedWith(wire.ErrTooOld) {
-			return nil, route.failure(ErrTooOld)
-		} else if s.left == nil && route.allFailedWith(wire.ErrTLS) {
-			return nil, route.failure(ErrDenied)
+		if found, err := s.visitNext(ctx); found != nil || err != nil {
+			return found, err
 		}
 	}
 	return nil, route.failure(ErrUnavailable)
 }
 
-// step visits the next address. It returns as soon as any attempt ends, or with nil if this address is silent.
-func (s *search[T]) step(ctx context.Context) (*attempt[T], error) {
+// visitNext visits one address. It returns an attempt or an error only if the search is over.
+func (s *search[T]) visitNext(ctx context.Context) (*attempt[T], error) {
 	// The successor usually needs only more time, and a dial to a third member would cost a handshake.
 	if s.hint == "" && s.tried == 0 {
 		s.hint = s.spare()
@@ -91,8 +74,8 @@ func (s *search[T]) step(ctx context.Context) (*attempt[T], error) {
 	endpoint := s.hint
 	if s.hint, s.hints = "", s.hints+1; endpoint == "" || s.hints > hintsMax {
 		if s.tried%len(s.endpoints) == 0 {
-			if ended, err := s.beginRound(ctx); ended != nil || err != nil || ctx.Err() != nil {
-				return ended, err
+			if found, err := s.beginRound(ctx); found != nil || err != nil || ctx.Err() != nil {
+				return found, err
 			}
 		}
 		endpoint, s.hints = s.endpoints[s.tried%len(s.endpoints)], 0
@@ -109,19 +92,50 @@ func (s *search[T]) step(ctx context.Context) (*attempt[T], error) {
 	if s.isCrowd {
 		extra += s.spread
 	}
-	ended := s.await(ctx, m.timeLeft(timeout, extra))
-	// If the search was cut short, the server's previous answer says more.
-	if ended == nil && ctx.Err() == nil {
-		s.onSilence(endpoint)
+	for timeLeft := m.timeLeft(timeout, extra); ; {
+		ended := s.await(ctx, timeLeft)
+		if ended == nil {
+			// If the search was cut short, the server's previous answer says more.
+			if ctx.Err() == nil {
+				s.onSilence(endpoint)
+			}
+			return nil, nil
+		}
+		// An earlier attempt that fails ends this visit only if it names another address.
+		found, err := s.onEnded(ended)
+		if found != nil || err != nil || ended.endpoint == endpoint || s.hint != "" && s.hint != endpoint {
+			return found, err
+		}
+		s.hint = ""
 	}
-	return ended, nil
 }
 
 func (s *search[T]) timeout() time.Duration {
 	return s.pool.client.dialTimeout(len(s.endpoints), s.silences) + s.spread
 }
 
-// beginRound evaluates the last round over all addresses, and pauses. An earlier attempt can end during the pause.
+// onEnded returns the attempt if it has succeeded, or an error if further ones would be of no use.
+func (s *search[T]) onEnded(a *attempt[T]) (*attempt[T], error) {
+	route := &s.pool.client.route
+	if a.err == nil {
+		route.onFound(a.conn.Cluster, s.pool.take(a.endpoint))
+		return a, nil
+	}
+	if last := (final{}); errors.As(a.err, &last) {
+		return nil, last.error
+	}
+	s.onFailure(a)
+	// A session that exists keeps trying, because the operator can still repair these faults.
+	if s.left == nil && route.allFailedWith(wire.ErrTooOld) {
+		return nil, route.failure(ErrTooOld)
+	} else if s.left == nil && route.allFailedWith(wire.ErrTLS) {
+		return nil, route.failure(ErrDenied)
+	}
+	return nil, nil
+}
+
+// beginRound evaluates the last round over all addresses, and pauses. Its results are like those of visitNext,
+// because an earlier attempt can end during the pause.
 func (s *search[T]) beginRound(ctx context.Context) (*attempt[T], error) {
 	c := s.pool.client
 	if c.moveIfReplaced(s.round) {
@@ -131,11 +145,13 @@ func (s *search[T]) beginRound(ctx context.Context) (*attempt[T], error) {
 		s.pool.clear()
 		s.errand, s.endpoints, s.tried = newErrand(s.pool, s.work), c.route.endpoints(), 0
 	}
-	s.round = nil
 	pause := c.roundPause(s.tried/len(s.endpoints), s.session != nil)
 	end := time.Now().Add(pause/2 + random(pause/2))
-	if ended := s.await(ctx, func() time.Duration { return time.Until(end) }); ended != nil {
-		return ended, nil
+	timeLeft := func() time.Duration { return time.Until(end) }
+	for ended := s.await(ctx, timeLeft); ended != nil; ended = s.await(ctx, timeLeft) {
+		if found, err := s.onEnded(ended); found != nil || err != nil {
+			return found, err
+		}
 	}
 	s.round = newCensus(s.session)
 	return nil, nil
