@@ -51,6 +51,9 @@ class Network:
     def open_flows(self, member: int) -> list[Flow]:
         return [it for it in self.flows if it.member == member and it.is_open]
 
+    def dials_since(self, flow: Flow) -> int:
+        return len(self.flows) - self.flows.index(flow) - 1
+
     def drop_flows(self) -> None:
         """A firewall forgets all current connections. New ones work."""
         for flow in self.flows:

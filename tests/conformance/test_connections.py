@@ -74,16 +74,15 @@ def test_c4_pauses_cost_at_most_three_dials_and_never_the_first_connection(
 ) -> None:
     with scene(stage) as it:
         (first,) = it.network.open_flows(it.primary)
-        before = len(it.network.flows)
         it.pause_primary(times=5)
-        assert 1 <= len(it.network.flows) - before <= 2
+        assert it.network.dials_since(first) in (1, 2)
         with it.network.paused(*it.members.addresses):
             time.sleep(SILENCE_S + 1)
             wait_until("a race", lambda: len(it.network.open_flows(it.primary)) == 2)
             assert first.is_open
         it.check_served("after-pauses")
         it.pause_primary(times=2)
-        assert len(it.network.flows) - before <= 3
+        assert it.network.dials_since(first) <= 3
         wait_until("one", lambda: len(it.network.open_flows(it.primary)) == 1)
 
 
