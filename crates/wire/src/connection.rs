@@ -87,13 +87,6 @@ impl Socket {
         }
     }
 
-    /// Waits until the other side closes the connection. Never returns if it sends something first.
-    pub(crate) async fn ended(&self) {
-        if self.peek().await.is_ok() {
-            std::future::pending().await
-        }
-    }
-
     fn take_high_number(&mut self) -> io::Result<()> {
         let Socket::Tcp(stream) = self else { return Ok(()) };
         *stream = TcpStream::from_std(high_copy(&*stream)?.into())?;

@@ -51,8 +51,7 @@ impl Connection {
 }
 
 impl Socket {
-    /// Waits for the next byte, and leaves it unread.
-    pub(crate) async fn peek(&self) -> io::Result<u8> {
+    async fn peek(&self) -> io::Result<u8> {
         let mut first = [0];
         let peek = || Ok(recv(self, &mut first, RecvFlags::PEEK)?.0);
         let length = match self {

@@ -50,7 +50,7 @@ pub(crate) async fn accept(
     // A client counts as waiting until its handshake has finished, because its own host may lack CPU time.
     let waiting = queue.map(HandshakeQueue::arrive);
     if let Some(waiting) = &waiting
-        && !waiting.turn_of(&start.io).await
+        && !waiting.turn(|| start.io.has_ended()).await
     {
         return Ok(None);
     }

@@ -4,20 +4,22 @@
 //! member must then keep the leases of its current clients, and spend the rest of its time on handshakes that succeed:
 //!
 //! - **Only two handshakes begin in each turn of the runtime**, so the calls on open connections go first.
-//! - **A caller that has gone costs no handshake.** It leaves the queue at once, and the queue checks again right
-//!   before the cryptography.
+//! - **A caller that has gone costs no handshake.** The queue checks that after its last wait, right before the
+//!   cryptography.
+//! - **A handshake begins only for a caller that is not about to give up**, see [`WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
-
-use crate::connection::Socket;
+use tokio::time::{Instant, timeout};
 
 /// Most handshakes that begin before other tasks run.
 const STARTS_AT_ONCE: usize = 2;
+/// A caller that has waited for this time goes to the end of the queue. Clients give up after 7.5 to 10 s, so a longer
+/// queue would serve only callers that leave before their welcome.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The handshakes of one listener.
 #[doc(hidden)]
@@ -61,21 +63,22 @@ impl HandshakeQueue {
 }
 
 impl Waiting<'_> {
-    /// Waits until the handshake on this socket may begin. Returns false if the caller has gone.
-    pub(crate) async fn turn_of(&self, socket: &Socket) -> bool {
-        tokio::select! {
-            biased;
-            // Callers can leave much faster than their turns come, and would fill the queue.
-            () = socket.ended() => false,
-            // The runtime may not have noticed the end yet.
-            () = self.turn() => !socket.has_ended(),
+    /// Waits until the caller's handshake may begin. Returns false if the caller has gone.
+    pub(crate) async fn turn(&self, has_gone: impl Fn() -> bool) -> bool {
+        loop {
+            let turn = async {
+                let _permit = self.queue.starts.acquire().await;
+                // Other tasks run while the caller has the permit. On a member that lacks CPU time, that takes long.
+                tokio::task::yield_now().await;
+            };
+            let is_its_turn = timeout(WAIT_MAX, turn).await.is_ok();
+            if has_gone() {
+                return false;
+            }
+            if is_its_turn {
+                return true;
+            }
         }
-    }
-
-    async fn turn(&self) {
-        let _permit = self.queue.starts.acquire().await;
-        // Other tasks run while the caller has the permit. On a member that lacks CPU time, that takes long.
-        tokio::task::yield_now().await;
     }
 }
 
@@ -95,25 +98,18 @@ impl HandshakeQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
 
-    use futures::future::{FutureExt, join_all};
-    use tokio::net::UnixStream;
+    use futures::future::join_all;
     use tokio::time::sleep;
 
     use super::*;
-
-    /// The member's end and the caller's end of a connection.
-    fn connection() -> (Socket, UnixStream) {
-        let (member, caller) = UnixStream::pair().expect("sockets");
-        (Socket::Unix(member), caller)
-    }
 
     #[tokio::test]
     async fn other_tasks_run_after_every_two_handshakes() {
         let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
         let caller = async |_| {
-            queue.arrive().turn().await;
+            queue.arrive().turn(|| false).await;
             begun.set(begun.get() + 1);
         };
         let other_task = async {
@@ -127,22 +123,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_handshake_starts_for_a_caller_that_leaves_just_before_its_turn() {
-        let (queue, (socket, caller)) = (HandshakeQueue::default(), connection());
-        let waiting = queue.arrive();
-        let mut turn = std::pin::pin!(waiting.turn_of(&socket));
-        assert_eq!(turn.as_mut().now_or_never(), None, "it has the permit, and lets other tasks run");
-        drop(caller);
-        // The runtime has had no chance to report the end of the connection.
-        assert_eq!(turn.now_or_never(), Some(false));
+    async fn no_handshake_starts_for_a_caller_that_leaves_while_others_start_theirs() {
+        let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
+        let caller = async |_| {
+            if queue.arrive().turn(|| begun.get() >= 5).await {
+                begun.set(begun.get() + 1);
+            }
+        };
+        join_all((0..20).map(caller)).await;
+        assert_eq!(begun.get(), 5);
     }
 
-    #[tokio::test]
-    async fn a_caller_that_leaves_does_not_wait_for_its_turn() {
-        let (queue, (socket, caller)) = (HandshakeQueue::default(), connection());
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_has_waited_for_five_seconds_lets_later_ones_go_first() {
+        let (queue, served) = (HandshakeQueue::default(), RefCell::new(Vec::new()));
+        let blocked = queue.block();
+        let caller = async |arrives_s: u64| {
+            sleep(Duration::from_secs(arrives_s)).await;
+            queue.arrive().turn(|| false).await;
+            served.borrow_mut().push(arrives_s);
+        };
+        let unblock = async {
+            sleep(Duration::from_secs(6)).await;
+            drop(blocked);
+        };
+        tokio::join!(join_all([0, 2, 3].map(caller)), unblock);
+        assert_eq!(served.borrow().last(), Some(&0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_has_gone_leaves_a_queue_that_stands_still() {
+        let queue = HandshakeQueue::default();
         let _blocked = queue.block();
-        let waiting = queue.arrive();
-        assert!(!tokio::join!(waiting.turn_of(&socket), async { drop(caller) }).0);
+        assert!(!queue.arrive().turn(|| true).await);
     }
 
     #[tokio::test(start_paused = true)]
