@@ -70,7 +70,9 @@ def own_cpu_cgroup() -> Path | None:
 
 
 @contextmanager
-def cpu_quota(processes: Sequence[Process], share: float) -> Iterator[None]:
+def cpu_quota(
+    processes: Sequence[Process | subprocess.Popen[str]], share: float
+) -> Iterator[None]:
     """Limits each process to this share of a core, in a child cgroup of its own."""
     # A share below 1 % needs a longer period.
     quota_us = max(QUOTA_MIN_US, round(share * PERIOD_US))

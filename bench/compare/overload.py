@@ -1,4 +1,4 @@
-"""Measures admissions, lost locks and dials when the cluster or a client lacks CPU time.
+"""Measures admissions, lost locks and dials when members or clients lack CPU time.
 
 Each folder has lock-server, lockctl and holders-go, and for the case 'dials' also the
 conformance suite's drivers in `drivers`. All use TLS and leases of 15 s.
@@ -42,6 +42,7 @@ DRIVERS = 6
 # The case 'process'.
 PROCESS_CLIENTS, PROCESS_RATE, PROCESS_LIMIT_S = 600, 25, 90
 CROWD_LIMIT_S = 300
+LEASE_S = 15
 
 
 class Options(argparse.Namespace):
@@ -171,7 +172,7 @@ def process(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
 
 
 def crowd(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
-    """Holders with a grace period arrive and keep trying. Then the primary is killed."""
+    """Holders with a grace period arrive and keep trying. Then the primary dies."""
     count = math.ceil(options.clients / CLIENTS_EACH)
     groups = [Holders(stack, cluster, f"first-{i}", 1, GRACE_S) for i in range(count)]
     rate, each = 1e6 / SPACING_US / count, options.clients // count
@@ -186,8 +187,8 @@ def crowd(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
     used_us = [cluster.cpu_us()[cluster.members.index(it)] for it in backups]
     began = time.monotonic()
     primary.kill()
-    # By then, each lease is either renewed or suspended, and 'lost' waits for the latter.
-    time.sleep(min(15, options.seconds))
+    # After a lease, each lock is renewed or suspended, and 'lost' waits for the latter.
+    time.sleep(LEASE_S)
     for group in groups:
         group.send("lost")
     lost = int(sum(it.answer(CROWD_LIMIT_S) for it in groups))

@@ -81,7 +81,8 @@ def panel(results: Results, figure: Figure, top: float, title: str) -> list[str]
         shapes += [text(4, y_of(value) + 4, f"{value:g}", "dim")]
     xs = [PLOT_LEFT + step * (number + 0.5) for number in range(len(multiples))]
     shapes += [
-        text(x - 9, y_of(0) + 18, f"{it} ×") for x, it in zip(xs, multiples, strict=True)
+        text(x - 9, y_of(0) + 18, f"{it} ×")
+        for x, it in zip(xs, multiples, strict=True)
     ]
     label = "arrivals, relative to the system's own capacity"
     shapes.append(text(PLOT_LEFT, y_of(0) + 36, label, "dim"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import select
 import socket
 import threading
 import time
@@ -17,11 +18,18 @@ PORT_OFFSET = 100
 class Flow:
     """One connection of the client."""
 
-    def __init__(self, member: int) -> None:
+    def __init__(self, member: int, client: socket.socket) -> None:
         self.member = member
-        self.is_open = True
+        self.client = client
         # Whether a firewall discards its bytes, and tells neither side.
         self.is_dropped = False
+
+    @property
+    def is_open(self) -> bool:
+        """Notices the client's close even if earlier bytes are still held back."""
+        poll = select.poll()
+        poll.register(self.client, select.POLLRDHUP)
+        return not poll.poll(0)
 
 
 class Network:
@@ -74,7 +82,7 @@ class Network:
         with contextlib.suppress(OSError):
             while True:
                 client, _ = listener.accept()
-                self.flows.append(flow := Flow(member))
+                self.flows.append(flow := Flow(member, client))
                 self._sockets.append(client)
                 start(self._connect, flow, client, port)
 
@@ -84,8 +92,8 @@ class Network:
         try:
             member = socket.create_connection((self._members.host, port))
         except OSError:
-            flow.is_open = False
-            client.close()
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
             return
         self._sockets.append(member)
         for end in (client, member):
@@ -106,8 +114,6 @@ class Network:
                         data = data.replace(own.encode(), seen.encode())
                 if not flow.is_dropped:
                     sink.sendall(data)
-        if not (flow.is_dropped and is_answer):
-            flow.is_open = False
         if not flow.is_dropped:
             with contextlib.suppress(OSError):
                 sink.shutdown(socket.SHUT_RDWR)

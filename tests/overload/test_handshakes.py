@@ -73,9 +73,7 @@ def test_only_the_callers_that_are_still_there_get_a_handshake(member):
         assert sum(it.recv(1) == HANDSHAKE for it in present) == len(present)
         assert sum(it.recv(1) == HANDSHAKE for it in gone) == 0
     assert member.held() == []
-    assert "TLS" not in "".join(
-        line for line in member.log(1).read_text().splitlines() if "WARN" in line
-    )
+    assert "TLS" not in "".join(line for line in member.log(1).read_text().splitlines() if "WARN" in line)
 
 
 def test_a_lease_outlasts_its_length_while_handshakes_are_stuck_in_a_young_view(member):
