@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -44,18 +45,19 @@ func (e *errand[T]) visit(endpoint string, timeout time.Duration) *peer {
 		e.attempts[endpoint] = &attempt[T]{endpoint: endpoint}
 	}
 	needsConn := m.conn == nil && e.attempts[endpoint].call == nil
-	if m.dial == nil && (needsConn || e.isDueForRace(m)) {
+	if m.dial == nil && (needsConn || e.isDueForRace(endpoint, m)) {
 		m.dial = e.pool.startDial(endpoint, timeout)
 	}
 	return m
 }
 
 // isDueForRace reports whether the peer's connection is silent, which may mean that a firewall has dropped it.
-func (e *errand[T]) isDueForRace(m *peer) bool {
-	limit := e.silence
-	// A member that has spoken during this errand is probably just slow.
-	if m.heard.After(e.began) {
-		limit = longer(limit, welcomeTimeout(e.pool.client.config.Lease))
+func (e *errand[T]) isDueForRace(endpoint string, m *peer) bool {
+	c, limit := e.pool.client, e.silence
+	// A member that has spoken during this errand is probably just slow. But behind a load balancer, one that hangs
+	// after its welcome would block the way to all others.
+	if m.heard.After(e.began) && c.route.isMember(endpoint) {
+		limit = longer(limit, welcomeTimeout(c.config.Lease))
 	}
 	if m.call == nil || time.Since(m.call.began) < limit {
 		return false
@@ -73,9 +75,9 @@ func (e *errand[T]) isDueForRace(m *peer) bool {
 func (e *errand[T]) await(ctx context.Context, remaining func() time.Duration) *attempt[T] {
 	for ctx.Err() == nil {
 		for endpoint, a := range e.attempts {
-			if e.advance(a) {
+			if ended := e.advance(a); ended != nil {
 				delete(e.attempts, endpoint)
-				return a
+				return ended
 			}
 		}
 		left := remaining()
@@ -93,15 +95,20 @@ func (e *errand[T]) await(ctx context.Context, remaining func() time.Duration) *
 	return nil
 }
 
-// advance makes the attempt's call as soon as a connection is free, and reports whether the attempt has ended.
-func (e *errand[T]) advance(a *attempt[T]) (hasEnded bool) {
+// advance makes the attempt's call as soon as a connection is free. It returns the result if the attempt has ended.
+func (e *errand[T]) advance(a *attempt[T]) *attempt[T] {
 	m := e.pool.peer(a.endpoint)
 	dialError := m.refresh()
 	if a.call != nil {
-		if a.conn.Err() != errReplaced {
-			return isDone(a.call.done)
+		isReplaced := a.conn.Err() == errReplaced
+		if !isReplaced && isDone(a.call.done) {
+			return a
 		}
-		// The second connection has won the race, so the call is repeated there. The old call still writes to a.
+		// A racing dial that is rejected has news, for example that the address now leads to another cluster.
+		if !isReplaced && (dialError == nil || errors.Is(dialError, context.DeadlineExceeded)) {
+			return nil
+		}
+		// The old call still writes to the old attempt.
 		a = &attempt[T]{endpoint: a.endpoint}
 		e.attempts[a.endpoint] = a
 	}
@@ -113,12 +120,15 @@ func (e *errand[T]) advance(a *attempt[T]) (hasEnded bool) {
 			close(a.call.done)
 			signal(e.pool.changed)
 		}()
-		return false
+		return nil
 	}
 	if a.err = dialError; a.err == nil && m.conn == nil && m.dial == nil {
 		a.err = errInterrupted
 	}
-	return a.err != nil
+	if a.err == nil {
+		return nil
+	}
+	return a
 }
 
 // timeLeft returns a function for await that gives the peer this much time for a welcome, and the same again, plus

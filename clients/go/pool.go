@@ -113,16 +113,18 @@ func (p *pool) take(endpoint string) (took time.Duration) {
 
 // tidy forgets the connections that have ended, and closes those that duplicate the session's link. Several addresses
 // can lead to the primary, because members forward connections.
-func (p *pool) tidy(k *link) {
+func (p *pool) tidy(k *link) (hadDuplicate bool) {
 	for endpoint, m := range p.peers {
 		k.warnOfTLS(endpoint, m.refresh())
 		if m.conn != nil && m.conn.Member == k.conn.Member {
 			m.dropConn(errClosed)
+			hadDuplicate = true
 		}
 		if m.conn == nil && m.dial == nil {
 			delete(p.peers, endpoint)
 		}
 	}
+	return hadDuplicate
 }
 
 // cancelDials ends the dials of a search that is over.

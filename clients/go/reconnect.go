@@ -48,12 +48,12 @@ func (s *session) stayConnected(k *link) {
 // It reports whether the client has waited for its part of the spread.
 func (e *keeper) serve(k *link) (next *wire.Conn, hasWaited bool) {
 	for k.conn.Err() == nil {
-		e.others.tidy(k)
+		e.tidy(k)
 		select {
 		case <-k.suspected:
 			next, hasWaited = e.onLateAnswer(k)
 		case <-k.renewed:
-			e.others.tidy(k)
+			e.tidy(k)
 			k.openSpare(e.others)
 		case <-e.others.changed:
 		case <-k.conn.Done():
@@ -96,13 +96,25 @@ func (e *keeper) onLateAnswer(k *link) (next *wire.Conn, hasWaited bool) {
 	if next == nil && k.conn.Err() == nil && s.context.Err() == nil {
 		s.client.route.forgetFailures()
 		e.onConnected(k.conn)
-		s.enter()
-		defer s.mu.Unlock()
-		// The search may have attached the session to a second connection, and notices may have gone there.
-		k.waits.isDue = true
-		k.attachAgain()
+		e.others.tidy(k)
+		k.reclaimNotices()
 	}
 	return next, true
+}
+
+func (e *keeper) tidy(k *link) {
+	if hadDuplicate := e.others.tidy(k); hadDuplicate {
+		k.reclaimNotices()
+	}
+}
+
+// reclaimNotices attaches the session again, because a search may have attached it to a second connection, and notices
+// may have gone there (L11, L16).
+func (k *link) reclaimNotices() {
+	k.session.enter()
+	defer k.session.mu.Unlock()
+	k.waits.isDue = true
+	k.attachAgain()
 }
 
 // search returns a connection to which it has attached the session, or nil if ctx or the session ends first.

@@ -39,6 +39,7 @@ type search[T any] struct {
 	// Number of visits without an answer, and of those that followed a hint.
 	silences, hintTimeouts int
 	round                  census
+	roundBegan             time.Time
 	// When each open connection first rejected the greeting.
 	refusedAt map[*wire.Conn]time.Time
 }
@@ -138,6 +139,12 @@ func (s *search[T]) onEnded(a *attempt[T]) (*attempt[T], error) {
 // because an earlier attempt can end during the pause.
 func (s *search[T]) beginRound(ctx context.Context) (*attempt[T], error) {
 	c := s.pool.client
+	// A member whose greeting is still under way has answered, too (C4).
+	for endpoint, m := range s.pool.peers {
+		if m.conn != nil && m.heard.After(s.roundBegan) {
+			s.round.note(endpoint, m.conn, nil)
+		}
+	}
 	if c.moveIfReplaced(s.round) {
 		if s.session != nil {
 			return nil, errSessionGone
@@ -153,7 +160,7 @@ func (s *search[T]) beginRound(ctx context.Context) (*attempt[T], error) {
 			return found, err
 		}
 	}
-	s.round = newCensus(s.session)
+	s.round, s.roundBegan = newCensus(s.session), time.Now()
 	return nil, nil
 }
 
