@@ -58,6 +58,9 @@ pub(crate) struct Patience {
     pub(crate) welcome: Duration,
     /// Time without an answer after which a second connection races the first.
     pub(crate) silence: Duration,
+    /// Whether a member that has spoken during this errand counts as slow rather than silent, and gets as long for
+    /// its answer as for a welcome.
+    pub(crate) waits_for_slow_member: bool,
 }
 
 /// The pool. All times in its fields are boot times, ns.
@@ -323,8 +326,8 @@ impl Pool {
 
 impl Socket {
     fn is_silent(&self, now_ns: u64, patience: Patience) -> bool {
-        // A member that has spoken during this errand is probably just slow.
-        let limit = if self.has_spoken { patience.silence.max(patience.welcome) } else { patience.silence };
+        let is_slow = self.has_spoken && patience.waits_for_slow_member;
+        let limit = if is_slow { patience.silence.max(patience.welcome) } else { patience.silence };
         self.call_ns.is_some_and(|call_ns| now_ns.saturating_sub(call_ns) >= nanoseconds(limit))
     }
 }
@@ -339,6 +342,7 @@ mod tests {
         extra: Duration::ZERO,
         welcome: Duration::from_secs(7),
         silence: Duration::from_secs(3),
+        waits_for_slow_member: true,
     };
 
     fn at(port: u16) -> Endpoint {
@@ -373,6 +377,16 @@ mod tests {
         assert_eq!(pool.calls(2 * SECOND), [at(1)]);
         assert_eq!(visit(&mut pool, 8, 1), (0, 0), "a member that has spoken gets as long as for a welcome");
         assert!(pool.on_answer(8 * SECOND, &at(1)));
+    }
+
+    #[test]
+    fn l32_a_welcome_behind_a_load_balancer_does_not_delay_the_race() {
+        let mut pool = Pool::default();
+        pool.on_event(0, &at(1), PoolEvent::Welcomed);
+        assert_eq!(visit(&mut pool, 0, 1), (0, 1));
+        pool.plan_visit(at(1), 3 * SECOND, Patience { waits_for_slow_member: false, ..PATIENCE });
+        pool.calls(3 * SECOND);
+        assert!(pool.is_dialling());
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub(crate) struct Pace {
     pub(crate) is_crowd: bool,
     /// Time without an answer after which a connection is silent.
     pub(crate) silence: Duration,
+    /// Whether the client has a lease to save.
+    pub(crate) has_session: bool,
     /// Random number from 0 to 1, which orders this client among the others.
     pub(crate) lot: f64,
 }
@@ -66,7 +68,8 @@ impl Search {
         let Pace { lease, spread, is_crowd, silence, .. } = self.pace;
         // All clients with a spare connection come at once.
         let extra = if is_crowd { spread } else { Duration::ZERO };
-        Patience { timeout: self.route.dial_timeout(lease) + spread, extra, welcome: welcome_timeout(lease), silence }
+        let timeout = self.route.dial_timeout(lease) + spread;
+        Patience { timeout, extra, welcome: welcome_timeout(lease), silence, waits_for_slow_member: true }
     }
 
     /// Begins a search, unless one is running. Its dials wait for the client's part of `spread`.
@@ -175,6 +178,8 @@ impl Search {
         if !self.pool.has(&endpoint) {
             from_ns = from_ns.max(progress.dials_from_ns);
         }
-        self.pool.plan_visit(endpoint, from_ns, self.patience());
+        // Behind a load balancer, a member that hangs after its welcome would block the way to all others.
+        let waits_for_slow_member = !self.pace.has_session || self.route.is_one_member(&endpoint, None);
+        self.pool.plan_visit(endpoint, from_ns, Patience { waits_for_slow_member, ..self.patience() });
     }
 }

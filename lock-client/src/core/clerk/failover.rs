@@ -139,8 +139,8 @@ impl<L: SharedSession> Clerk<L> {
 
     // ----- the search
 
-    /// Begins a search while the connection stays open. Its dials need no pause, because the silence timeout has
-    /// included the spread.
+    /// Begins a search while the connection stays open. Its dials need no pause, because the clients notice a
+    /// silence at different times, depending on their last renewal.
     fn on_silence(&mut self, now_ns: u64) {
         self.search.begin(now_ns, Duration::ZERO);
         self.search.pool.race(now_ns, &self.endpoint, self.search.patience());

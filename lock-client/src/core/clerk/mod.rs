@@ -75,8 +75,14 @@ pub(crate) struct Clerk<L> {
 impl<L: SharedSession> Clerk<L> {
     /// A clerk without sessions, whose connection to `endpoint` is open.
     pub(crate) fn new(now: Clocks, endpoint: Endpoint, route: Route) -> Self {
-        let pace =
-            Pace { lease: DEFAULT_LEASE, spread: Duration::ZERO, is_crowd: false, silence: SILENCE_MAX, lot: 0.0 };
+        let pace = Pace {
+            lease: DEFAULT_LEASE,
+            spread: Duration::ZERO,
+            is_crowd: false,
+            silence: SILENCE_MAX,
+            has_session: true,
+            lot: 0.0,
+        };
         Clerk {
             search: Search::new(route, pace),
             endpoint,
@@ -298,7 +304,8 @@ impl<L: SharedSession> Clerk<L> {
     fn update_pace(&mut self) {
         let (lease, spread) = (self.lease(), self.spread());
         let silence = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + spread;
-        self.search.pace = Pace { lease, spread, is_crowd: self.crowd.needs_spare(), silence, lot: self.crowd.lot };
+        let is_crowd = self.crowd.needs_spare();
+        self.search.pace = Pace { lease, spread, is_crowd, silence, has_session: true, lot: self.crowd.lot };
         if let Some(connection) = &mut self.connection {
             connection.silence_timeout = silence;
         }

@@ -48,7 +48,8 @@ impl<T> Finder<T> {
     ) -> Self {
         // No lease is at risk yet, so even a client that wants a short one has time for a slow link.
         let (lease, silence) = (DEFAULT_LEASE, welcome_timeout(DEFAULT_LEASE));
-        let pace = Pace { lease, spread: Duration::ZERO, is_crowd: false, silence, lot: rand::random() };
+        let pace =
+            Pace { lease, spread: Duration::ZERO, is_crowd: false, silence, has_session: false, lot: rand::random() };
         let mut search = Search::new(route, pace);
         search.begin(0, Duration::ZERO);
         search.move_on(0);

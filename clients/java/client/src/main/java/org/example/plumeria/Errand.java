@@ -46,6 +46,9 @@ final class Errand<T> {
     /** The last dial that was started to race a silent connection. */
     private @Nullable Dial race;
 
+    /** Whether the client has a lease to save. Set it before the first visit. */
+    boolean hasSession;
+
     /** {@code isWanted} must begin no step. Call {@link Pool#wake} when it becomes false. */
     Errand(Pool pool, long silenceTimeout, BooleanSupplier isWanted, Work<T> work) {
         this.pool = pool;
@@ -94,8 +97,10 @@ final class Errand<T> {
         if (race != null && race.isUnderWay() && now - race.begins < silenceTimeout) {
             return false;
         }
-        // A member that has spoken during this errand is probably just slow.
-        long limit = lastHeard(peer) > began ? Math.max(silenceTimeout, pool.route.welcomeTimeout()) : silenceTimeout;
+        // A member that has spoken during this errand is probably just slow. But behind a load balancer, one that hangs
+        // after its welcome would block the way to all others.
+        boolean isSlow = lastHeard(peer) > began && (!hasSession || pool.route.isMember(peer.endpoint));
+        long limit = isSlow ? Math.max(silenceTimeout, pool.route.welcomeTimeout()) : silenceTimeout;
         return peer.isBusy() && now - peer.callSent >= limit;
     }
 

@@ -200,6 +200,11 @@ final class Route {
         return settings.endpoints().equals(List.of(endpoint)) && !reported.contains(endpoint);
     }
 
+    /** Whether a primary has named this address. */
+    boolean isMember(Endpoint endpoint) {
+        return reported.contains(endpoint);
+    }
+
     long welcomeTimeout() {
         return pace.welcomeTimeout();
     }

@@ -81,6 +81,7 @@ final class Search {
                 clerk.pace.silenceTimeout(),
                 () -> clerk.session == known && isWanted.getAsBoolean(),
                 known == null ? new Opener(clerk)::open : connection -> attach(connection, known));
+        errand.hasSession = known != null;
     }
 
     private static Session attach(Connection connection, Session session) throws IOException {
@@ -179,7 +180,11 @@ final class Search {
         if (isOn()) {
             silences++;
             route.onFailure(endpoint, Route.silence());
-            pool.connection(endpoint).ifPresent(connection -> welcomes.put(endpoint, connection.cluster()));
+            // A connection that has long been silent says nothing about the host that now has this address.
+            pool.connection(endpoint)
+                    .filter(connection ->
+                            connection.quietTime() < 2 * (route.welcomeTimeout() + timeout + ELECTION_WAIT))
+                    .ifPresent(connection -> welcomes.put(endpoint, connection.cluster()));
         }
         return false;
     }
