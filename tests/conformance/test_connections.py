@@ -69,7 +69,7 @@ def scene(stage: Stage) -> Iterator[Scene]:
         yield Scene(members, network, client, primary, held)
 
 
-def test_c4_pauses_cost_at_most_three_dials_and_never_the_first_connection(
+def test_l32_pauses_cost_at_most_three_dials_and_never_the_first_connection(
     stage: Stage,
 ) -> None:
     with scene(stage) as it:
@@ -86,7 +86,7 @@ def test_c4_pauses_cost_at_most_three_dials_and_never_the_first_connection(
         wait_until("one", lambda: len(it.network.open_flows(it.primary)) == 1)
 
 
-def test_c4_a_primary_that_is_slow_to_commit_gets_no_dial(stage: Stage) -> None:
+def test_l32_a_primary_that_is_slow_to_commit_gets_no_dial(stage: Stage) -> None:
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, lease_ms=LEASE_MS)
     client.acquire("first")
@@ -102,7 +102,7 @@ def test_c4_a_primary_that_is_slow_to_commit_gets_no_dial(stage: Stage) -> None:
     client.expect(key, "granted")
 
 
-def test_c4_a_second_connection_replaces_one_that_a_firewall_has_dropped(
+def test_l32_a_second_connection_replaces_one_that_a_firewall_has_dropped(
     stage: Stage,
 ) -> None:
     with scene(stage) as it:
@@ -115,7 +115,7 @@ def test_c4_a_second_connection_replaces_one_that_a_firewall_has_dropped(
         wait_until("the end of the first connection", lambda: not first.is_open)
 
 
-def test_c4_behind_one_address_a_dropped_connection_is_replaced_before_it_is_closed(
+def test_l32_behind_one_address_a_dropped_connection_is_replaced_before_it_is_closed(
     stage: Stage,
 ) -> None:
     relay = stage.relay()
@@ -127,7 +127,7 @@ def test_c4_behind_one_address_a_dropped_connection_is_replaced_before_it_is_clo
     assert relay.open_at_accept[:2] == [0, 1]
 
 
-def test_c4_a_failover_uses_the_connection_of_an_earlier_question(stage: Stage) -> None:
+def test_l32_a_failover_uses_the_connection_of_an_earlier_question(stage: Stage) -> None:
     with scene(stage) as it:
         it.connect_to_backups()
         it.members.kill(it.primary)
@@ -137,7 +137,7 @@ def test_c4_a_failover_uses_the_connection_of_an_earlier_question(stage: Stage) 
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP], ids=["kill", "hang"])
-def test_c4_a_failover_succeeds_if_a_firewall_has_dropped_the_idle_connections(
+def test_l32_a_failover_succeeds_if_a_firewall_has_dropped_the_idle_connections(
     stage: Stage, how: signal.Signals
 ) -> None:
     with scene(stage) as it:
@@ -148,7 +148,7 @@ def test_c4_a_failover_succeeds_if_a_firewall_has_dropped_the_idle_connections(
         it.check_served("after-failure")
 
 
-def test_c4_a_slow_link_costs_at_most_one_dial_to_each_backup(stage: Stage) -> None:
+def test_l32_a_slow_link_costs_at_most_one_dial_to_each_backup(stage: Stage) -> None:
     with scene(stage) as it:
         (first,) = it.network.open_flows(it.primary)
         it.network.delay_s = 1.2
