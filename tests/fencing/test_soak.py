@@ -14,7 +14,13 @@ import servers
 def test_each_balance_matches_its_transfers(pytestconfig):
     options = pytestconfig.option
     seed = random.randrange(10**9) if options.seed is None else options.seed
-    earlier = Path(options.careless).resolve() if options.careless else None
+    earlier = None
+    if options.careless is not None:
+        earlier = Path(options.careless).resolve()
+        # An empty path is what a shell passes after a failed build.
+        assert options.careless and (earlier / "lock-server").is_file(), (
+            f"--careless needs a directory with lock-server, not {options.careless!r}"
+        )
     assert not (earlier and options.no_fence), "--careless needs the fence"
 
     words = ["tests/scripts/campaign", "bank", f"--seed={seed}"]
