@@ -16,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Job {
     /// The name in the report.
     pub(crate) name: String,
+    /// The suite whose duration includes this job. A shared build counts for the first suite that needs it.
+    pub(crate) suite: String,
     pub(crate) kind: Kind,
     /// A script for Bash. It can use the variables of the table.
     pub(crate) script: String,

@@ -1,7 +1,7 @@
 //! What a run prints: a line for each job when it ends, and a summary.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -11,8 +11,6 @@ use std::{env, fs, io};
 use crate::job::{Job, Kind};
 use crate::outcome::{Counts, Outcome};
 
-/// Number of jobs whose durations the summary shows.
-const LONGEST_JOBS: usize = 12;
 /// Number of the last lines of a log that appear when its job fails, and again in the summary.
 const TAIL_LINES: usize = 300;
 const SUMMARY_TAIL_LINES: usize = 40;
@@ -34,6 +32,7 @@ pub(crate) struct Report {
 #[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) name: String,
+    pub(crate) suite: String,
     pub(crate) outcome: Outcome,
     pub(crate) duration: Duration,
     pub(crate) cpu: Duration,
@@ -87,11 +86,10 @@ impl Report {
     pub(crate) fn summarize(&self, folder: &Path) -> bool {
         let entries = self.entries.lock().expect("no thread panics");
 
-        let durations = durations(&entries);
-        if let Err(error) = fs::write(folder.join("durations.txt"), durations.join("\n") + "\n") {
+        if let Err(error) = fs::write(folder.join("durations.txt"), durations(&entries, |job| &job.name) + "\n") {
             print(&format!("The durations cannot be saved: {error}"));
         }
-        print(&format!("\n== the longest jobs\n{}", durations[..durations.len().min(LONGEST_JOBS)].join("\n")));
+        print(&format!("\n== the suites, with their builds\n{}", durations(&entries, |job| &job.suite)));
 
         let skips: BTreeSet<&str> = entries.iter().flat_map(|it| &it.outcome.skips).map(String::as_str).collect();
         if !skips.is_empty() {
@@ -138,12 +136,21 @@ impl Report {
     }
 }
 
-/// One line for each job, with the longest first.
-fn durations(entries: &[Entry]) -> Vec<String> {
-    let mut sorted: Vec<&Entry> = entries.iter().collect();
-    sorted.sort_by_key(|entry| Reverse(entry.duration));
-    let line = |it: &Entry| format!("{:>5} s, CPU {:>4} s: {}", it.duration.as_secs(), it.cpu.as_secs(), it.name);
-    sorted.into_iter().map(line).collect()
+/// Adds up the jobs that have the same label, and returns one line per label, with the longest first.
+fn durations(entries: &[Entry], label: fn(&Entry) -> &str) -> String {
+    let mut totals: BTreeMap<&str, (Duration, Duration)> = BTreeMap::new();
+    for entry in entries {
+        let (duration, cpu) = totals.entry(label(entry)).or_default();
+        *duration += entry.duration;
+        *cpu += entry.cpu;
+    }
+    let mut sorted = Vec::from_iter(totals);
+    sorted.sort_by_key(|&(_, (duration, _))| Reverse(duration));
+    let mut lines = Vec::new();
+    for (label, (duration, cpu)) in sorted {
+        lines.push(format!("{:>5} s, CPU {:>4} s: {label}", duration.as_secs(), cpu.as_secs()));
+    }
+    lines.join("\n")
 }
 
 /// The end of a log, after those of its earlier lines that name a failure.

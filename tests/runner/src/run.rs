@@ -123,6 +123,7 @@ impl<'a> Run<'a> {
     pub(crate) fn selection_job(&self, selection: &str) -> Job {
         Job {
             name: selection.to_owned(),
+            suite: selection.to_owned(),
             kind: Kind::Selection { filters: test_programs::filters_of_selection(selection) },
             script: format!("{RUST_DEFAULTS}\nexec {} \"$@\"", test_programs::command_of_selection(selection)),
             arguments: selection.split_whitespace().map(str::to_owned).collect(),
@@ -137,6 +138,7 @@ impl<'a> Run<'a> {
         *self.builds[name].get_or_init(|| {
             self.succeeds(&Job {
                 name: format!("build '{name}'"),
+                suite: suite.name.clone(),
                 kind: Kind::Build,
                 script: self.table.builds[name].run.clone(),
                 arguments: Vec::new(),
@@ -153,6 +155,7 @@ impl<'a> Run<'a> {
         let build = format!("cargo test --no-run --message-format json-render-diagnostics {cargo} > \"$1\"");
         let job = Job {
             name: format!("build of {}", suite.name),
+            suite: suite.name.clone(),
             kind: Kind::Build,
             script: self.with_environment(suite, &build),
             arguments: vec![messages.display().to_string()],
@@ -179,6 +182,7 @@ impl<'a> Run<'a> {
         repeat.extend(arguments.clone());
         Job {
             name: suite.name.clone(),
+            suite: suite.name.clone(),
             kind: Kind::Script,
             script: self.with_environment(suite, script),
             arguments,
@@ -222,6 +226,7 @@ impl<'a> Run<'a> {
         let is_computing = self.table.computing_programs.contains(&program.name);
         Some(Job {
             name: format!("{}: {label}", suite.name),
+            suite: suite.name.clone(),
             kind: Kind::Program { filters: if filter.is_empty() { Vec::new() } else { vec![filter.to_owned()] } },
             script: self.with_environment(suite, &format!("{RUST_DEFAULTS}\nexec env -C \"$@\"")),
             arguments,
@@ -250,7 +255,8 @@ impl<'a> Run<'a> {
         command.arg(&self.target).arg(self.arguments.seed.to_string()).args(&job.arguments);
 
         let log = self.new_file(&job.name, "log");
-        let mut entry = Entry { name: job.name.clone(), repeat: job.repeat.clone(), ..Entry::default() };
+        let mut entry =
+            Entry { name: job.name.clone(), suite: job.suite.clone(), repeat: job.repeat.clone(), ..Entry::default() };
         match job::supervise(command, job.limit, &log, &self.is_interrupted) {
             Ok(ended) => {
                 entry.output = read_text(&log);
@@ -271,7 +277,9 @@ impl<'a> Run<'a> {
 
     /// Reports an outcome that no job has produced.
     fn report_suite(&self, suite: &Suite, outcome: Outcome) {
-        let entry = Entry { name: suite.name.clone(), repeat: vec![suite.name.clone()], outcome, ..Entry::default() };
+        let name = &suite.name;
+        let entry =
+            Entry { name: name.clone(), suite: name.clone(), repeat: vec![name.clone()], outcome, ..Entry::default() };
         self.report.add(entry, false);
     }
 
