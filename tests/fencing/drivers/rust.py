@@ -2,6 +2,7 @@
 
 import functools
 import json
+import os
 import subprocess
 
 from holders import ROOT
@@ -12,6 +13,9 @@ ADAPTERS: dict[str, tuple[str, ...]] = {"sqlx": ("postgresql",)}
 
 @functools.cache
 def command(adapter: str) -> list[str]:
+    # tests/run builds it in advance, because another build can hold Cargo's lock.
+    if prebuilt := os.environ.get("RUST_FENCE_DRIVER"):
+        return [prebuilt]
     build = [find("cargo"), "build", "--package=plumeria"]
     # With this package, Cargo reuses most dependencies of the other tests.
     build += ["--package=workspace-features", f"--features=plumeria/{adapter}"]
