@@ -37,7 +37,7 @@ fn pytest(suite: &str) -> Result<Completion, Failed> {
     let mut command = Command::new(Path::new(CHECKOUT).join("tests/pytest"));
     command.arg(format!("clients/python/tests/test_{suite}.py")).args(["--quiet", "--timeout=180"]);
     let output = match run(command.current_dir(CHECKOUT).env("LOCK_BIN", &*PROGRAMS)) {
-        // The README's test command needs only Rust, so it must also pass without access to PyPI.
+        // Without access to PyPI, the packages count as a missing tool.
         Err(output) if output.contains("tests/pytest: pip cannot install") => {
             return skipped("pip cannot install its packages");
         }

@@ -6,18 +6,20 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::changes::{self, ChangedPath};
 use crate::table::{Suite, Table};
 use crate::test_programs::OPTIONS_WITH_VALUE;
 
 pub(crate) const USAGE: &str = "\
 Builds and runs the tests. tests/suites.toml describes the suites.
 
-  tests/run                 runs the tier 'quick'
-  tests/run NAME...         runs these suites or groups of suites
-  tests/run --tier TIER     runs the suites of a tier
-  tests/run --all           runs the tier 'all': the short form of all tests that Cargo starts
-  tests/run 'ARGUMENTS'...  passes each string to `cargo test`, such as '--test lab primary'
-  tests/run hosts TEST...   runs these modules, classes or tests of that suite
+  tests/run                   runs the tier 'quick'
+  tests/run NAME...           runs these suites or groups of suites
+  tests/run --changed [BASE]  runs the suites that cover your changes since BASE, which is 'main' by default
+  tests/run --tier TIER       runs the suites of a tier
+  tests/run --all             runs the tier 'all': the short form of all tests that Cargo starts
+  tests/run 'ARGUMENTS'...    passes each string to `cargo test`, such as '--test lab primary'
+  tests/run hosts TEST...     runs these modules, classes or tests of that suite
 
   --list         names all tiers, groups and suites
   --plan         prints the commands of the selected suites, and runs nothing
@@ -26,10 +28,11 @@ Builds and runs the tests. tests/suites.toml describes the suites.
   --verbose      also prints the output of the suites that pass
 
 A word that names no suite selects the tests in Rust that have it in their name.
-A filter that selects no test is a failure. So is a skipped test, if the variable CI is set.
+A tier or filter that selects no test is a failure. So is a skipped test, if the variable CI is set.
 SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by default.";
 
 const DEFAULT_TIER: &str = "quick";
+const DEFAULT_BASE: &str = "main";
 const DEFAULT_SUITES_AT_ONCE: usize = 3;
 /// Seeds of the tree are below this number, so that a command can multiply them.
 const SEED_END: u64 = 1_000_000_000;
@@ -46,6 +49,8 @@ pub(crate) struct Arguments<'a> {
     pub(crate) action: Action,
     /// The selected suites, in the order of the table.
     pub(crate) suites: Vec<&'a Suite>,
+    /// The paths that `--changed` has found.
+    pub(crate) changed_paths: Vec<ChangedPath<'a>>,
     /// The words after the name of a suite that takes arguments.
     pub(crate) suite_arguments: Vec<String>,
     /// Strings with arguments of `cargo test`.
@@ -60,7 +65,9 @@ pub(crate) struct Arguments<'a> {
 }
 
 impl<'a> Arguments<'a> {
-    pub(crate) fn parse(mut words: impl Iterator<Item = String>, table: &'a Table) -> Result<Self> {
+    pub(crate) fn parse(words: impl Iterator<Item = String>, table: &'a Table) -> Result<Self> {
+        let mut words = words.peekable();
+        let mut changed_paths = Vec::new();
         let mut action = Action::Run;
         let (mut tiers, mut names) = (Vec::new(), Vec::new());
         let (mut suite_arguments, mut cargo_selections) = (Vec::new(), Vec::new());
@@ -74,6 +81,10 @@ impl<'a> Arguments<'a> {
                 "--plan" => action = Action::Plan,
                 "--all" => tiers.push("all".to_owned()),
                 "--tier" => tiers.push(value()?),
+                "--changed" => {
+                    let base = words.next_if(|next| !next.starts_with('-'));
+                    changed_paths.extend(changes::since(base.as_deref().unwrap_or(DEFAULT_BASE), table)?);
+                }
                 "--only" => only = Some(value()?),
                 "--seed" => seed = Some(value()?.parse().context("--seed needs a number")?),
                 "--verbose" => is_verbose = true,
@@ -90,15 +101,23 @@ impl<'a> Arguments<'a> {
             }
         }
 
-        let is_default = tiers.is_empty() && names.is_empty() && cargo_selections.is_empty();
+        let is_default =
+            tiers.is_empty() && names.is_empty() && cargo_selections.is_empty() && changed_paths.is_empty();
         if is_default {
             tiers.push(DEFAULT_TIER.to_owned());
         }
         for tier in &tiers {
             ensure!(table.tiers.contains_key(tier), "there is no tier '{tier}'; --list names the tiers");
+            ensure!(table.suites.iter().any(|suite| suite.is_in_tier(tier)), "the tier '{tier}' has no suites");
+        }
+        let covering: Vec<&str> = changed_paths.iter().flat_map(ChangedPath::covered_by).collect();
+        for word in &covering {
+            ensure!(table.has_suite_for(word), "'{word}' selects no suite");
         }
         let is_selected = |suite: &&Suite| {
-            tiers.iter().any(|tier| suite.tiers.contains(tier)) || names.iter().any(|name| suite.has_name(name))
+            tiers.iter().any(|tier| suite.is_in_tier(tier))
+                || names.iter().any(|name| suite.has_name(name))
+                || covering.iter().any(|word| suite.belongs_to(word))
         };
         let suites: Vec<&Suite> = table.suites.iter().filter(is_selected).collect();
         if only.is_some() {
@@ -109,6 +128,7 @@ impl<'a> Arguments<'a> {
         Ok(Arguments {
             action,
             suites,
+            changed_paths,
             suite_arguments,
             cargo_selections,
             only,

@@ -12,7 +12,7 @@ pub(crate) fn all_suites(table: &Table) -> String {
     let mut lines = vec!["Suites, with their tiers:".to_owned()];
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for suite in &table.suites {
-        lines.push(format!("  {:<24} {:<9} {}", suite.name, suite.tiers.join(","), suite.covers));
+        lines.push(format!("  {:<24} {:<15} {}", suite.name, suite.tiers.join(","), suite.covers));
         for group in &suite.groups {
             groups.entry(group).or_default().push(&suite.name);
         }
@@ -20,7 +20,7 @@ pub(crate) fn all_suites(table: &Table) -> String {
     lines.push("\nGroups:".to_owned());
     lines.extend(groups.iter().map(|(name, suites)| format!("  {name:<12} {}", suites.join(", "))));
     lines.push("\nTiers:".to_owned());
-    lines.extend(table.tiers.iter().map(|(name, description)| format!("  {name:<12} {description}")));
+    lines.extend(table.tiers.iter().map(|(name, description)| format!("  {name:<16} {description}")));
     lines.join("\n")
 }
 

@@ -1,10 +1,12 @@
 //! Runs the suites of `tests/suites.toml`. The script `tests/run` builds this program, and starts it in the checkout.
 //!
-//! The `arguments` select suites of the `table`, and `schedule` decides when each of them starts. A `run` turns a suite
-//! into jobs: one for a script, and one for each of the `test_programs` that Cargo has built. A `job` is a command with
-//! a time limit and a log. Its `outcome` follows from its exit status and its log, and goes into the `report`.
+//! The `arguments` select suites of the `table`, by name or by the `changes` in the checkout, and `schedule` decides
+//! when each of them starts. A `run` turns a suite into jobs: one for a script, and one for each of the `test_programs`
+//! that Cargo has built. A `job` is a command with a time limit and a log. Its `outcome` follows from its exit status
+//! and its log, and goes into the `report`.
 
 mod arguments;
+mod changes;
 mod job;
 mod listing;
 mod outcome;
@@ -38,6 +40,9 @@ fn main() -> ExitCode {
 fn act() -> anyhow::Result<ExitCode> {
     let table = Table::read()?;
     let arguments = Arguments::parse(std::env::args().skip(1), &table)?;
+    for changed in &arguments.changed_paths {
+        print(&format!("# {}", changed.describe()));
+    }
     match arguments.action {
         Action::Help => print(USAGE),
         Action::List => print(&listing::all_suites(&table)),
@@ -47,7 +52,7 @@ fn act() -> anyhow::Result<ExitCode> {
                 print(&format!("'{word}' is no suite, so it selects tests in Rust by name. --list names the suites."));
             }
             let run = Run::new(&table, &arguments)?;
-            schedule::run_suites(&run, &arguments);
+            schedule::run_suites(&run, &table, &arguments);
             return Ok(run.finish());
         }
     }

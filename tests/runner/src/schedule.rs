@@ -10,22 +10,26 @@ use std::thread::{self, Scope, ScopedJoinHandle};
 
 use crate::arguments::Arguments;
 use crate::run::Run;
-use crate::table::{ALONE, SHARED, Suite};
+use crate::table::{ALONE, SHARED, Suite, Table};
 
 /// Niceness of a build beside running tests, whose members have heartbeats with deadlines.
 const BUILD_BESIDE_TESTS: u8 = 10;
 
 /// Runs all that the arguments select, and returns when it has ended.
-pub(crate) fn run_suites(run: &Run<'_>, arguments: &Arguments<'_>) {
+pub(crate) fn run_suites(run: &Run<'_>, table: &Table, arguments: &Arguments<'_>) {
     thread::scope(|scope| {
         let mut lanes = Lanes { scope, open: BTreeMap::new(), shared_threads: arguments.suites_at_once };
         for selection in &arguments.cargo_selections {
             lanes.add(SHARED, move || run.execute(&run.selection_job(selection)));
         }
 
-        for &suite in &arguments.suites {
+        for suite in &table.suites {
+            // The wait also protects the later suites, so it applies even if this one is not selected.
             for lane in &suite.after {
                 lanes.wait_for(lane);
+            }
+            if arguments.suites.iter().all(|selected| selected.name != suite.name) {
+                continue;
             }
             match suite.lane.as_str() {
                 ALONE => {

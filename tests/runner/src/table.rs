@@ -34,6 +34,18 @@ pub(crate) struct Table {
     pub(crate) builds: BTreeMap<String, Build>,
     #[serde(rename = "suite")]
     pub(crate) suites: Vec<Suite>,
+    #[serde(default, rename = "change")]
+    pub(crate) changes: Vec<Change>,
+}
+
+/// The suites that cover a change to one of these paths.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Change {
+    /// Paths in the checkout, in which one `*` stands for any text.
+    pub(crate) paths: Vec<String>,
+    /// Names of suites, groups or tiers.
+    pub(crate) suites: Vec<String>,
 }
 
 /// A command that prepares files for suites. It runs at most once in a run.
@@ -46,10 +58,13 @@ pub(crate) struct Build {
     pub(crate) exports: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Suite {
     pub(crate) name: String,
+    /// If there are any, the row stands for one suite per language.
+    #[serde(default)]
+    languages: Vec<String>,
     pub(crate) covers: String,
     #[serde(default)]
     pub(crate) tiers: Vec<String>,
@@ -93,12 +108,21 @@ pub(crate) struct Suite {
 impl Table {
     pub(crate) fn read() -> Result<Table> {
         let text = fs::read_to_string(PATH).context(PATH)?;
-        let table: Table = toml::from_str(&text).context(PATH)?;
+        let mut table: Table = toml::from_str(&text).context(PATH)?;
+        table.suites = table.suites.into_iter().flat_map(Suite::for_each_language).collect();
 
         let mut names = BTreeSet::new();
         for suite in &table.suites {
             ensure!(names.insert(&suite.name), "{PATH}: two suites have the name '{}'", suite.name);
             table.check(suite).with_context(|| format!("{PATH}: the suite '{}'", suite.name))?;
+        }
+        for (name, build) in &table.builds {
+            check_substitutions(&build.run, &[&build.exports])
+                .with_context(|| format!("{PATH}: the build '{name}'"))?;
+        }
+        check_substitutions(&table.variables, &[]).with_context(|| format!("{PATH}: the variables"))?;
+        for change in &table.changes {
+            table.check_change(change).with_context(|| format!("{PATH}: the change of {:?}", change.paths))?;
         }
         Ok(table)
     }
@@ -124,7 +148,24 @@ impl Table {
         } else {
             ensure!(!suite.builds.is_empty(), "it needs `run`, `cargo` or `builds`");
         }
+        let cargo = suite.cargo.as_deref().unwrap_or_default();
+        check_substitutions(suite.run.as_deref().unwrap_or_default(), &[&suite.env, cargo])
+    }
+
+    fn check_change(&self, change: &Change) -> Result<()> {
+        ensure!(!change.suites.is_empty(), "it selects no suite");
+        for word in &change.suites {
+            ensure!(self.has_suite_for(word), "'{word}' selects no suite");
+        }
+        for pattern in &change.paths {
+            ensure!(pattern.matches('*').count() <= 1, "'{pattern}' has more than one *");
+        }
         Ok(())
+    }
+
+    /// Whether this name of a suite, a group or a tier selects anything.
+    pub(crate) fn has_suite_for(&self, word: &str) -> bool {
+        self.suites.iter().any(|suite| suite.belongs_to(word))
     }
 
     /// The assignments of all environment variables of a suite. Its own come last, so they can use the others.
@@ -139,6 +180,55 @@ impl Suite {
     pub(crate) fn has_name(&self, word: &str) -> bool {
         self.name == word || self.groups.iter().any(|group| group == word)
     }
+
+    /// A tier includes its parts, so `full` has the suites of `full/upgrades`.
+    pub(crate) fn is_in_tier(&self, tier: &str) -> bool {
+        self.tiers.iter().any(|own| own == tier || own.split_once('/').is_some_and(|(whole, _)| whole == tier))
+    }
+
+    /// Whether this word names the suite, one of its groups or one of its tiers.
+    pub(crate) fn belongs_to(&self, word: &str) -> bool {
+        self.has_name(word) || self.is_in_tier(word)
+    }
+
+    fn for_each_language(self) -> Vec<Suite> {
+        if self.languages.is_empty() {
+            return vec![self];
+        }
+        self.languages.iter().map(|language| self.in_language(language)).collect()
+    }
+
+    fn in_language(&self, language: &str) -> Suite {
+        let fill = |text: &String| text.replace("{language}", language);
+        Suite {
+            name: fill(&self.name),
+            covers: fill(&self.covers),
+            groups: self.groups.iter().map(fill).collect(),
+            run: self.run.as_ref().map(fill),
+            ..self.clone()
+        }
+    }
+}
+
+/// Refuses each `$(...)` whose failure Bash would ignore, so that the command would go on with an empty text.
+///
+/// Only a plain assignment has the exit status of its substitution. The `fragments` become arguments of `export` or of
+/// Cargo, so they must have none at all.
+fn check_substitutions(script: &str, fragments: &[&str]) -> Result<()> {
+    let commands = script.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    let commands = commands.map(|line| assigned_command(line).unwrap_or(line));
+    for text in commands.chain(fragments.iter().copied()) {
+        // `$((...))` is arithmetic.
+        let has_substitution = text.replace("$((", "").contains("$(") || text.contains('`');
+        ensure!(!has_substitution, "Bash would ignore a failed substitution in `{text}`; assign its output first");
+    }
+    Ok(())
+}
+
+/// The command in a line of the form `NAME=$(COMMAND)`.
+fn assigned_command(line: &str) -> Option<&str> {
+    let (name, command) = line.strip_suffix(')')?.split_once("=$(")?;
+    name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_').then_some(command)
 }
 
 fn alone() -> String {

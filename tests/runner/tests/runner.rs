@@ -1,5 +1,6 @@
 //! Runs the runner in tiny checkouts, each with a table of its own.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -10,13 +11,16 @@ use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
+const REAL_CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const REAL_TABLE: &str = include_str!("../../suites.toml");
+
 const TABLE_HEAD: &str = r#"
 variables = "workspace=--workspace features_of_workspace="
 settings = ["CI", "PLUMERIA_SEED"]
 computing_programs = []
 build_limit = "10m"
 selection_limit = "10m"
-tiers = { quick = "", all = "" }
+tiers = { quick = "", all = "", ci = "", full = "", "full/left" = "", "full/right" = "" }
 "#;
 
 const TWO_TESTS: &str = "#[test] fn first() {} #[test] fn second() {}";
@@ -278,6 +282,162 @@ fn an_unknown_tier_is_refused_in_the_table_and_on_the_command_line() {
     checkout.run(&["--tier", "quik"]).expect(2, "tests/run: there is no tier 'quik'; --list names the tiers");
 }
 
+#[test]
+fn a_tier_without_suites_fails() {
+    let checkout = Checkout::new(&[script("only", "true")]);
+    checkout.run(&["--all"]).expect(2, "tests/run: the tier 'all' has no suites");
+    checkout.run(&["only", "--tier", "full"]).expect(2, "tests/run: the tier 'full' has no suites");
+    Checkout::new(&[in_tier("ci", "only")]).run(&[]).expect(2, "tests/run: the tier 'quick' has no suites");
+}
+
+#[test]
+fn a_tier_includes_its_parts() {
+    let checkout = Checkout::new(&[in_tier("full/left", "left"), in_tier("full/right", "right"), in_tier("ci", "ci")]);
+    assert_eq!(checkout.planned(&["--tier", "full"]), ["left", "right"]);
+    assert_eq!(checkout.planned(&["--tier", "full/right"]), ["right"]);
+}
+
+#[test]
+fn a_substitution_whose_failure_bash_would_ignore_is_refused() {
+    let rows = [
+        script("row", "echo \"$(false)\""),
+        script("row", "echo `false`"),
+        script("row", "export value=$(false)"),
+        script("row", "value=$(echo $(false))"),
+        script("row", "true") + "env = 'VALUE=$(false)'\n",
+        suite("row", "cargo = '$(false)'"),
+        script("row", "true") + "[build.other]\nrun = 'echo $(false)'\n",
+        script("row", "true") + "[build.other]\nrun = 'true'\nexports = 'VALUE=$(false)'\n",
+    ];
+    for row in rows {
+        let run = Checkout::new(std::slice::from_ref(&row)).run(&[]);
+        assert_eq!(run.status, Some(2), "{row}");
+        assert!(run.output.contains("Bash would ignore a failed substitution"), "{}", run.output);
+    }
+
+    let checkout = Checkout::new(&[script("assigned", "value=$(false)\ntouch ran $((1 + 1))")]);
+    checkout.run(&[]).expect(1, "failed: assigned (exit status: 1)");
+    assert!(!checkout.has("ran"));
+}
+
+#[test]
+fn a_row_with_languages_is_one_suite_for_each() {
+    let row = script("{language}-part", "echo in {language}") + "languages = ['go', 'java']\ngroups = ['{language}']\n";
+    let checkout = Checkout::new(&[row]);
+    assert_eq!(checkout.planned(&[]), ["go-part", "java-part"]);
+    assert_eq!(checkout.planned(&["java"]), ["java-part"]);
+    checkout.run(&["go-part", "--verbose"]).expect(0, "in go");
+}
+
+#[test]
+fn the_wait_for_a_lane_applies_even_if_its_suite_is_not_selected() {
+    let checkout = Checkout::new(&[
+        script("background", "sleep 0.5; touch background") + "lane = 'own'\n",
+        script("waiting", "false") + "after = ['own']\n",
+        script("last", "[[ -e background ]]"),
+    ]);
+    checkout.run(&["background", "last"]).expect(0, "tests: 2 passed, 0 failed, 0 skipped");
+}
+
+#[test]
+fn the_summary_has_the_duration_of_every_suite_with_its_builds() {
+    let mut rows: Vec<String> = (0..20).map(|number| script(&format!("short-{number}"), "true")).collect();
+    rows.push(script("slow", "sleep 1") + "builds = ['slow']\n[build.slow]\nrun = 'sleep 1'\n");
+    let output = Checkout::new(&rows).run(&[]).output;
+
+    let lines: Vec<&str> = output.lines().filter(|line| line.contains(" s, CPU ")).collect();
+    assert_eq!(lines.len(), rows.len(), "{output}");
+    let slow = lines.iter().find(|line| line.ends_with(": slow")).unwrap();
+    let seconds: u64 = slow.split_whitespace().next().unwrap().parse().unwrap();
+    assert!(seconds >= 2, "{output}");
+}
+
+#[test]
+fn committed_edited_and_new_files_select_the_suites_of_all_their_rows() {
+    let checkout = Checkout::with_history();
+    checkout.write("pages/guide.md", "edited");
+    assert_eq!(checkout.planned(&["--changed"]), ["links", "samples"]);
+    checkout.git("commit -qam edit");
+    assert_eq!(checkout.planned(&["--changed"]), ["links", "samples"]);
+
+    checkout.write("go/deep/new file.go", "");
+    assert_eq!(checkout.planned(&["--changed"]), ["links", "samples", "go-tests"]);
+    assert_eq!(checkout.planned(&["--changed", "HEAD"]), ["go-tests"]);
+    let run = checkout.run(&["--changed", "HEAD"]);
+    run.expect(0, "# go/deep/new file.go: go");
+    run.expect(0, "tests: 1 passed, 0 failed, 0 skipped");
+}
+
+#[test]
+fn a_moved_file_selects_the_suites_of_both_paths() {
+    let checkout = Checkout::with_history();
+    checkout.git("mv go/lock.go lock.md");
+    assert_eq!(checkout.planned(&["--changed"]), ["links", "go-tests"]);
+}
+
+#[test]
+fn a_path_that_no_row_claims_selects_the_tier_ci() {
+    let checkout = Checkout::with_history();
+    checkout.write("pages/guide.md.orig", "");
+    assert_eq!(checkout.planned(&["--changed"]), ["links", "everything"]);
+    checkout.run(&["--changed"]).expect(0, "# pages/guide.md.orig: no row claims it, so the whole tier ci");
+}
+
+#[test]
+fn later_commits_of_the_base_are_no_changes_and_an_empty_selection_fails() {
+    let checkout = Checkout::with_history();
+    checkout.git("switch -q main");
+    checkout.write("go/lock.go", "edited");
+    checkout.git("commit -qam edit");
+    checkout.git("switch -q work");
+    checkout.run(&["--changed"]).expect(2, "tests/run: nothing has changed since 'main', so no suite is selected");
+
+    let run = checkout.run(&["--changed", "no-such-branch"]);
+    assert_eq!(run.status, Some(2));
+    assert!(run.output.contains("git cannot list the changes"), "{}", run.output);
+}
+
+#[test]
+fn a_row_of_paths_must_select_a_suite() {
+    for (suites, reason) in [("[]", "it selects no suite"), ("['renamed']", "'renamed' selects no suite")] {
+        let checkout =
+            Checkout::new(&[script("only", "true"), format!("[[change]]\npaths = ['a']\nsuites = {suites}")]);
+        checkout.run(&[]).expect(2, &format!("tests/run: tests/suites.toml: the change of [\"a\"]: {reason}"));
+    }
+}
+
+#[test]
+fn the_jobs_of_the_real_table_have_each_suite_of_the_tier_full() {
+    let checkout = Checkout::new(&[]);
+    checkout.write("tests/suites.toml", REAL_TABLE);
+    let jobs = Command::new(Path::new(REAL_CHECKOUT).join(".ci/full")).arg("--list").output().unwrap();
+    assert!(jobs.status.success(), "{jobs:?}");
+
+    let mut in_jobs = BTreeSet::new();
+    for job in String::from_utf8(jobs.stdout).unwrap().lines() {
+        in_jobs.extend(checkout.planned(&["--tier", &format!("full/{job}")]));
+    }
+    assert_eq!(in_jobs, BTreeSet::from_iter(checkout.planned(&["--tier", "full"])));
+}
+
+#[test]
+fn the_paths_of_the_real_table_exist() {
+    let table: toml::Table = toml::from_str(REAL_TABLE).unwrap();
+    for row in table["change"].as_array().unwrap() {
+        for pattern in row["paths"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()) {
+            let exists = match pattern.split_once('*') {
+                Some((start, _)) => {
+                    let (directory, name_start) = start.rsplit_once('/').unwrap_or(("", start));
+                    let files = fs::read_dir(Path::new(REAL_CHECKOUT).join(directory)).into_iter().flatten();
+                    files.flatten().any(|file| file.file_name().to_string_lossy().starts_with(name_start))
+                }
+                None => Path::new(REAL_CHECKOUT).join(pattern).is_file(),
+            };
+            assert!(exists, "no file matches {pattern}");
+        }
+    }
+}
+
 /// A row of the table, in the tier `quick`.
 fn suite(name: &str, command: &str) -> String {
     format!("[[suite]]\nname = '{name}'\ncovers = ''\ntiers = ['quick']\nlimit = '10m'\n{command}\n")
@@ -287,6 +447,10 @@ fn script(name: &str, text: &str) -> String {
     suite(name, &format!("run = '''{text}\n'''"))
 }
 
+fn in_tier(tier: &str, name: &str) -> String {
+    script(name, "true").replace("quick", tier)
+}
+
 struct Checkout(TempDir);
 
 impl Checkout {
@@ -294,6 +458,43 @@ impl Checkout {
         let checkout = Checkout(TempDir::new().expect("a folder"));
         checkout.write("tests/suites.toml", &format!("{TABLE_HEAD}{}", rows.concat()));
         checkout
+    }
+
+    /// A Git repository on the branch `work`, which has just left `main`.
+    fn with_history() -> Checkout {
+        let checkout = Checkout::new(&[
+            in_tier("ci", "links"),
+            script("samples", "true"),
+            script("go-tests", "true") + "groups = ['go']\n",
+            in_tier("ci", "everything"),
+            "[[change]]\npaths = ['*.md']\nsuites = ['links']\n".to_owned(),
+            "[[change]]\npaths = ['pages/guide.md']\nsuites = ['samples']\n".to_owned(),
+            "[[change]]\npaths = ['go/*']\nsuites = ['go']\n".to_owned(),
+        ]);
+        checkout.write(".gitignore", "target/\n");
+        checkout.write("pages/guide.md", "a guide");
+        checkout.write("go/lock.go", "package lock");
+        for command in ["init -qb main", "add .", "commit -qm first", "switch -qc work"] {
+            checkout.git(command);
+        }
+        checkout
+    }
+
+    fn git(&self, command: &str) {
+        let mut git = Command::new("git");
+        // The user's settings could sign commits or run hooks, and variables such as GIT_DIR name another repository.
+        git.env_clear().env("PATH", std::env::var_os("PATH").expect("a PATH"));
+        git.args(["-c", "user.name=Test", "-c", "user.email=test@example.org"]).args(command.split(' '));
+        let output = git.current_dir(self.0.path()).output().expect("git runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    /// The names of the suites that these arguments select.
+    fn planned(&self, arguments: &[&str]) -> Vec<String> {
+        let run = self.run(&[arguments, &["--plan"]].concat());
+        assert_eq!(run.status, Some(0), "{}", run.output);
+        let headings = run.output.lines().filter_map(|line| line.strip_prefix("# ")?.split_once(": lane "));
+        headings.map(|(name, _)| name.to_owned()).collect()
     }
 
     fn write_crate(&self, source: &str) {
