@@ -12,15 +12,30 @@ permissions:
   contents: read
 
 jobs:
+  plan:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      scripts: ${{ steps.list.outputs.scripts }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: List .ci/run and the jobs of .ci/full
+        id: list
+        shell: bash
+        run: |
+          scripts=$(.ci/full --list | jq --raw-input --null-input --compact-output '["run", "full " + inputs]')
+          echo "scripts=$scripts" >> "$GITHUB_OUTPUT"
+
   ci:
+    needs: plan
     strategy:
       fail-fast: false
       matrix:
-        # The long suites run each night, and on request.
-        script: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["run", "full"]' || '["run"]') }}
+        # The jobs of .ci/full run each night, and on request.
+        script: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && needs.plan.outputs.scripts || '["run"]') }}
     runs-on: ubuntu-24.04
-    # On two slow cores with empty caches, .ci/full needs several hours.
-    timeout-minutes: 360
+    # With empty caches, a job also builds the workspace and its tools.
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
