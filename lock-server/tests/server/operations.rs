@@ -302,6 +302,24 @@ fn a_new_member_logs_one_line_that_says_where_it_serves() {
 }
 
 #[test]
+fn a_restarted_member_logs_how_many_entries_it_replayed_and_skipped() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        // An empty variable selects the default filter.
+        cluster.environment = vec![("RUST_LOG".into(), String::new())];
+        for _ in 0..2 {
+            cluster.spawn(1);
+            cluster.primary().await;
+            assert!(cluster.terminate(1).success());
+        }
+        let log = cluster.logged(1);
+        let reports: Vec<_> = log.lines().filter(|line| line.contains("store opened")).collect();
+        assert_eq!(reports.len(), 1, "{log}");
+        assert!(reports[0].contains(" replayed_entries=") && reports[0].contains(" skipped_entries="), "{log}");
+    });
+}
+
+#[test]
 fn a_json_log_has_one_object_per_line_with_view_and_op() {
     run(async {
         let mut cluster = Cluster::stopped(1);

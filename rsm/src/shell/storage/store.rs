@@ -375,8 +375,12 @@ pub(crate) fn start_error(refusal: Refusal, dir: PathBuf, member: MemberId) -> S
     }
 }
 
-/// Logs what the store holds.
+/// Logs what the store holds, unless it is new. The default log filter of `rsm-service` selects this line by the path of
+/// this module.
 pub(crate) fn report(dir: &Path, opened: &StoreContents) {
+    if opened.outcome == Outcome::Fresh {
+        return;
+    }
     let snapshot_op = opened.snapshot.as_ref().map_or(0, |(meta, _)| meta.op);
     let skipped = opened.frames.iter().filter(|frame| frame.last_op() <= snapshot_op).count();
     tracing::info!(
