@@ -172,6 +172,11 @@ impl Cluster {
         self.break_points = false;
     }
 
+    /// Lets the members tolerate 2 s more silence than usual, so that one that waits for a core causes no view change.
+    pub(super) fn tolerate_silence(&mut self) {
+        self.launcher.environment.push(("PLUMERIA_TEST_SILENCE_MS".into(), "2000".into()));
+    }
+
     /// Adds a flag to the following starts of all members.
     pub fn add_flag(&mut self, flag: &str) {
         self.launcher.extra.iter_mut().for_each(|flags| flags.push(flag.to_owned()));

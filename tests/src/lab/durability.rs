@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{Cluster, DEADLINE, POLL, remove};
 use super::failure::{Checked, wrong};
 
-const SHARED_MEMORY: &str = "/dev/shm";
+pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 
 /// Settings of all members.
 #[derive(Debug, Default)]

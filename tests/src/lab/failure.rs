@@ -75,6 +75,12 @@ impl From<QueryError> for Failure {
     }
 }
 
+impl From<nvm_log::Error> for Failure {
+    fn from(error: nvm_log::Error) -> Self {
+        Failure::Wrong(error.to_string())
+    }
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Failure::Wrong(format!("the system: {error}"))

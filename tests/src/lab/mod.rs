@@ -10,6 +10,7 @@
 //!   server with break points at which a member dies or is cut off.
 //! - [`Storm`] produces load, and its [`Oracle`] knows all holders without asking the service.
 //! - [`Keeper`] holds a lock throughout a scenario.
+//! - [`demo`] uses the same clusters to show one part of the design step by step.
 //! - `tests/src/lab/README.md` describes all [`SCENARIOS`].
 //!
 //! # Limits of this implementation
@@ -26,6 +27,7 @@
 mod agreement;
 mod beyond;
 mod cluster;
+pub mod demo;
 mod durability;
 mod failure;
 mod host;

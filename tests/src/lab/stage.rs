@@ -47,8 +47,7 @@ impl Stage {
     /// A cluster in view 1 with member 1 as primary and all members in sync.
     pub(super) async fn quiet(programs: &Programs, way: Way, size: u64) -> Checked<Stage> {
         let mut cluster = Cluster::new(&programs.server, Cluster::loopback(size)?)?;
-        // The scenarios count views, so a member that waits for a core must not cause one.
-        cluster.launcher.environment.push(("PLUMERIA_TEST_SILENCE_MS".into(), "2000".into()));
+        cluster.tolerate_silence();
         (1..=size).try_for_each(|id| cluster.launch(id))?;
         cluster.agree(&view(1, [1])).await?;
         let keeper = Keeper::start(&cluster).await?;

@@ -158,9 +158,14 @@ impl Cluster {
     /// # Errors
     /// See [`Return::parse`].
     pub fn returned(&self, id: u64, since_bytes: u64) -> Checked<Option<Return>> {
+        Return::parse(&self.logged_since(id, since_bytes)?)
+    }
+
+    /// What a member has logged since its log file had this length.
+    pub(super) fn logged_since(&self, id: u64, since_bytes: u64) -> Checked<String> {
         let log = std::fs::read(self.log(id))?;
         let since = usize::try_from(since_bytes).unwrap_or(usize::MAX).min(log.len());
-        Return::parse(&String::from_utf8_lossy(&log[since..]))
+        Ok(String::from_utf8_lossy(&log[since..]).into_owned())
     }
 }
 
@@ -168,7 +173,7 @@ fn value<'a>(line: &'a str, field: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|word| word.strip_prefix(field)?.strip_prefix('='))
 }
 
-fn number(line: &str, field: &str) -> Checked<u64> {
+pub(super) fn number(line: &str, field: &str) -> Checked<u64> {
     match value(line, field).map(str::parse) {
         Some(Ok(number)) => Ok(number),
         _ => wrong(format!("no number {field} in: {line}")),

@@ -3,6 +3,7 @@
 
 mod backup;
 mod campaign;
+mod demos;
 mod features;
 mod hosts;
 mod kill_loops;

@@ -15,6 +15,7 @@ mod conventions;
 mod crashes;
 mod damage;
 mod database;
+mod demo;
 mod durability;
 mod file_locks;
 mod grace;

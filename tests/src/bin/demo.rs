@@ -1,0 +1,39 @@
+//! Runs one demo of the design.
+
+use std::process::ExitCode;
+
+use clap::{Parser, ValueEnum};
+use plumeria_tests::lab::{demo, last_words};
+use plumeria_tests::program;
+
+/// Shows one part of the design and checks the result.
+#[derive(Debug, Parser)]
+struct Arguments {
+    part: Part,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
+    Caching,
+    Failover,
+    Recovery,
+    Index,
+}
+
+fn main() -> ExitCode {
+    program::ended("demo", run(Arguments::parse().part))
+}
+
+fn run(part: Part) -> Result<(), String> {
+    let (server, runtime) = (program::server(None)?, program::runtime()?);
+    let outcome = match part {
+        Part::Caching => runtime.block_on(demo::caching(&server)),
+        Part::Failover => runtime.block_on(demo::failover(&server)),
+        Part::Recovery => runtime.block_on(demo::recovery(&server)),
+        Part::Index => demo::index(),
+    };
+    // The failure comes last, where the reader looks first.
+    outcome.inspect_err(|_| eprintln!("{}", last_words())).map_err(|failure| failure.to_string())?;
+    println!("\nall checks passed");
+    Ok(())
+}

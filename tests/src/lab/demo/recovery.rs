@@ -1,0 +1,234 @@
+//! A backup is killed and restarted in each durability mode. This is a small form of `bench/run recovery`.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use lock_client::{LockClient, LockGuard, MemberChange};
+use rsm::Durability;
+use tokio::time::{Instant, sleep};
+
+use super::{BUILD, acquire, await_counter, connect, expect_holder, start};
+use crate::lab::cluster::{DEADLINE, POLL};
+use crate::lab::durability::SHARED_MEMORY;
+use crate::lab::start_report::number;
+use crate::lab::{Blow, Checked, Cluster, Return, outlives_process, views, wrong};
+
+/// Numbers of the locks that the backup has in its snapshot, has only in its log, and misses while it is down.
+const IN_SNAPSHOT: Range<u32> = 0..4_000;
+const IN_LOG: Range<u32> = 4_000..4_800;
+const MISSED: Range<u32> = 4_800..5_000;
+const CONCURRENT_REQUESTS: usize = 100;
+/// The last locks of [`IN_LOG`] are acquired one at a time, to measure the latency.
+const TIMED_ACQUISITIONS: u32 = 101;
+/// Large enough that the only snapshot is the one that the demo asks for.
+const LOG_MIB: u64 = 16;
+
+/// One row of the table.
+struct Case {
+    name: &'static str,
+    mode: Durability,
+    /// Where the members have their data directories.
+    parent_dir: PathBuf,
+    crash: Crash,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Crash {
+    Process,
+    /// The member also loses its shared memory.
+    Host,
+}
+
+/// What the restarted member did to get its state back.
+struct Recovery {
+    source: &'static str,
+    replayed_entries: u64,
+    skipped_entries: u64,
+    fetched_entries: u64,
+    fetched_snapshot_bytes: u64,
+}
+
+/// Compares how the durability modes recover.
+///
+/// # Errors
+/// A member recovered in a way that does not fit its mode, or lost a lock.
+pub async fn recovery(server: &Path) -> Checked<()> {
+    let disk = std::env::temp_dir();
+    let case = |name, mode, parent_dir: &Path, crash| Case { name, mode, parent_dir: parent_dir.into(), crash };
+    let cases = [
+        case("nvm, mapped", Durability::Nvm, Path::new(SHARED_MEMORY), Crash::Process),
+        case("nvm, disk", Durability::Nvm, &disk, Crash::Process),
+        case("full-ss", Durability::FullSs, &disk, Crash::Process),
+        case("ring", Durability::Ring, &disk, Crash::Process),
+        case("ring, host crash", Durability::Ring, &disk, Crash::Host),
+        case("epoch-ss", Durability::EpochSs, &disk, Crash::Process),
+    ];
+    println!(
+        "In each mode, a backup takes a snapshot of {} locks, logs {} more, is killed, misses {}, and restarts.",
+        IN_SNAPSHOT.len(),
+        IN_LOG.len(),
+        MISSED.len()
+    );
+    println!("It is then made primary, and must know the holder and the token of every lock.\n");
+    println!("mode              recovers from  replayed  skipped  fetched  snapshot fetched  in sync after   acquire");
+    for case in &cases {
+        run(server, case).await?;
+    }
+    println!(
+        "\nReplayed, skipped and fetched count log entries. An entry is skipped if the snapshot already covers it."
+    );
+    println!("The disk is {}, and {SHARED_MEMORY} stands in for persistent memory.", disk.display());
+    println!("Timings are from one restart with a {BUILD}. See docs/internals/benchmarks.md#recovery for benchmarks.");
+    Ok(())
+}
+
+async fn run(server: &Path, case: &Case) -> Checked<()> {
+    let mut cluster = Cluster::new_in(&case.parent_dir, server, Cluster::loopback(3)?)?;
+    cluster.set_durability(case.mode)?;
+    cluster.set_log_mib(LOG_MIB);
+    let backup = start(&mut cluster).await?.primary % 3 + 1;
+    let client = connect(&cluster, "holder").await?;
+
+    let mut guards = acquire_all(&client, IN_SNAPSHOT).await?;
+    take_snapshot(&cluster, backup).await?;
+    let first_timed = IN_LOG.end - TIMED_ACQUISITIONS;
+    guards.extend(acquire_all(&client, IN_LOG.start..first_timed).await?);
+    let mut latencies = Vec::new();
+    for lock in first_timed..IN_LOG.end {
+        let began = Instant::now();
+        guards.push(acquire(&client, &lock_name(lock)).await?);
+        latencies.push(began.elapsed());
+    }
+    latencies.sort_unstable();
+
+    crash(&mut cluster, backup, case.crash).await?;
+    guards.extend(acquire_all(&client, MISSED).await?);
+    let (log, in_sync_after) = restart(&mut cluster, backup).await?;
+    let recovery = match case.crash {
+        Crash::Process => after_process_crash(&log, case.mode)?,
+        Crash::Host => after_host_crash(&log)?,
+    };
+
+    promote(&cluster, backup).await?;
+    let checks = stream::iter(&guards).map(|guard| expect_holder(&client, guard));
+    checks.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
+    println!(
+        "{:<17} {:<13} {:>9} {:>8} {:>8} {:>14} kB {:>11} ms {:>6.2} ms",
+        case.name,
+        recovery.source,
+        recovery.replayed_entries,
+        recovery.skipped_entries,
+        recovery.fetched_entries,
+        recovery.fetched_snapshot_bytes.div_ceil(1000),
+        in_sync_after.as_millis(),
+        latencies[latencies.len() / 2].as_secs_f64() * 1e3,
+    );
+    Ok(())
+}
+
+fn lock_name(number: u32) -> String {
+    format!("orders/{number}")
+}
+
+async fn acquire_all(client: &LockClient, locks: Range<u32>) -> Checked<Vec<LockGuard>> {
+    let requests = stream::iter(locks).map(|lock| async move { acquire(client, &lock_name(lock)).await });
+    requests.buffer_unordered(CONCURRENT_REQUESTS).try_collect().await
+}
+
+/// A member takes a snapshot when it is asked for a backup.
+async fn take_snapshot(cluster: &Cluster, id: u64) -> Checked<()> {
+    cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    if let Err(error) = lock_client::fetch_backup(&cluster.endpoint(id), None, || Ok(io::sink())).await {
+        return wrong(format!("member {id} took no snapshot: {error}"));
+    }
+    if outlives_process(cluster.durability()) {
+        await_counter(cluster, id, "plumeria_snapshots_total", 1).await?;
+    }
+    Ok(())
+}
+
+async fn crash(cluster: &mut Cluster, id: u64, crash: Crash) -> Checked<()> {
+    cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    if cluster.durability() == Durability::Ring {
+        cluster.await_guards().await?;
+    }
+    cluster.stop(id, Blow::Kill).await?;
+    if crash == Crash::Host {
+        cluster.forget(id)?;
+    }
+    Ok(())
+}
+
+/// Starts a member. Returns what it logged until it had caught up, and how long that took.
+async fn restart(cluster: &mut Cluster, id: u64) -> Checked<(String, Duration)> {
+    let log_bytes = cluster.log_bytes(id)?;
+    let began = Instant::now();
+    cluster.launch(id)?;
+    loop {
+        let log = cluster.logged_since(id, log_bytes)?;
+        if log.contains(" caught up ") && log.ends_with('\n') {
+            return Ok((log, began.elapsed()));
+        }
+        if began.elapsed() > DEADLINE {
+            return wrong(format!("member {id} has not caught up within {DEADLINE:?}"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// A member with a log must recover from it, and fetch only the entries that it missed. One without a log must copy
+/// the primary's state.
+fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
+    let Some(Return { found, caught_up }) = Return::parse(log)? else { return wrong("the member has not caught up") };
+    let fetched = Recovery {
+        source: "the primary",
+        replayed_entries: 0,
+        skipped_entries: 0,
+        fetched_entries: caught_up.appended_entries,
+        fetched_snapshot_bytes: caught_up.installed_bytes,
+    };
+    if !outlives_process(mode) {
+        return match found {
+            None => Ok(fetched),
+            Some(found) => wrong(format!("the mode {mode} stores no log, but the member found {found:?}")),
+        };
+    }
+    match found {
+        Some(found) if found.replayed_entries > 0 && found.skipped_entries > 0 && caught_up.installed_op == 0 => {
+            let (replayed_entries, skipped_entries) = (found.replayed_entries, found.skipped_entries);
+            Ok(Recovery { source: "its own log", replayed_entries, skipped_entries, ..fetched })
+        }
+        _ => {
+            wrong(format!("in the mode {mode}, the member did not use its snapshot and log: {found:?}, {caught_up:?}"))
+        }
+    }
+}
+
+/// A member of the ring that has lost its memory must copy its log from its mirror.
+fn after_host_crash(log: &str) -> Checked<Recovery> {
+    let line_with = |text| log.lines().find(|line| line.contains(text));
+    let (Some(copied), Some(caught_up)) = (line_with("restored from the mirror"), line_with(" caught up ")) else {
+        return wrong("the member did not restore its log from its mirror");
+    };
+    Ok(Recovery {
+        source: "its mirror",
+        replayed_entries: 0,
+        skipped_entries: 0,
+        fetched_entries: number(copied, "entries")? + number(caught_up, "appended_entries")?,
+        fetched_snapshot_bytes: number(copied, "snapshot_bytes")? + number(caught_up, "installed_bytes")?,
+    })
+}
+
+/// Makes this member the primary, so that it answers the queries.
+async fn promote(cluster: &Cluster, id: u64) -> Checked<()> {
+    let old = cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    let change = MemberChange::Promote { member: id };
+    if let Err(refusal) = lock_client::change_members(&cluster.endpoint(old.primary), None, change).await? {
+        return wrong(format!("member {id} was not promoted: {refusal}"));
+    }
+    cluster.agree(&views(old.view..=u64::MAX, [id])).await?;
+    Ok(())
+}

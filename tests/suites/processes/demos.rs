@@ -1,0 +1,86 @@
+//! The commands with which the README shows the design. They run here with the binaries that Cargo has already built.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+
+use plumeria_tests::lab::{Cluster, run_test};
+use plumeria_tests::program::expect_success;
+
+const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+fn script(name: &str) -> Command {
+    let binaries = Path::new(env!("CARGO_BIN_EXE_demo")).parent().expect("a directory");
+    let mut command = Command::new(format!("{CHECKOUT}/tests/scripts/{name}"));
+    command.env("PREBUILT", binaries);
+    command
+}
+
+fn expect_demo(part: &str) {
+    let output = expect_success(script("demo").arg(part));
+    assert!(output.ends_with("all checks passed\n"), "{output}");
+}
+
+#[test]
+fn the_caching_demo_passes() {
+    expect_demo("caching");
+}
+
+#[test]
+fn the_failover_demo_passes() {
+    expect_demo("failover");
+}
+
+#[test]
+fn the_recovery_demo_passes() {
+    expect_demo("recovery");
+}
+
+#[test]
+fn the_index_demo_passes() {
+    expect_demo("index");
+}
+
+/// `suites/lab.rs` runs the other scenarios.
+#[test]
+fn the_rsm_tester_script_runs_a_scenario() {
+    let output = expect_success(script("rsm-tester").arg("2"));
+    assert!(output.contains("the primary dies") && output.ends_with("all passed\n"), "{output}");
+}
+
+#[test]
+fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
+    run_test(async {
+        let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 1)?;
+        cluster.agree_on_any_view().await?;
+        let output = script("lock-tester").env("LOCK_ENDPOINTS", cluster.endpoint(1)).output()?;
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains("test 5"), "{output:?}");
+        Ok(())
+    });
+}
+
+/// The mount tests of yfs run its demo.
+#[test]
+fn the_readme_lists_exactly_the_tested_commands() {
+    let rows = include_str!("../../../README.md").lines();
+    let listed: Vec<_> = rows.filter_map(|row| row.split_once("| `tests/scripts/")?.1.split('`').next()).collect();
+    assert_eq!(listed, ["rsm-tester", "demo caching", "demo failover", "demo recovery", "demo yfs"]);
+}
+
+/// The third-party crates of a build, each with its features.
+fn dependencies(packages: &[&str]) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--frozen", "--color=never", "--edges=normal,build", "--prefix=none", "--format={p} {f}"]);
+    let output = cargo.args(packages).current_dir(CHECKOUT).output().expect("Cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let is_third_party = |line: &&str| !line.is_empty() && !line.contains(" (/");
+    tree.lines().filter(is_third_party).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// See `tests/support/build.sh`.
+#[test]
+fn the_scripts_reuse_every_dependency_of_a_plain_cargo_build() {
+    let recompiled = &dependencies(&[]) - &dependencies(&["-p", "plumeria-tests", "-p", "lockctl"]);
+    assert!(recompiled.is_empty(), "plumeria-tests changes the features of these crates: {recompiled:#?}");
+}
