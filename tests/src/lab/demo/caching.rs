@@ -21,6 +21,7 @@ const NOTICES_DELIVERED: &str = r#"plumeria_callbacks_total{result="acknowledged
 /// One of them did not do its part.
 pub async fn caching(server: &Path) -> Checked<()> {
     let mut cluster = Cluster::new(server, Cluster::loopback(3)?)?;
+    cluster.tolerate_silence();
     let primary = start(&mut cluster).await?.primary;
     println!("Three servers are running, and member {primary} is the primary. Timings are from a {BUILD}.\n");
     let (alice, bob) = (connect(&cluster, "alice").await?, connect(&cluster, "bob").await?);

@@ -14,6 +14,7 @@ use crate::lab::{Blow, Checked, Cluster, views, wrong};
 /// The survivors did not agree on a new view, or the lock did not survive.
 pub async fn failover(server: &Path) -> Checked<()> {
     let mut cluster = Cluster::new(server, Cluster::loopback(3)?)?;
+    cluster.tolerate_silence();
     let old = start(&mut cluster).await?;
     println!("Three servers are running. Timings are from a {BUILD}.\n");
     print_views(&cluster).await;

@@ -28,7 +28,6 @@ const BUILD: &str = if cfg!(debug_assertions) { "debug build" } else { "release 
 
 /// Starts all members, and returns when they serve.
 async fn start(cluster: &mut Cluster) -> Checked<super::Agreed> {
-    cluster.tolerate_silence();
     for id in cluster.listed().clone() {
         cluster.launch(id)?;
     }

@@ -89,6 +89,10 @@ async fn run(server: &Path, case: &Case) -> Checked<()> {
     let mut cluster = Cluster::new_in(&case.parent_dir, server, Cluster::loopback(3)?)?;
     cluster.set_durability(case.mode)?;
     cluster.set_log_mib(LOG_MIB);
+    // A member without its log is readmitted only after several timeouts, so longer ones would distort its row.
+    if outlives_process(case.mode) {
+        cluster.tolerate_silence();
+    }
     let backup = start(&mut cluster).await?.primary % 3 + 1;
     let client = connect(&cluster, "holder").await?;
 
@@ -225,6 +229,9 @@ fn after_host_crash(log: &str) -> Checked<Recovery> {
 /// Makes this member the primary, so that it answers the queries.
 async fn promote(cluster: &Cluster, id: u64) -> Checked<()> {
     let old = cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    if old.primary == id {
+        return Ok(());
+    }
     let change = MemberChange::Promote { member: id };
     if let Err(refusal) = lock_client::change_members(&cluster.endpoint(old.primary), None, change).await? {
         return wrong(format!("member {id} was not promoted: {refusal}"));
