@@ -104,8 +104,10 @@ func (e *errand[T]) advance(a *attempt[T]) *attempt[T] {
 		if !isReplaced && isDone(a.call.done) {
 			return a
 		}
-		// A racing dial that is rejected has news, for example that the address now leads to another cluster.
-		if !isReplaced && (dialError == nil || errors.Is(dialError, context.DeadlineExceeded)) {
+		// The call goes on if a racing dial fails, unless that dial has found the address to lead somewhere else.
+		var unwelcome *wire.Unwelcome
+		isElsewhere := errors.As(dialError, &unwelcome) && unwelcome.Cluster != a.conn.Cluster
+		if !isReplaced && !isElsewhere && !errors.Is(dialError, wire.ErrTLS) {
 			return nil
 		}
 		// The old call still writes to the old attempt.

@@ -199,11 +199,11 @@ func (k *link) oldestCall() (age time.Duration) {
 	return age
 }
 
-// isAnswering reports whether no request and no keep-alive is overdue.
+// isAnswering reports whether the link is not silent, and no request and no keep-alive is overdue.
 func (k *link) isAnswering() bool {
 	s := k.session
 	overdue := s.now.mono - s.timeout(longPatience)
-	return (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
+	return !k.isSilent && (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
 		(len(k.keepAlives) == 0 || k.keepAlives[0].mono+s.lease.tick() > overdue)
 }
 

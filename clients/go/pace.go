@@ -102,9 +102,12 @@ func (s *session) renewalDue() time.Duration {
 	return s.timeout(s.lease.tick()+longPatience) - s.config.extraTimeout
 }
 
-// silenceTimeout is the time without any answer after which the client looks for another connection.
+// silenceTimeout is the time without any answer after which the client looks for another connection. Slow
+// answers raise it to at most a third of the lease, because the client must still have time to reconnect after a long
+// pause of the cluster.
 func (s *session) silenceTimeout() time.Duration {
-	return s.timeout(longer(shorter(s.lease.length/5, answerWait), 2*s.lease.tick()+100*time.Millisecond))
+	least := longer(shorter(s.lease.length/5, answerWait), 2*s.lease.tick()+100*time.Millisecond)
+	return longer(least, shorter(2*s.pace.answerTime, s.lease.length/3)) + s.pace.spread + s.config.extraTimeout
 }
 
 // renewalInterval is never shorter for a slow primary than for a fast one.

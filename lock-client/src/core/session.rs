@@ -237,10 +237,12 @@ impl Session {
     }
 
     /// Time without any answer after which the client looks for another connection. It is a fifth of the lease, at most
-    /// [`SILENCE_MAX`], and at least two ticks of the server. See also [`Session::timeout`].
+    /// [`SILENCE_MAX`], and at least two ticks of the server. Slow answers raise it to at most a third of the lease,
+    /// because the client must still have time to reconnect after a long pause of the cluster.
     pub(crate) fn silence_timeout(&self) -> Duration {
         let two_ticks = tick_interval(self.lease()) * 2 + Duration::from_millis(100);
-        self.timeout((self.lease() / 5).min(SILENCE_MAX).max(two_ticks))
+        let least = (self.lease() / 5).min(SILENCE_MAX).max(two_ticks);
+        self.timeout(least).min(least.max(self.lease() / 3))
     }
 
     fn holds(&self, now: Clocks) -> bool {

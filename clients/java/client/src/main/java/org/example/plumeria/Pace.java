@@ -59,9 +59,13 @@ final class Pace {
         return Math.min(Math.max(lease / 20, 50 * Clerk.MS), Clerk.SECOND);
     }
 
-    /** Time without any answer after which the client looks for another connection. */
+    /**
+     * Time without any answer after which the client looks for another connection. Slow answers raise it to at most a
+     * third of the lease, because the client must still have time to reconnect after a long pause of the cluster.
+     */
     long silenceTimeout() {
-        return timeout(Math.max(Math.min(lease / 5, Clerk.ANSWER_WAIT), 2 * primaryTick() + 100 * Clerk.MS));
+        long least = Math.max(Math.min(lease / 5, Clerk.ANSWER_WAIT), 2 * primaryTick() + 100 * Clerk.MS);
+        return Math.max(least, Math.min(2 * answerTime, lease / 3)) + spread + extraTimeout;
     }
 
     /** The interval is never shorter for a slow primary than for a fast one. */
