@@ -48,7 +48,6 @@ struct Recovery {
     replayed_entries: u64,
     skipped_entries: u64,
     fetched_entries: u64,
-    fetched_snapshot_bytes: u64,
 }
 
 /// Compares how the durability modes recover.
@@ -73,7 +72,7 @@ pub async fn recovery(server: &Path) -> Checked<()> {
         MISSED.len()
     );
     println!("It is then made primary, and must know the holder and the token of every lock.\n");
-    println!("mode              recovers from  replayed  skipped  fetched  snapshot fetched  in sync after   acquire");
+    println!("mode              recovers from  replayed  skipped  fetched  in sync after   acquire");
     for case in &cases {
         run(server, case).await?;
     }
@@ -120,13 +119,12 @@ async fn run(server: &Path, case: &Case) -> Checked<()> {
     let checks = stream::iter(&guards).map(|guard| expect_holder(&client, guard));
     checks.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
     println!(
-        "{:<17} {:<13} {:>9} {:>8} {:>8} {:>14} kB {:>11} ms {:>6.2} ms",
+        "{:<17} {:<13} {:>9} {:>8} {:>8} {:>11} ms {:>6.2} ms",
         case.name,
         recovery.source,
         recovery.replayed_entries,
         recovery.skipped_entries,
         recovery.fetched_entries,
-        recovery.fetched_snapshot_bytes.div_ceil(1000),
         in_sync_after.as_millis(),
         latencies[latencies.len() / 2].as_secs_f64() * 1e3,
     );
@@ -145,8 +143,13 @@ async fn acquire_all(client: &LockClient, locks: Range<u32>) -> Checked<Vec<Lock
 /// A member takes a snapshot when it is asked for a backup.
 async fn take_snapshot(cluster: &Cluster, id: u64) -> Checked<()> {
     cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
-    if let Err(error) = lock_client::fetch_backup(&cluster.endpoint(id), None, || Ok(io::sink())).await {
-        return wrong(format!("member {id} took no snapshot: {error}"));
+    let began = Instant::now();
+    // On a busy machine, a view change can interrupt the request.
+    while let Err(error) = lock_client::fetch_backup(&cluster.endpoint(id), None, || Ok(io::sink())).await {
+        if began.elapsed() > DEADLINE {
+            return wrong(format!("member {id} took no snapshot: {error}"));
+        }
+        sleep(POLL).await;
     }
     if outlives_process(cluster.durability()) {
         await_counter(cluster, id, "plumeria_snapshots_total", 1).await?;
@@ -192,7 +195,6 @@ fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
         replayed_entries: 0,
         skipped_entries: 0,
         fetched_entries: caught_up.appended_entries,
-        fetched_snapshot_bytes: caught_up.installed_bytes,
     };
     if !outlives_process(mode) {
         return match found {
@@ -200,8 +202,10 @@ fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
             Some(found) => wrong(format!("the mode {mode} stores no log, but the member found {found:?}")),
         };
     }
+    let own_entries = found.as_ref().map_or(0, |found| found.replayed_entries + found.skipped_entries);
+    let has_copied_state = caught_up.installed_op != 0 || caught_up.appended_entries >= own_entries;
     match found {
-        Some(found) if found.replayed_entries > 0 && found.skipped_entries > 0 && caught_up.installed_op == 0 => {
+        Some(found) if found.replayed_entries > 0 && found.skipped_entries > 0 && !has_copied_state => {
             let (replayed_entries, skipped_entries) = (found.replayed_entries, found.skipped_entries);
             Ok(Recovery { source: "its own log", replayed_entries, skipped_entries, ..fetched })
         }
@@ -222,20 +226,23 @@ fn after_host_crash(log: &str) -> Checked<Recovery> {
         replayed_entries: 0,
         skipped_entries: 0,
         fetched_entries: number(copied, "entries")? + number(caught_up, "appended_entries")?,
-        fetched_snapshot_bytes: number(copied, "snapshot_bytes")? + number(caught_up, "installed_bytes")?,
     })
 }
 
 /// Makes this member the primary, so that it answers the queries.
 async fn promote(cluster: &Cluster, id: u64) -> Checked<()> {
-    let old = cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
-    if old.primary == id {
-        return Ok(());
+    let began = Instant::now();
+    // On a busy machine, a view change can interrupt the request or undo it.
+    loop {
+        let primary = cluster.settle(&views(1..=u64::MAX, cluster.live())).await?.primary;
+        if primary == id {
+            return Ok(());
+        }
+        let change = MemberChange::Promote { member: id };
+        let answer = lock_client::change_members(&cluster.endpoint(primary), None, change).await;
+        if began.elapsed() > DEADLINE {
+            return wrong(format!("member {id} was not promoted: {answer:?}"));
+        }
+        sleep(POLL).await;
     }
-    let change = MemberChange::Promote { member: id };
-    if let Err(refusal) = lock_client::change_members(&cluster.endpoint(old.primary), None, change).await? {
-        return wrong(format!("member {id} was not promoted: {refusal}"));
-    }
-    cluster.agree(&views(old.view..=u64::MAX, [id])).await?;
-    Ok(())
 }
