@@ -127,7 +127,9 @@ def test_l32_behind_one_address_a_dropped_connection_is_replaced_before_it_is_cl
     assert relay.open_at_accept[:2] == [0, 1]
 
 
-def test_l32_a_failover_uses_the_connection_of_an_earlier_question(stage: Stage) -> None:
+def test_l32_a_failover_uses_the_connection_of_an_earlier_question(
+    stage: Stage,
+) -> None:
     with scene(stage) as it:
         it.connect_to_backups()
         it.members.kill(it.primary)
