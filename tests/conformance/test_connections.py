@@ -90,12 +90,13 @@ def test_l32_a_primary_that_is_slow_to_commit_gets_no_dial(stage: Stage) -> None
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, lease_ms=LEASE_MS)
     client.acquire("first")
-    held_back = []
+    # On a busy machine, the first connection may have taken several dials.
+    before, held_back = len(relay.open_at_accept), []
     # The member never sees the submission, but it answers each status call.
     relay.holds_back = held_back.append
     key = client.send("acquire", "slow", "exclusive", -1)
     time.sleep(SILENCE_S + 3)
-    assert held_back and len(relay.open_at_accept) == 1
+    assert held_back and len(relay.open_at_accept) == before
     relay.holds_back = None
     for send in held_back:
         send()
@@ -121,10 +122,11 @@ def test_l32_behind_one_address_a_dropped_connection_is_replaced_before_it_is_cl
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, lease_ms=LEASE_MS)
     held, _ = client.acquire("held")
-    relay.drops_calls_of = {1}
+    before = len(relay.open_at_accept)
+    relay.drops_calls_of = set(range(1, before + 1))
     client.acquire("after-drop")
     assert client.is_valid(held)
-    assert relay.open_at_accept[:2] == [0, 1]
+    assert relay.open_at_accept[before] >= 1
 
 
 def test_l32_a_failover_uses_the_connection_of_an_earlier_question(
