@@ -130,6 +130,16 @@ func (r *route) onFailure(endpoint string, err error) (hint string) {
 	return ""
 }
 
+// onUnfinished records an attempt that outlasts its search, unless the server has given an earlier answer.
+func (r *route) onUnfinished(endpoint string) {
+	r.mu.Lock()
+	hasFailed := r.failures[endpoint] != nil
+	r.mu.Unlock()
+	if !hasFailed {
+		r.onFailure(endpoint, errSilent)
+	}
+}
+
 // onFound records the end of a search, and the duration of the dial that has led to the primary.
 func (r *route) onFound(cluster wire.Cluster, took time.Duration) {
 	r.mu.Lock()

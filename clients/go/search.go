@@ -63,6 +63,9 @@ func (s *search[T]) run(ctx context.Context) (*attempt[T], error) {
 			return found, err
 		}
 	}
+	for endpoint := range s.attempts {
+		route.onUnfinished(endpoint)
+	}
 	return nil, route.failure(ErrUnavailable)
 }
 
