@@ -98,7 +98,7 @@ func (e *errand[T]) await(ctx context.Context, remaining func() time.Duration) *
 // advance makes the attempt's call as soon as a connection is free. It returns the result if the attempt has ended.
 func (e *errand[T]) advance(a *attempt[T]) *attempt[T] {
 	m := e.pool.peer(a.endpoint)
-	dialError := m.refresh()
+	failure := m.refresh()
 	if a.call != nil {
 		isReplaced := a.conn.Err() == errReplaced
 		if !isReplaced && isDone(a.call.done) {
@@ -106,8 +106,8 @@ func (e *errand[T]) advance(a *attempt[T]) *attempt[T] {
 		}
 		// The call goes on if a racing dial fails, unless that dial has found the address to lead somewhere else.
 		var unwelcome *wire.Unwelcome
-		isElsewhere := errors.As(dialError, &unwelcome) && unwelcome.Cluster != a.conn.Cluster
-		if !isReplaced && !isElsewhere && !errors.Is(dialError, wire.ErrTLS) {
+		isElsewhere := errors.As(failure, &unwelcome) && unwelcome.Cluster != a.conn.Cluster
+		if !isReplaced && !isElsewhere && !errors.Is(failure, wire.ErrTLS) {
 			return nil
 		}
 		// The old call still writes to the old attempt.
@@ -124,7 +124,7 @@ func (e *errand[T]) advance(a *attempt[T]) *attempt[T] {
 		}()
 		return nil
 	}
-	if a.err = dialError; a.err == nil && m.conn == nil && m.dial == nil {
+	if a.err = failure; a.err == nil && m.conn == nil && m.dial == nil {
 		a.err = errInterrupted
 	}
 	if a.err == nil {

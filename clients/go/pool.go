@@ -53,8 +53,8 @@ func (p *pool) peer(endpoint string) *peer {
 	return p.peers[endpoint]
 }
 
-// refresh takes in what has ended. It returns the error of a dial that has just failed.
-func (m *peer) refresh() (dialError error) {
+// refresh takes in what has ended. It returns the error of a dial or a connection that has just failed.
+func (m *peer) refresh() (failure error) {
 	if m.call != nil && isDone(m.call.done) {
 		m.call, m.heard = nil, time.Now()
 		// The connection has won the race.
@@ -63,15 +63,19 @@ func (m *peer) refresh() (dialError error) {
 		}
 	}
 	if d := m.dial; d != nil && isDone(d.done) {
-		if m.dial, dialError = nil, d.err; dialError == nil {
+		if m.dial, failure = nil, d.err; failure == nil {
 			m.dropConn(errReplaced)
 			m.conn, m.took, m.heard = d.conn, d.took, time.Now()
 		}
 	}
 	if m.conn != nil && m.conn.Err() != nil {
+		// A connection can end before its first call, which would otherwise report the cause.
+		if failure == nil {
+			failure = m.conn.Err()
+		}
 		m.dropConn(nil)
 	}
-	return dialError
+	return failure
 }
 
 func (m *peer) dropConn(cause error) {

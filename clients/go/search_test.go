@@ -88,5 +88,5 @@ func TestL32BehindALoadBalancerAWelcomeDoesNotDelayTheRace(t *testing.T) {
 	m.dial = p.startDial("balancer:1", time.Hour)
 	<-m.dial.done
 	m.dial.conn.Close(io.EOF)
-	equal(t, e.await(limited(t), func() time.Duration { return time.Hour }).err, errInterrupted)
+	equal(t, e.await(limited(t), func() time.Duration { return time.Hour }).err, io.EOF)
 }
