@@ -23,7 +23,8 @@ CASES = ("new request", "queued waiter", "cached lock")
 # Whether each of the measured clients caches.
 CACHES = ("false", "false", "false", "false", "true")
 RENEWAL_S = 3
-# A hang of up to 2 s would raise the members' patience, and slow the next failover.
+# A hang of up to 2 s would raise the members' election timeout, and slow the next
+# failover.
 HANG_MIN_S = 3
 KEYS = itertools.count(1)
 

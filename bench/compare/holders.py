@@ -44,7 +44,7 @@ class SecurePlumeria(Plumeria):
     def view(self) -> int:
         return int(self.highest("plumeria_view"))
 
-    def patience_s(self) -> float:
+    def election_timeout_s(self) -> float:
         return self.highest("plumeria_patience_seconds")
 
     def serves_as_primary(self, member: int) -> bool:

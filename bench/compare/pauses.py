@@ -62,9 +62,11 @@ def primary_first(cluster: SecureCluster) -> list[Process]:
     return cluster.members[cluster.primary :] + cluster.members[: cluster.primary]
 
 
-def patience(cluster: SecureCluster) -> str:
+def election_timeout(cluster: SecureCluster) -> str:
     """A suffix for a result. It is empty if the members have no such metric."""
-    if isinstance(cluster, SecurePlumeria) and (seconds := cluster.patience_s()):
+    if isinstance(cluster, SecurePlumeria) and (
+        seconds := cluster.election_timeout_s()
+    ):
         return f", patience {seconds:.2f} s"
     return ""
 
@@ -96,7 +98,8 @@ def under_pauses(
     time.sleep(SETTLE_S)
     return (
         f"{cluster.view() - first_view} views, {holders.lost()} of {count} lost, "
-        f"dead holder's lock after {waiter.answer():.1f} s{late}{patience(cluster)}"
+        f"dead holder's lock after {waiter.answer():.1f} s{late}"
+        f"{election_timeout(cluster)}"
     )
 
 
@@ -113,7 +116,7 @@ def under_quota(
     time.sleep(SETTLE_S)
     return (
         f"{cluster.view() - first_view} views, {holders.lost()} of {count} lost, "
-        f"serves after {served_s:.2f} s, quota {share:.2%}{patience(cluster)}"
+        f"serves after {served_s:.2f} s, quota {share:.2%}{election_timeout(cluster)}"
     )
 
 
@@ -139,7 +142,7 @@ def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> s
     late = "" if have_returned else ", some returned only after the quota"
     return (
         f"{cluster.view() - first_view} views, {holders.lost()} of {count} ended{late}"
-        f", quota {share:.2%}{patience(cluster)}"
+        f", quota {share:.2%}{election_timeout(cluster)}"
     )
 
 
@@ -199,14 +202,18 @@ class Failover:
                 for cluster in clients:
                     with Pauses(primary_first(cluster), LONG_PAUSE_S, options.seed):
                         time.sleep(2 * LEAD_S)
-                    progress(case, cluster.name, f"pauses end{patience(cluster)}")
+                    progress(
+                        case, cluster.name, f"pauses end{election_timeout(cluster)}"
+                    )
                 time.sleep(options.rest)
             times: dict[SecurePlumeria, list[float]] = {it: [] for it in clients}
             for seed in range(options.seed, options.seed + options.rounds):
                 for cluster, client in clients.items():
                     took = self.fail_primary(cluster, client, seed)
                     times[cluster].append(took)
-                    progress(case, cluster.name, f"{took:.3f} s{patience(cluster)}")
+                    progress(
+                        case, cluster.name, f"{took:.3f} s{election_timeout(cluster)}"
+                    )
         for cluster, own in times.items():
             median, worst = statistics.median(own), max(own)
             yield cluster.name, f"median {median:.3f} s, worst {worst:.3f} s"

@@ -229,8 +229,8 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	}
 	g := gate{mayPass: !o.isBlock}
 	o.beginTry(c)
-	patience := func() time.Duration { return o.patience(ctx, c) }
-	return observeWait(ctx, c, &o, kind, names, patience, func(s *session) (*Guard, error) {
+	searchTimeout := func() time.Duration { return o.searchTimeout(ctx, c) }
+	return observeWait(ctx, c, &o, kind, names, searchTimeout, func(s *session) (*Guard, error) {
 		return s.acquire(ctx, wanted, o, &g, nil)
 	})
 }

@@ -63,13 +63,13 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 	defer cancel()
 	g := gate{mayPass: !o.isBlock}
 	o.beginTry(c)
-	patience := func() time.Duration {
+	searchTimeout := func() time.Duration {
 		if o.isTry {
-			return o.patience(ctx, c)
+			return o.searchTimeout(ctx, c)
 		}
 		return untilDeadline(ctx, longer(o.grace, transferMax))
 	}
-	return observeWait(ctx, c, &o, KindLock, []string{ticket.Name}, patience, func(s *session) (*Guard, error) {
+	return observeWait(ctx, c, &o, KindLock, []string{ticket.Name}, searchTimeout, func(s *session) (*Guard, error) {
 		secret := &ticket.Secret
 		if ticket.Cluster != s.cluster {
 			if o.ticket == nil || !ticket.Cluster.HasNameOf(s.cluster) {

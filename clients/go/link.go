@@ -202,7 +202,7 @@ func (k *link) oldestCall() (age time.Duration) {
 // isAnswering reports whether the link is not silent, and no request and no keep-alive is overdue.
 func (k *link) isAnswering() bool {
 	s := k.session
-	overdue := s.now.mono - s.timeout(longPatience)
+	overdue := s.now.mono - s.timeout(lateAnswerTimeout)
 	return !k.isSilent && (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
 		(len(k.keepAlives) == 0 || k.keepAlives[0].mono+s.lease.tick() > overdue)
 }

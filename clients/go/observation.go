@@ -17,9 +17,9 @@ type observation struct {
 
 // observeWait is [withSession] for an acquire that the cache has not served. It sets o.observation first.
 func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind, names []string,
-	patience patience, use func(*session) (T, error)) (result T, err error) {
+	searchTimeout searchTimeout, use func(*session) (T, error)) (result T, err error) {
 	acquire := func() (T, error) {
-		result, err := withSession(ctx, c, patience, use)
+		result, err := withSession(ctx, c, searchTimeout, use)
 		return result, o.nameMaxWait(names[0], err)
 	}
 	if o.isCancellation {

@@ -14,9 +14,9 @@ const (
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 	welcomeMax = 10 * time.Second
 	// The client suspects a member whose answer has been due for this many usual answer times, or for the minimum.
-	patienceFactor, patienceMin = 4, 100 * time.Millisecond
+	suspicionFactor, suspicionTimeoutMin = 4, 100 * time.Millisecond
 	// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
-	longPatience = 500 * time.Millisecond
+	lateAnswerTimeout = 500 * time.Millisecond
 	// Pause before a question to another member. After the quick questions, it doubles up to the maximum.
 	questionPause, quickQuestions, questionPauseMax = 100 * time.Millisecond, 5, time.Second
 	// Shortest time without an answer after which a client that waits or caches sends a probe.
@@ -44,7 +44,7 @@ type pace struct {
 func (p *pace) onRenewed(took, announced time.Duration, own lease) {
 	p.answerTime = longer(took, p.answerTime/4*3)
 	p.announced = longer(announced, p.announced/4*3)
-	p.spread, p.isSlow = shorter(p.announced, own.length/5), p.answerTime > own.tick()+patienceMin
+	p.spread, p.isSlow = shorter(p.announced, own.length/5), p.answerTime > own.tick()+suspicionTimeoutMin
 }
 
 // needsSpare reports whether the cluster is so large that the client needs a connection to the successor.
@@ -71,7 +71,7 @@ func (p *pace) questionPause(asked int, lot float64) time.Duration {
 }
 
 // quietTime is the time after a reconnect in which the members are busy with all clients that return.
-func (p *pace) quietTime() time.Duration { return longPatience + 2*p.spread }
+func (p *pace) quietTime() time.Duration { return lateAnswerTimeout + 2*p.spread }
 
 // probeInterval is 1 ms for each connection of the primary.
 func (p *pace) probeInterval(hasTLS bool) time.Duration {
@@ -99,7 +99,7 @@ func (s *session) timeout(least time.Duration) time.Duration {
 
 // renewalDue is the time after which the answer to a keep-alive is due. The primary holds it back until its next tick.
 func (s *session) renewalDue() time.Duration {
-	return s.timeout(s.lease.tick()+longPatience) - s.config.extraTimeout
+	return s.timeout(s.lease.tick()+lateAnswerTimeout) - s.config.extraTimeout
 }
 
 // silenceTimeout is the time without any answer after which the client looks for another connection. Slow

@@ -41,10 +41,10 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 				found = s.renewalDue()
 			case "answered":
 				k.usualAnswer.add(ms(1))
-				found = k.patience()
+				found = k.suspicionTimeout()
 			case "status":
 				k.usualStatus.add(ms(1))
-				found = k.patience()
+				found = k.suspicionTimeout()
 			case "question":
 				found = s.pace.questionPause(count(1), k.lot)
 			case "quiet":

@@ -104,8 +104,8 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()
 	o.beginTry(m.client)
-	patience := func() time.Duration { return o.patience(ctx, m.client) }
-	return observeWait(ctx, m.client, &o, KindPermit, []string{m.name}, patience, func(s *session) (*Permit, error) {
+	timeout := func() time.Duration { return o.searchTimeout(ctx, m.client) }
+	return observeWait(ctx, m.client, &o, KindPermit, []string{m.name}, timeout, func(s *session) (*Permit, error) {
 		if err := s.enablePermits(ctx, m.name, o); err != nil {
 			return nil, err
 		}

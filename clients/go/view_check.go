@@ -30,8 +30,9 @@ func (a *average) add(took time.Duration) {
 	*a = (*a*(averagedAnswers-1) + average(took)) / averagedAnswers
 }
 
-func (k *link) patience() time.Duration {
-	return longer(patienceMin, patienceFactor*longer(time.Duration(k.usualAnswer), time.Duration(k.usualStatus)))
+func (k *link) suspicionTimeout() time.Duration {
+	usual := longer(time.Duration(k.usualAnswer), time.Duration(k.usualStatus))
+	return longer(suspicionTimeoutMin, suspicionFactor*usual)
 }
 
 // nextStatus returns the monotonic time of the next status call.
@@ -79,7 +80,7 @@ func (k *link) untilSuspect() time.Duration {
 	if due == never {
 		return never
 	}
-	return longer(k.quietUntil, due+k.patience()) + s.pace.questionPause(0, k.lot) - s.now.mono
+	return longer(k.quietUntil, due+k.suspicionTimeout()) + s.pace.questionPause(0, k.lot) - s.now.mono
 }
 
 func (k *link) partOf(spread time.Duration) time.Duration {

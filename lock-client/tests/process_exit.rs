@@ -21,7 +21,7 @@ const ENDPOINTS: &str = "PLUMERIA_TEST_ENDPOINTS";
 /// Runs of each program, one after the other.
 const RUNS: usize = 2;
 /// Far more than a free lock takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Name, main function and expected exit status of a program.
 type Program = (&'static str, fn() -> Outcome, i32);
@@ -47,7 +47,7 @@ const IN_USE_AT_EXIT: &str = "a_guard_in_a_thread_at_the_exit";
 fn main() -> Result<ExitCode, AnyError> {
     if let Ok(name) = std::env::var(PROGRAM) {
         let (_, program, _) = PROGRAMS.iter().find(|(known, ..)| *known == name).ok_or("no such program")?;
-        lock_client::cores::set_drop_wait(PATIENCE);
+        lock_client::cores::set_drop_wait(TIMEOUT);
         program()?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -87,7 +87,7 @@ fn leaves_no_lock_behind(name: &str, status: i32) -> Result<(), Failed> {
         // What was sent may arrive after the process has ended.
         let sent = Instant::now();
         while cluster.control.closes.load(Ordering::SeqCst) <= ended {
-            if sent.elapsed() > PATIENCE {
+            if sent.elapsed() > TIMEOUT {
                 return Err(format!("run {ended} left its lock behind").into());
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -116,7 +116,7 @@ fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
     let started = Instant::now();
     drop((guard, client));
     // The drop waits at most 50 ms, but a busy machine can delay the thread.
-    if started.elapsed() > PATIENCE / 4 {
+    if started.elapsed() > TIMEOUT / 4 {
         return Err(format!("it took {:?}", started.elapsed()).into());
     }
     Ok(())
@@ -135,7 +135,7 @@ fn a_drop_beside_a_guard_in_use_does_not_end_it() -> Result<(), Failed> {
     drop(second);
     let dropped = Instant::now();
     while closes() == 0 {
-        if dropped.elapsed() > PATIENCE {
+        if dropped.elapsed() > TIMEOUT {
             return Err("the session did not end with its last guard".into());
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -160,7 +160,7 @@ async fn connect() -> Result<LockClient, AnyError> {
 }
 
 async fn acquire(client: &LockClient, name: &str) -> Result<LockGuard, AnyError> {
-    Ok(client.acquire_timeout(name, Mode::Exclusive, PATIENCE).await?)
+    Ok(client.acquire_timeout(name, Mode::Exclusive, TIMEOUT).await?)
 }
 
 async fn main_example() -> Outcome {
@@ -173,7 +173,7 @@ async fn main_example() -> Outcome {
 
 fn blocking_client() -> Outcome {
     let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let _guard = client.acquire_timeout("l", Mode::Exclusive, PATIENCE)?;
+    let _guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
     Ok(())
 }
 
@@ -236,7 +236,7 @@ fn leak_acquire(runtime: tokio::runtime::Runtime) -> Outcome {
 
 fn guard_in_thread() -> Outcome {
     let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let guard = client.acquire_timeout("l", Mode::Exclusive, PATIENCE)?;
+    let guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
     let thread = std::thread::spawn(move || drop(guard));
     drop(client);
     thread.join().map_err(|_| "the thread panicked".into())
@@ -244,7 +244,7 @@ fn guard_in_thread() -> Outcome {
 
 fn in_use_at_exit() -> Outcome {
     let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let guard = client.acquire_timeout("l", Mode::Exclusive, PATIENCE)?;
+    let guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
     std::thread::spawn(move || {
         let _guard = guard;
         loop {
@@ -266,7 +266,7 @@ fn thread_local_client() -> Outcome {
         static CLIENT: std::cell::RefCell<Option<blocking::LockClient>> = const { std::cell::RefCell::new(None) };
     }
     let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    drop(client.acquire_timeout("l", Mode::Exclusive, PATIENCE)?);
+    drop(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?);
     let thread = std::thread::spawn(move || CLIENT.set(Some(client)));
     thread.join().map_err(|_| "the thread panicked".into())
 }

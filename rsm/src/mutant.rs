@@ -77,7 +77,7 @@ bug_switch::known_bugs! {
         IgnoresFlushNote = "ignores-flush-note",
         /// S14: a member gives up its incarnation only because its mirror is silent.
         RingGivesUpEarly = "ring-gives-up-early",
-        /// The patience with a silent primary does not rise after pauses.
+        /// The election timeout does not rise after pauses.
         IgnoresPauses = "ignores-pauses",
     }
     also switch_paxos;

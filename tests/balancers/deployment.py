@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from launcher import PATIENCE, spawn
+from launcher import TIMEOUT, spawn
 
 MEMBERS = (1, 2, 3)
 FRONT = "10.1.0.1"
@@ -44,7 +44,7 @@ class Deployment:
         self.members = {member: self.start_member(member) for member in MEMBERS}
 
     def run(self, *command: str) -> str:
-        done = subprocess.run(command, cwd=self.folder, env=VARIABLES, capture_output=True, text=True, timeout=PATIENCE)
+        done = subprocess.run(command, cwd=self.folder, env=VARIABLES, capture_output=True, text=True, timeout=TIMEOUT)
         assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout
 
@@ -104,7 +104,7 @@ def need_programs(*names: str) -> None:
             pytest.skip(f"no {name}")
 
 
-def ask(client: subprocess.Popen[str], line: str = "", seconds: float = PATIENCE) -> str:
+def ask(client: subprocess.Popen[str], line: str = "", seconds: float = TIMEOUT) -> str:
     """Returns the client's answer to a line, or "" if it has ended or does not answer in time."""
     assert client.stdin and client.stdout
     with contextlib.suppress(BrokenPipeError):

@@ -16,7 +16,7 @@ import pytest
 import balancers
 from balancers import METHODS, PORTS
 from deployment import FRONT, Deployment, ask, deploy, need_programs
-from launcher import PATIENCE, until
+from launcher import TIMEOUT, until
 
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
 # It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
@@ -68,7 +68,7 @@ class Holders:
         """Returns the lost locks in Go, those of `lockctl`, and the exit status of a new run."""
         lost, new = int(ask(self.crowd)), self.run("new")
         for process in [*self.runs, new, self.crowd]:
-            process.communicate(timeout=PATIENCE)
+            process.communicate(timeout=TIMEOUT)
         return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
 
 
@@ -114,5 +114,5 @@ def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deploym
         deployment.members[member].kill()
     address = through_haproxy_without_a_ready_member(deployment)
     status = deployment.client("status", deployment.variables(0), "lockctl", address, "status")
-    said = status.communicate(timeout=PATIENCE)[0] + deployment.log("status")
+    said = status.communicate(timeout=TIMEOUT)[0] + deployment.log("status")
     assert "member 3 reaches no primary" in said, said

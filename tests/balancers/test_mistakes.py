@@ -15,7 +15,7 @@ import pytest
 import builds
 from balancers import start_haproxy, states
 from deployment import FRONT, VARIABLES, Deployment, ask, deploy, need_programs
-from launcher import PATIENCE, until
+from launcher import TIMEOUT, until
 
 # The options of HAProxy's `bind`, those of its `server`, and a part of the client's error. Port 7300 belongs to a
 # member without TLS.
@@ -130,7 +130,7 @@ def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deploym
     context.load_cert_chain(files / "me.crt", files / "me.key")
     with contextlib.ExitStack() as stack:
         while True:
-            plain = socket.create_connection((host, 7121), PATIENCE)
+            plain = socket.create_connection((host, 7121), TIMEOUT)
             connection = stack.enter_context(context.wrap_socket(plain, server_hostname="member.plumeria"))
             connection.sendall(HELLO)
             if (welcome := connection.recv(1024))[WELCOME_CODE] != 0:
@@ -169,7 +169,7 @@ def test_clients_name_their_expired_certificate(deployment: Deployment, programs
     deployment.members[1].kill()
     deployment.members[1].wait()
     deployment.start_member(1)
-    assert clients[0].wait(PATIENCE) == 76 and "--outage-grace" not in deployment.log("lockctl")
+    assert clients[0].wait(TIMEOUT) == 76 and "--outage-grace" not in deployment.log("lockctl")
     with contextlib.suppress(AssertionError):
         until(lambda: all("expired" in deployment.log(it.name) for it in programs), "all clients say so", seconds=20)
     for program in programs:

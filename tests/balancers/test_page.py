@@ -8,7 +8,7 @@ import pytest
 
 import balancers
 from deployment import Deployment, deploy
-from launcher import PATIENCE, until
+from launcher import TIMEOUT, until
 from shown_output import matches
 
 
@@ -30,7 +30,7 @@ def test_the_page_shows_the_status_through_one_address(deployment: Deployment) -
 
     def prints_the_shown_output() -> bool:
         client = deployment.client("status", deployment.variables(balancers.PORTS["roundrobin"]), *shlex.split(command))
-        printed = client.communicate(timeout=PATIENCE)[0] + deployment.log("status")
+        printed = client.communicate(timeout=TIMEOUT)[0] + deployment.log("status")
         print(printed)
         return matches(shown, printed)
 

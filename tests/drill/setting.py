@@ -22,7 +22,7 @@ TEAM = "spiffe://example.org/team"
 # Names of the certificates' files.
 AS_TEAM, AS_OPERATOR = "spiffe_example.org_team", "operator"
 # Longest wait for a condition. A job that starts each minute is overdue after 90 s.
-PATIENCE_S = 240
+TIMEOUT_S = 240
 # The times of the alerts are divided by this number, but stay longer than a failover.
 SPEED_UP, SHORTEST_S = 20, 10
 
@@ -59,7 +59,7 @@ def until(what: str, holds: Callable[[], object]) -> None:
             return holds()
         return False
 
-    launcher.until(is_true, what, 0.5, PATIENCE_S)
+    launcher.until(is_true, what, 0.5, TIMEOUT_S)
 
 
 def get(address: str, path: str) -> str:
@@ -151,7 +151,7 @@ class Setting:
     def lockctl(self, client: str, line: str, status: int | None = 0) -> str:
         """Returns stdout and stderr. Checks the exit status unless `status` is None."""
         ended = subprocess.run(
-            self.command(client, line), cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+            self.command(client, line), cwd=self.folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
         assert status in (None, ended.returncode), ended
         return ended.stdout + ended.stderr

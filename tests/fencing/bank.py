@@ -250,7 +250,7 @@ class Bank:
             if paused_for > LEASE and is_overtaken:
                 worker.paused_at = None
                 worker.process.send_signal(signal.SIGCONT)
-            elif paused_for > servers.PATIENCE:
+            elif paused_for > servers.TIMEOUT:
                 raise RuntimeError(f"no worker gets the accounts {worker.untouched}")
         if now > self.audited + AUDIT_INTERVAL:
             self.audit()

@@ -89,7 +89,7 @@ class Operator:
 
     def runs(self, job: str) -> bool:
         """Starts a job that may run once in a year."""
-        timeout = f"--connect-timeout={servers.PATIENCE}s"
+        timeout = f"--connect-timeout={servers.TIMEOUT}s"
         command = ["--once-per=365d", job, "--", "echo", "ran"]
         result = self.locks.lockctl(timeout, "run", *command)
         assert result.returncode == 0, result.stderr
@@ -124,7 +124,7 @@ class Operator:
         servers.until(is_repaired, "the repair of the lock cluster")
 
     def next_token(self) -> int:
-        timeout = f"--connect-timeout={servers.PATIENCE}s"
+        timeout = f"--connect-timeout={servers.TIMEOUT}s"
         command = [uuid.uuid4().hex, "--", "printenv", "LOCK_TOKEN"]
         result = self.locks.lockctl(timeout, "run", *command)
         assert result.stdout, result.stderr

@@ -11,7 +11,7 @@ import uuid
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from servers import PATIENCE, clean_environment, until
+from servers import TIMEOUT, clean_environment, until
 
 ROOT = Path(__file__).parents[2]
 PAGES = ["guides/fencing.md", "guides/fencing-stores.md", "reference/fences.md"]
@@ -122,7 +122,7 @@ class Holder:
 
     def finish(self):
         """Lets it continue to its end. Returns whether its withdrawal was confirmed."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self.has_ended():
             assert time.monotonic() < deadline, self.output
             self.process.send_signal(signal.SIGCONT)

@@ -110,5 +110,5 @@ def test_a_job_that_ends_after_its_loss_fires_the_alert_by_otlp(
     shop: Application, language: str
 ) -> None:
     shop.start(language, "otlp", "short", OTEL_METRIC_EXPORT_INTERVAL="600000")
-    assert shop.process.wait(servers.PATIENCE) == 0
+    assert shop.process.wait(servers.TIMEOUT) == 0
     shop.wait_for_the_alert()

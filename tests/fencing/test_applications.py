@@ -26,7 +26,7 @@ from adapters import languages
 from holders import SHORT_LEASE
 from plumeria.sql import create_table
 from proxy import Gate, Proxy
-from servers import PATIENCE, until
+from servers import TIMEOUT, until
 
 WORKERS = 3
 # Each round pauses one worker, one round trip later than the round before.
@@ -54,7 +54,7 @@ class Worker:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
     def confirms(self, number: int) -> bool:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, TIMEOUT)
         with contextlib.closing(connection):
             connection.request("POST", f"/deposits/{number}")
             response = connection.getresponse()
@@ -63,7 +63,7 @@ class Worker:
         return response.status == 200
 
     def pause_at(self, gate: Gate) -> None:
-        assert gate.reached.wait(PATIENCE)
+        assert gate.reached.wait(TIMEOUT)
         self.process.send_signal(signal.SIGSTOP)
         time.sleep(SHORT_LEASE + 1)
         gate.opened.set()

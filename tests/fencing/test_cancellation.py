@@ -177,7 +177,7 @@ async def check_that_new_sockets_work():
             # This comes after the `sock_recv` of its peer has begun to wait.
             loop.call_later(0.3, end.send, b"x")
         received = asyncio.gather(*(loop.sock_recv(end, 1) for end in ends))
-        assert await asyncio.wait_for(received, servers.PATIENCE) == [b"x"] * len(ends)
+        assert await asyncio.wait_for(received, servers.TIMEOUT) == [b"x"] * len(ends)
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True], ids=["failed", "cancelled"])

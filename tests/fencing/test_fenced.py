@@ -28,7 +28,7 @@ from plumeria.sql import (
     fenced,
 )
 from proxy import Gate, Proxy
-from servers import PATIENCE, LockCluster, clean_environment, until
+from servers import TIMEOUT, LockCluster, clean_environment, until
 from stores import Sql
 from test_helper import Account, Paused, engine, on, passes, url
 
@@ -68,7 +68,7 @@ def test_a_holder_is_refused_although_a_later_reader_has_rolled_back(
         stack.callback(proxy.gate.opened.set)
         with client.lock(name) as held:
             late = pool.submit(call, slow, held)
-            assert proxy.gate.reached.wait(PATIENCE)
+            assert proxy.gate.reached.wait(TIMEOUT)
         with client.lock(name) as held, orm.Session(engine(store)) as session:
             fence(session, held)
     assert isinstance(late.exception(), plumeria.LockLost)
@@ -246,7 +246,7 @@ def test_a_cancellation_in_any_statement_leaves_no_transaction(
         await use(db)
         proxy.gate = Gate(steps)
         task = asyncio.create_task(use(db))
-        assert await asyncio.to_thread(proxy.gate.reached.wait, PATIENCE)
+        assert await asyncio.to_thread(proxy.gate.reached.wait, TIMEOUT)
         task.cancel()
         proxy.gate.opened.set()
         with pytest.raises(asyncio.CancelledError):

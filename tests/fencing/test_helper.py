@@ -24,7 +24,7 @@ from plumeria.sql import (
     create_table,
     fence,
 )
-from servers import PATIENCE, until
+from servers import TIMEOUT, until
 from stores import SQL
 
 
@@ -79,7 +79,7 @@ def test_two_programs_can_create_the_table_at_the_same_time(store):
         blocked = "SELECT 1 FROM pg_locks WHERE NOT granted"
         until(lambda: store.run(blocked), "the wait of the second program")
         first.commit()
-        creating.result(PATIENCE)
+        creating.result(TIMEOUT)
     assert passes(second, Paused(33))
 
 
@@ -197,7 +197,7 @@ def test_a_holder_that_waited_for_a_transaction_sees_its_write_or_fails(
         is_waiting = not wait([fenced], 0.2).done
         store.run("UPDATE accounts SET balance = 90", db)
         db.commit()
-        error = fenced.exception(PATIENCE)
+        error = fenced.exception(TIMEOUT)
     assert is_waiting
     if store.dialect == "postgresql" and level in LEVELS[2:]:
         assert isinstance(error, psycopg.errors.SerializationFailure)

@@ -50,7 +50,7 @@ def test_the_checks_of_the_library_pass(
     except servers.Missing as missing:
         pytest.skip(str(missing))
     environment = servers.clean_environment(**variables)
-    subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+    subprocess.run(command, env=environment, check=True, timeout=servers.TIMEOUT)
 
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
@@ -68,7 +68,7 @@ def test_no_statement_of_node_follows_the_end_of_its_transaction(
     except servers.Missing as missing:
         pytest.skip(str(missing))
     environment = servers.clean_environment(**variables)
-    subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+    subprocess.run(command, env=environment, check=True, timeout=servers.TIMEOUT)
 
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
@@ -80,7 +80,7 @@ def test_a_prisma_query_sees_its_tenant_or_is_rejected(
     except servers.Missing as missing:
         pytest.skip(str(missing))
     environment = servers.clean_environment(**variables)
-    subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+    subprocess.run(command, env=environment, check=True, timeout=servers.TIMEOUT)
 
 
 if wants_all():
@@ -97,7 +97,7 @@ if wants_all():
         # Neither runtime may contact its maker.
         variables |= {"DO_NOT_TRACK": "1", "DENO_NO_UPDATE_CHECK": "1"}
         environment = servers.clean_environment(HOME=str(tmp_path), **variables)
-        subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+        subprocess.run(command, env=environment, check=True, timeout=servers.TIMEOUT)
 
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)

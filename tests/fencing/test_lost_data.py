@@ -34,7 +34,7 @@ def locks() -> Iterator[servers.LockCluster]:
 
 def connect(endpoints: str) -> plumeria.Client:
     return plumeria.Client(
-        endpoints.split(","), lease=servers.PATIENCE, connect_timeout=servers.PATIENCE
+        endpoints.split(","), lease=servers.TIMEOUT, connect_timeout=servers.TIMEOUT
     )
 
 
@@ -152,7 +152,7 @@ def test_an_old_copy_of_one_member_lowers_no_token_and_the_old_primary_reports_i
     report = "committed entries are lost"
     if pause:
         locks.running[primary].send_signal(signal.SIGCONT)
-        assert locks.running[primary].wait(servers.PATIENCE) == 1
+        assert locks.running[primary].wait(servers.TIMEOUT) == 1
         assert report in locks.log(primary).read_text()
     else:
         locks.start(primary)

@@ -23,7 +23,7 @@ import imports
 import servers
 import stores
 from plumeria.sql import create_table
-from servers import PATIENCE, LockCluster, clean_environment, until
+from servers import TIMEOUT, LockCluster, clean_environment, until
 
 
 class Times(NamedTuple):
@@ -228,7 +228,7 @@ def test_a_job_that_runs_starts_or_ends_in_an_outage_succeeds_once(
     for job in running:
         job.end_input()
     jobs = running + ending + starting
-    assert not [job for job in jobs if job.process.wait(PATIENCE) != 0]
+    assert not [job for job in jobs if job.process.wait(TIMEOUT) != 0]
     runs: dict[str, Any] = {}
     for cluster in clusters.values():
         runs |= listing(cluster, "marks", "--jobs")
@@ -265,7 +265,7 @@ def test_a_rival_gets_the_lock_of_a_host_that_is_cut_off_or_dead(
         job.process.kill()
 
     for job, rival in rivals.items():
-        waited = float(rival.communicate(timeout=PATIENCE)[0]) - began_by_day
+        waited = float(rival.communicate(timeout=TIMEOUT)[0]) - began_by_day
         print(f"{job.name}: the rival has the lock after {waited:.1f} s")
         # This is the guarantee for a holder without the option.
         assert 0 < waited < 1.1 * TIMES.lease + TIMES.slack, job
@@ -274,7 +274,7 @@ def test_a_rival_gets_the_lock_of_a_host_that_is_cut_off_or_dead(
     assert not [job for job in cut if job.process.poll() is not None]
     link.is_up.set()
 
-    assert not [job for job in cut if job.process.wait(PATIENCE) != LOST]
+    assert not [job for job in cut if job.process.wait(TIMEOUT) != LOST]
     runs = listing(cluster, "marks", "--jobs")
     for job in cut + dead:
         assert job.parts() == ["first"], job

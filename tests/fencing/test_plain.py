@@ -229,7 +229,7 @@ def test_a_fenced_block_acts_like_a_plain_one(
         increment(pair.old)
         assert pair.store.balance() == int(fenced.split()[-1]) + 1
         pair.old("unlock", f"lock {pair.name}/other")
-        with client.lock(pair.name, timeout=servers.PATIENCE):
+        with client.lock(pair.name, timeout=servers.TIMEOUT):
             pass
         if plain:
             assert run(pair, "plain", block) == plain

@@ -17,7 +17,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import plumeria
 from holders import block
 from plumeria.sql import create_table, create_table_async, fence, fenced
-from servers import PATIENCE, until
+from servers import TIMEOUT, until
 from stores import Sql
 from test_helper import Paused, on, passes, url
 
@@ -164,7 +164,7 @@ def test_the_query_of_the_guide_ends_only_a_holder_that_pauses_in_copy(
         until(lambda: store.run(BLOCKED), "the wait of the later holder")
         assert store.run(query.replace("1 minute", "1 hour")) == []
         assert store.run(query.replace("1 minute", "0 seconds")) == [(True,)]
-        later.exception(PATIENCE)
+        later.exception(TIMEOUT)
     assert later.result()
     assert store.run("SELECT id FROM accounts", unrelated) == [(7,)]
 

@@ -23,7 +23,7 @@ from launcher import until
 from scripts import Script
 
 PR_SET_CHILD_SUBREAPER = 36
-PATIENCE_S = 40
+TIMEOUT_S = 40
 # Age from which lockctl knows a daemon at a signal, with a margin for a busy machine.
 DAEMON_AGE_S = 1.5
 
@@ -86,7 +86,7 @@ class Trial:
                 self.output += os.read(self.screen, 1 << 16)
             return condition()
 
-        until(holds, what, 0.03, PATIENCE_S)
+        until(holds, what, 0.03, TIMEOUT_S)
 
     def become_job(self) -> None:
         os.setpgid(0, 0)

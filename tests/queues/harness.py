@@ -14,7 +14,7 @@ from typing import NamedTuple
 import launcher
 
 HERE = Path(__file__).parent
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 
 
 class Event(NamedTuple):
@@ -44,7 +44,7 @@ def events(kind: str) -> list[Event]:
 
 
 def until(what: str, holds: Callable[[], object], pause: float = 0.1) -> None:
-    launcher.until(holds, what, pause, PATIENCE_SECONDS)
+    launcher.until(holds, what, pause, TIMEOUT_SECONDS)
 
 
 def celery_worker(module: str, level: str) -> list[str]:

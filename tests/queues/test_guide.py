@@ -15,7 +15,7 @@ from redis import Redis
 
 from harness import (
     HERE,
-    PATIENCE_SECONDS,
+    TIMEOUT_SECONDS,
     Processes,
     celery_worker,
     events,
@@ -90,7 +90,7 @@ def test_each_order_is_done_once_or_its_job_has_failed(
     ) -> None:
         command = [*sender, str(order), str(within), str(copies)]
         ended = subprocess.run(
-            command, capture_output=True, text=True, timeout=PATIENCE_SECONDS
+            command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
         )
         assert bool(ended.returncode) == bool(error), ended.stderr
         assert error in ended.stderr

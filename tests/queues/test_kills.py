@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from redis import Redis
 
-from harness import PATIENCE_SECONDS, Processes, celery_worker, events, record, until
+from harness import TIMEOUT_SECONDS, Processes, celery_worker, events, record, until
 from plumeria import Client
 from servers import LockCluster
 
@@ -36,7 +36,7 @@ def compete(client: Client, broker: Redis) -> None:
 
     def rival(order: int) -> None:
         record("asking", order)
-        with client.lock(f"orders/{order}", timeout=PATIENCE_SECONDS) as held:
+        with client.lock(f"orders/{order}", timeout=TIMEOUT_SECONDS) as held:
             record("rival", order, held.token)
 
     with ThreadPoolExecutor(1000) as pool:

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from launcher import PATIENCE, Members, free_ports, spawn, until
+from launcher import TIMEOUT, Members, free_ports, spawn, until
 
 CALLERS = 200
 LOCKS = 40
@@ -93,7 +93,7 @@ class Setting:
 
     def ask(self, method: str, path: str) -> tuple[int, dict[str, Any]]:
         """Repeats the request until a service answers it."""
-        deadline, last = time.monotonic() + PATIENCE, b""
+        deadline, last = time.monotonic() + TIMEOUT, b""
         while not self.is_over and time.monotonic() < deadline:
             connection = http.client.HTTPConnection(self.members.host, self.ports[0], timeout=30)
             with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):

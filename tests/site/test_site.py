@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 SITE = Path(__file__).resolve().parents[2] / "target/site"
 # Deadline of each wait. It is long, because the machine may be busy.
-PATIENCE_MS = 120_000
+TIMEOUT_MS = 120_000
 # A right result must be among this number of first results, which fit on a phone's screen.
 FIRST_RESULTS = 3
 # The text from a heading to the next one.
@@ -22,7 +22,7 @@ SECTION_TEXT = """heading => {
     }
     return text;
 }"""
-expect.set_options(timeout=PATIENCE_MS)
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def page(browser: Browser) -> Iterator[Page]:
     problems: list[str] = []
     requests: list[str] = []
     with browser.new_context(offline=True, permissions=["clipboard-read"]) as context:
-        context.set_default_timeout(PATIENCE_MS)
+        context.set_default_timeout(TIMEOUT_MS)
         page = context.new_page()
         page.on("pageerror", lambda error: problems.append(error.message))
         page.on("request", lambda request: requests.append(request.url))

@@ -165,7 +165,7 @@ fn during_short_pauses_the_views_settle_and_holders_keep_their_locks() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_patience_that_never_rises_is_caught() {
+fn an_election_timeout_that_never_rises_is_caught() {
     let options = Options { mutant: Some("ignores-pauses".to_owned()), ..Options::default() };
     let mut violations = (1..=12).filter_map(|seed| run(seed, &options).failure);
     assert!(violations.any(|violation| violation.rule == "the views settle during short pauses"));

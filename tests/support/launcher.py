@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any
 
 # Longest wait for something that must happen, in seconds.
-PATIENCE = 120
+TIMEOUT = 120
 
 
-def until(condition: Callable[[], object], what: str, interval: float = 0.1, seconds: float = PATIENCE) -> None:
+def until(condition: Callable[[], object], what: str, interval: float = 0.1, seconds: float = TIMEOUT) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
@@ -67,7 +67,7 @@ class Members:
         for process in processes.values():
             process.send_signal(how)
         for member, process in processes.items():
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
             self.running.pop(member, None)
 
     def kill(self, *members: int) -> None:

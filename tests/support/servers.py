@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from launcher import PATIENCE as PATIENCE
+from launcher import TIMEOUT as TIMEOUT
 from launcher import Members, free_ports, spawn, until
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from builds import CHECKOUT, TARGET
-from launcher import PATIENCE, spawn, until
+from launcher import TIMEOUT, spawn, until
 from servers import LockCluster, clean_environment, lock_cluster
 from shown_output import assert_shown, matches
 from workers import UNSHARE
@@ -47,7 +47,7 @@ class Terminal:
     def run(self, command: str) -> str:
         """Returns the prompt, the command and its output."""
         words = shlex.split(command)
-        output = subprocess.check_output(words, cwd=self.folder, env=self.variables, text=True, timeout=PATIENCE)
+        output = subprocess.check_output(words, cwd=self.folder, env=self.variables, text=True, timeout=TIMEOUT)
         return f"$ {command}\n{output}"
 
     def start(self, job: str, command: str) -> subprocess.Popen[bytes]:
@@ -85,7 +85,7 @@ def test_the_command_of_the_image_names_its_token_and_serves_a_lock(tmp_path: Pa
     """
     variables = clean_environment(TMPDIR=".", LOCK_CONFIG=os.devnull, LOCK_SERVER_ALLOW_VOLATILE="true")
     words = [*UNSHARE, "bash", "-ec", script]
-    printed = subprocess.check_output(words, cwd=tmp_path, env=variables, text=True, timeout=PATIENCE)
+    printed = subprocess.check_output(words, cwd=tmp_path, env=variables, text=True, timeout=TIMEOUT)
     assert matches(shown, printed), printed
     assert_block("containers", "Ctrl-C", "\n".join((tmp_path / "log").read_text().splitlines()[-3:]))
 
@@ -105,7 +105,7 @@ def test_a_dead_teller_retains_its_locks_until_an_audit_recovers_it(terminal: Te
     printed = re.sub(r"bank/\w+", "bank/5f929942", terminal.run("lockctl sessions"))
     assert_shown("guides/recovery-groups", "## If no client of the group is left", printed)
     # The example has a lease of 2 s, so a pause of the machine can end an audit.
-    until(lambda: terminal.start("audit", f"{command} audit").wait(PATIENCE) == 0, "a complete audit")
+    until(lambda: terminal.start("audit", f"{command} audit").wait(TIMEOUT) == 0, "a complete audit")
     assert "sum 1000" in terminal.output("audit")
     until(lambda: "retains" not in terminal.run("lockctl sessions"), "the end of the recovery")
 
@@ -142,7 +142,7 @@ def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal
     terminal.await_output("grace", "started")
     terminal.await_output("plain", "started")
     terminal.cluster.kill()
-    assert plain.wait(PATIENCE) == 76
+    assert plain.wait(TIMEOUT) == 76
     terminal.await_output("grace", "paused")
     terminal.cluster.start()
     terminal.await_output("grace", "continued")

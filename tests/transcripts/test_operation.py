@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from builds import cache
-from launcher import PATIENCE, free_ports, spawn, until
+from launcher import TIMEOUT, free_ports, spawn, until
 from servers import LockCluster, clean_environment, lock_cluster
 from shown_output import assert_shown
 
@@ -30,7 +30,7 @@ def lockctl(cluster: LockCluster, arguments: str) -> list[str]:
 
 def await_shown(page: str, after: str, attempt: Callable[[], str]) -> None:
     """Repeats `attempt` until it returns the block after these words. A pause of the machine can spoil an attempt."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(AssertionError):
             assert_shown(page, after, attempt())
@@ -71,7 +71,7 @@ def holder(cluster: LockCluster, arguments: str) -> Iterator[None]:
         until(lambda: held.exists() or process.poll() is not None, "the client holds the lock")
         yield
         held.unlink(missing_ok=True)
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT)
 
 
 def test_the_history_shows_a_wait_and_its_blocker(server: LockCluster) -> None:
@@ -82,7 +82,7 @@ def test_the_history_shows_a_wait_and_its_blocker(server: LockCluster) -> None:
             waiter = spawn(command, server.folder / "log", env=VARIABLES)
             until(lambda: "still waits" in server.lockctl("history").stdout, "migrate waits")
             time.sleep(0.5)
-        waiter.wait(PATIENCE)
+        waiter.wait(TIMEOUT)
         return output(*lockctl(server, "history --since 1h db/schema"))
 
     await_shown("operate/history", "The name is a prefix", history_after_wait)

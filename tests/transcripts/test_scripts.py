@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from launcher import PATIENCE
+from launcher import TIMEOUT
 from servers import clean_environment, lock_cluster
 from shown_output import DOCS
 
@@ -46,10 +46,8 @@ def run(script: str, directory: Path, *shell: str) -> tuple[int, list[str]]:
         variables = clean_environment(LOCK_ENDPOINTS=cluster.endpoints, LOCK_CONFIG=os.devnull)
         variables["PATH"] = f"{directory}:{variables['PATH']}"
         command = [*shell, "./script", *ARGUMENTS]
-        done = subprocess.run(
-            command, cwd=directory, env=variables, stdout=subprocess.PIPE, text=True, timeout=PATIENCE
-        )
-        subprocess.check_call(["lockctl", "run", "--try", "deploy", "--", "true"], env=variables, timeout=PATIENCE)
+        done = subprocess.run(command, cwd=directory, env=variables, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT)
+        subprocess.check_call(["lockctl", "run", "--try", "deploy", "--", "true"], env=variables, timeout=TIMEOUT)
     return done.returncode, done.stdout.splitlines()
 
 

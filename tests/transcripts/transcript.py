@@ -14,7 +14,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from launcher import PATIENCE, spawn
+from launcher import TIMEOUT, spawn
 from servers import clean_environment
 from shown_output import USER, matches
 
@@ -78,7 +78,7 @@ def run(steps: list[Step], folder: Path) -> None:
     )
     with spawn(command, folder / "log", env=variables) as cluster:
         try:
-            assert cluster.wait(PATIENCE) == 0, (folder / "log").read_text()
+            assert cluster.wait(TIMEOUT) == 0, (folder / "log").read_text()
         finally:
             cluster.terminate()
 

@@ -7,7 +7,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from launcher import PATIENCE, until
+from launcher import TIMEOUT, until
 from members import Cluster, Version
 
 # Exit statuses of lockctl.
@@ -19,8 +19,8 @@ class Holder:
 
     def __init__(self, cluster: Cluster, version: Version, name: str, flags: tuple[str, ...], lease: str) -> None:
         self.name, self.flags = name, flags
-        command = [version.lockctl, f"--connect-timeout={PATIENCE}s", "run", f"--lease={lease}"]
-        command += [f"--wait={PATIENCE}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
+        command = [version.lockctl, f"--connect-timeout={TIMEOUT}s", "run", f"--lease={lease}"]
+        command += [f"--wait={TIMEOUT}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
         self.process = subprocess.Popen(command, env=cluster.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.process.stdout
         line = self.process.stdout.readline()
@@ -28,7 +28,7 @@ class Holder:
         self.token = int(line)
 
     def release(self) -> None:
-        self.process.communicate(timeout=PATIENCE)
+        self.process.communicate(timeout=TIMEOUT)
         assert self.process.returncode == 0, f"the holder of {self.name} ended with {self.process.returncode}"
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from launcher import PATIENCE, Members, until
+from launcher import TIMEOUT, Members, until
 
 ALL = (1, 2, 3)
 
@@ -59,12 +59,12 @@ class Cluster(Members):
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
 
     def ask(self, *words: str, version: Version | None = None) -> str:
         """Returns the output of a command that must succeed."""
-        result = self.lockctl(f"--connect-timeout={PATIENCE}s", *words, version=version)
+        result = self.lockctl(f"--connect-timeout={TIMEOUT}s", *words, version=version)
         assert result.returncode == 0, result
         return result.stdout
 
@@ -80,7 +80,7 @@ class Cluster(Members):
 
     def snapshots(self, member: int) -> int:
         """The number of snapshots that the member has made durable since its start."""
-        with contextlib.closing(http.client.HTTPConnection(self.metrics[member], timeout=PATIENCE)) as port:
+        with contextlib.closing(http.client.HTTPConnection(self.metrics[member], timeout=TIMEOUT)) as port:
             port.request("GET", "/metrics")
             (count,) = re.findall(rb"\nplumeria_snapshots_total (\d+)", port.getresponse().read())
         return int(count)

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from clients import Holdings
-from launcher import PATIENCE, until
+from launcher import TIMEOUT, until
 from members import ALL, Cluster
 
 
@@ -53,7 +53,7 @@ def test_a_restore_keeps_marks_and_reservations_and_continues_the_tokens(cluster
 
     argument = "backup" if source == "file" else "--old-data-dir=survivor"
     restore = [new.server, "restore", argument, "--add-members", "--max-lease=1s", "--log-mib=4", *cluster.flags(1)]
-    subprocess.run(restore, cwd=cluster.folder, env={}, check=True, timeout=PATIENCE)
+    subprocess.run(restore, cwd=cluster.folder, env={}, check=True, timeout=TIMEOUT)
     cluster.start(ALL, new)
     until(cluster.status, "the end of the restore's wait")
 

@@ -16,7 +16,7 @@ use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
 
 /// Largest number of refused requests. A change is refused if another view came first.
 const REFUSED_MAX: u64 = 10;
-/// Shortest hang. A hang of up to 2 s would raise the members' patience, and slow the next failover.
+/// Shortest hang. A hang of up to 2 s would raise the members' election timeout, and slow the next failover.
 pub(super) const HANG_MIN: Duration = Duration::from_secs(3);
 
 /// Kind of change.

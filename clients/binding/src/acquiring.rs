@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_client::{LockName, PermitSize, Ticket};
-use plumeria::engine::{Patience, Sessions};
+use plumeria::engine::{Sessions, WaitLimits};
 
 use crate::v2::{Error, Held, Job, Purpose, Request, Turn, Wait};
 
@@ -23,8 +23,8 @@ impl Acquiring {
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Vec<Held>, Error>> {
-        let patience = Patience::new(wait, self.grace);
-        async move { self.sessions.acquire(&request, ticket.as_ref(), purpose, patience).await }
+        let limits = WaitLimits::new(wait, self.grace);
+        async move { self.sessions.acquire(&request, ticket.as_ref(), purpose, limits).await }
     }
 
     /// See [`Sessions::claim`].
@@ -35,8 +35,8 @@ impl Acquiring {
         purpose: Purpose,
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> {
-        let patience = Patience::new(wait, self.grace);
-        async move { self.sessions.claim(&ticket, None, max_hold, purpose, patience).await }
+        let limits = WaitLimits::new(wait, self.grace);
+        async move { self.sessions.claim(&ticket, None, max_hold, purpose, limits).await }
     }
 
     /// See [`Sessions::cancel_ticket`].
@@ -52,8 +52,8 @@ impl Acquiring {
         max_hold: Option<Duration>,
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> {
-        let patience = Patience::new(wait, self.grace);
-        async move { self.sessions.acquire_permit(&name, size, max_hold, patience).await }
+        let limits = WaitLimits::new(wait, self.grace);
+        async move { self.sessions.acquire_permit(&name, size, max_hold, limits).await }
     }
 
     /// See [`Sessions::run_once`].

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { LockLostError } from 'plumeria';
-import { ONCE, PATIENCE, Program, cluster, test } from './support.mjs';
+import { ONCE, Program, TIMEOUT, cluster, test } from './support.mjs';
 
 /** @import { Client, Held } from 'plumeria' */
 
@@ -12,8 +12,8 @@ import { ONCE, PATIENCE, Program, cluster, test } from './support.mjs';
  * @param {string} name
  */
 async function checkNothingIsLeft(client, name) {
-  await client.requestAll([name, `${name}/2`], { timeout: PATIENCE }, () => {});
-  await client.semaphore(name, 1).request({ timeout: PATIENCE }, () => {});
+  await client.requestAll([name, `${name}/2`], { timeout: TIMEOUT }, () => {});
+  await client.semaphore(name, 1).request({ timeout: TIMEOUT }, () => {});
 }
 
 /**
@@ -77,7 +77,7 @@ test('a stack overflow at any depth leaves no lock, and lets the process end', a
       descend();
       return await Promise.allSettled(results);
     }
-    const options = { timeout: ${PATIENCE} };
+    const options = { timeout: ${TIMEOUT} };
     for (let round = 0; round < 3; round++) {
       await locks.request(NAME, options, () => {});
       await nearTheEnd(() => locks.request(NAME, options, () => {}));

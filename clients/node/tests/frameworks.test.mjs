@@ -6,7 +6,7 @@ import { execFile } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { GUIDE, PATIENCE, example, examples, isFree, test } from './support.mjs';
+import { GUIDE, TIMEOUT, example, examples, isFree, test } from './support.mjs';
 
 const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
 const ESBUILD = 'esbuild@0.28.2';
@@ -37,7 +37,7 @@ async function project(tools, files) {
   const run = (command) =>
     new Promise((resolve) => {
       const env = { ...process.env, PATH: `${prefix}/node_modules/.bin:${process.env.PATH}` };
-      execFile('sh', ['-c', `exec ${command}`], { cwd, env, timeout: 2 * PATIENCE, killSignal: 'SIGKILL' }, (error, out, errors) =>
+      execFile('sh', ['-c', `exec ${command}`], { cwd, env, timeout: 2 * TIMEOUT, killSignal: 'SIGKILL' }, (error, out, errors) =>
         resolve({ status: error ? (error.code ?? 'it hangs') : 0, output: out + errors }),
       );
     });
@@ -76,7 +76,7 @@ for (const jest of JESTS) {
       });`;
     const { pass } = await project([jest], { 'a.test.js': text, 'b.test.js': text });
     for (const flag of ['--runInBand', '--maxWorkers=2 --no-cache']) {
-      assert.match(await pass(`${command} --testTimeout=${PATIENCE / 2} ${flag}`), /Tests: +4 passed/);
+      assert.match(await pass(`${command} --testTimeout=${TIMEOUT / 2} ${flag}`), /Tests: +4 passed/);
       for (const file of ['a', 'b']) assert(await isFree(locks, `${name}/${file}.test.js`));
     }
   });
@@ -87,7 +87,7 @@ for (const jest of JESTS) {
       test('never ends', () => locks.request('b', () => new Promise(() => {})), 500);
       test('goes on', () => locks.requestAll(['a', 'b'], () => {}));`;
     const { run } = await project([jest], { 'a.test.js': text });
-    const { status, output } = await run(`${command} --testTimeout=${PATIENCE}`);
+    const { status, output } = await run(`${command} --testTimeout=${TIMEOUT}`);
     assert.equal(status, 1, output);
     assert.match(output, /Exceeded timeout of 500 ms[^]*Tests: +2 failed, 2 passed/);
     assert.doesNotMatch(output, /did not exit|torn down|for a hook/);

@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
 import * as plumeria from 'plumeria';
-import { PATIENCE, Program, force, isFree, lockctl, never, test, waiters } from './support.mjs';
+import { Program, TIMEOUT, force, isFree, lockctl, never, test, waiters } from './support.mjs';
 
 const { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, PlumeriaError, connect } = plumeria;
 
@@ -116,7 +116,7 @@ test('a signal that fails in the clean-up of a wait leaves the lock free', async
   const request = assert.rejects(locks.request(name, { signal }, never), /broken/);
   held.release();
   await request;
-  await other.request(name, { timeout: PATIENCE }, () => {});
+  await other.request(name, { timeout: TIMEOUT }, () => {});
 });
 
 test('a maximum hold frees the lock of a blocked event loop', async ({ open, name }) => {

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { InvalidArgumentError, LockLostError } from 'plumeria';
-import { ONCE, PATIENCE, cluster, never, test } from './support.mjs';
+import { ONCE, TIMEOUT, cluster, never, test } from './support.mjs';
 
 const GRACE = { outageGrace: 3_600_000 };
 
@@ -77,7 +77,7 @@ test('confirm and the end of a callback keep the process alive until the outage 
   for (const each of programs) assert.equal(await each.line(), 'suspended');
   await end();
   for (const each of programs) await each.finish();
-  await locks.request(name, { timeout: PATIENCE }, () => {});
+  await locks.request(name, { timeout: TIMEOUT }, () => {});
 });
 
 test('a grace out of range is refused in ms', async ({ locks, name }) => {

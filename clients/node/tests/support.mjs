@@ -14,7 +14,7 @@ import { startCluster } from 'plumeria/testing';
 /** @import { Client, ConnectOptions } from 'plumeria' */
 
 /** Longest wait for something that must happen, in ms. */
-export const PATIENCE = 60_000;
+export const TIMEOUT = 60_000;
 export const GUIDE = 'docs/clients/node.md';
 export const YEAR = 365 * 86_400_000;
 /** A period of which no boundary falls into the tests. */
@@ -41,7 +41,7 @@ process.env.LOCK_ENDPOINTS = cluster.endpoints.join(',');
  * @param {(context: Context) => Promise<unknown>} body
  */
 export function test(title, body) {
-  void nodeTest(title, { timeout: 3 * PATIENCE }, async (t) => {
+  void nodeTest(title, { timeout: 3 * TIMEOUT }, async (t) => {
     /** @type {(() => unknown)[]} */
     const steps = [];
     t.after(async () => {
@@ -50,7 +50,7 @@ export function test(title, body) {
     const name = `test/${randomUUID()}`;
     /** @type {Context['open']} */
     const open = async (options) => {
-      const client = await connect({ connectTimeout: PATIENCE, ...options });
+      const client = await connect({ connectTimeout: TIMEOUT, ...options });
       steps.push(() => client.close());
       return client;
     };
@@ -99,7 +99,7 @@ export class Program {
 
 /** @param {() => unknown} condition */
 export async function until(condition) {
-  const deadline = performance.now() + PATIENCE;
+  const deadline = performance.now() + TIMEOUT;
   while (!(await condition())) {
     assert(performance.now() < deadline, `never true: ${condition}`);
     await sleep(10);

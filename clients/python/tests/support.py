@@ -11,13 +11,13 @@ from concurrent.futures import Future
 import plumeria
 
 # Longest wait for something that must happen, in seconds.
-PATIENCE = 60
+TIMEOUT = 60
 # A timeout that must end with "in use". It includes the first answer of the cluster.
 BRIEF = 2
 
 
 def until(condition):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):
         assert time.monotonic() < deadline, "the condition never became true"
         time.sleep(0.01)
@@ -91,7 +91,7 @@ class Script:
         """Checks that the program ends without an error. Returns its last lines."""
         self.process.stdin.close()
         output, errors = self.process.stdout.read(), self.process.stderr.read()
-        assert (self.process.wait(PATIENCE), errors) == (0, ""), errors
+        assert (self.process.wait(TIMEOUT), errors) == (0, ""), errors
         return output.splitlines()
 
     def kill(self):

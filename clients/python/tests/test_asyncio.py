@@ -4,7 +4,7 @@ import random
 import time
 
 import pytest
-from support import PATIENCE, force, in_thread, until
+from support import TIMEOUT, force, in_thread, until
 
 import plumeria
 
@@ -12,7 +12,7 @@ import plumeria
 def run(test, **settings):
     async def main():
         async with plumeria.AsyncClient(**settings) as client:
-            await asyncio.wait_for(test(client), PATIENCE)
+            await asyncio.wait_for(test(client), TIMEOUT)
 
     asyncio.run(main())
 
@@ -62,7 +62,7 @@ def test_a_task_that_is_cancelled_after_its_grant_frees_the_lock(other, name):
         until(lambda: [h.client for h in other.inspect(name).holders] == ["tasks"])
         waiter.cancel()
         await asyncio.wait([waiter])
-        assert other.lock(name).acquire(timeout=PATIENCE)
+        assert other.lock(name).acquire(timeout=TIMEOUT)
 
     run(test, name="tasks")
 
@@ -80,7 +80,7 @@ def test_cancellations_at_random_moments_leave_no_lock_behind(other, name):
             await asyncio.sleep(dice.uniform(0, 0.004))
             task.cancel()
             await asyncio.wait([task])
-        assert other.lock(name).acquire(timeout=PATIENCE)
+        assert other.lock(name).acquire(timeout=TIMEOUT)
 
     run(test)
 

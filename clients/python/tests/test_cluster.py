@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from support import PATIENCE, in_thread, members, until
+from support import TIMEOUT, in_thread, members, until
 
 import plumeria
 from plumeria.testing import Cluster
@@ -46,7 +46,7 @@ def test_a_timeout_limits_the_search_for_a_primary(closed_port, name):
     waiter = in_thread(client.connect)
     client.close()
     with pytest.raises(plumeria.Closed):
-        waiter.result(PATIENCE)
+        waiter.result(TIMEOUT)
 
 
 def test_variables_are_read_as_env_files_leave_them(cluster, monkeypatch):
@@ -82,14 +82,14 @@ def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatc
         with pytest.raises(plumeria.InvalidArgument, match=r"member-1\.key"):
             plumeria.Client(tls_cert="tls/me.crt", tls_key="tls/member-1.key")
         files = {"tls_cert": tmp_path / "tls/me.crt", "tls_key": "tls/me.key"}
-        with plumeria.Client(endpoint, connect_timeout=PATIENCE, **files) as client:
+        with plumeria.Client(endpoint, connect_timeout=TIMEOUT, **files) as client:
             monkeypatch.chdir("/")
             with client.lock("mine/a") as held:
                 assert held.valid
             with pytest.raises(PermissionError, match="yours/a"):
                 client.lock("yours/a").acquire()
             monkeypatch.chdir(tmp_path)
-            second = plumeria.Client(endpoint, connect_timeout=PATIENCE, **files)
+            second = plumeria.Client(endpoint, connect_timeout=TIMEOUT, **files)
             for beyond_quota in (
                 lambda: second.lock("mine/a").acquire(blocking=False),
                 lambda: next(iter(client.watch("mine/a"))),
@@ -112,13 +112,13 @@ def test_a_holder_and_a_follower_learn_that_the_cluster_hangs(name):
         watch = client.watch(name + "/leader")
         assert next(watch).kind == "state"
         with stopped(pid):
-            assert lock.held.wait_lost(PATIENCE)
-            assert watch.poll(PATIENCE).kind == "silent"
+            assert lock.held.wait_lost(TIMEOUT)
+            assert watch.poll(TIMEOUT).kind == "silent"
             with pytest.raises(plumeria.LockLost):
                 lock.release()
             with pytest.raises(plumeria.Unavailable):
                 lock.acquire(blocking=False)
-        until(lambda: watch.poll(PATIENCE).kind == "resumed")
+        until(lambda: watch.poll(TIMEOUT).kind == "resumed")
         assert lock.acquire()
 
 
@@ -159,7 +159,7 @@ def test_a_watch_reports_a_cluster_that_has_lost_its_data(
             finally:
                 process.kill()
 
-    with plumeria.Client(endpoint, lease=2, connect_timeout=PATIENCE) as client:
+    with plumeria.Client(endpoint, lease=2, connect_timeout=TIMEOUT) as client:
         events = client.watch("a")
         with member("clock"):
             next(event for event in events if event.kind == "state")

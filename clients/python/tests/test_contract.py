@@ -9,7 +9,7 @@ import threading
 import time
 
 import pytest
-from support import PATIENCE, is_free, until
+from support import TIMEOUT, is_free, until
 
 import plumeria
 from plumeria.testing import Cluster
@@ -215,7 +215,7 @@ def test_a_lost_session_is_reported_once_without_a_call(cluster, name):
             assert not held.valid
             until(lambda: losses)
         assert caught.value.name == name
-        assert client.lock(name).acquire(timeout=PATIENCE)
+        assert client.lock(name).acquire(timeout=TIMEOUT)
     assert [type(loss) for loss in losses] == [plumeria.LockLost]
 
 
@@ -232,7 +232,7 @@ def test_an_async_client_reports_a_loss_in_its_loop(cluster, name):
             assert not await lock.held.wait_lost(0.05)
             cluster.lose_locks(client)
             assert await lock.held.wait_lost(0)
-            await asyncio.wait_for(lost.wait(), PATIENCE)
+            await asyncio.wait_for(lost.wait(), TIMEOUT)
 
     asyncio.run(main())
 
@@ -344,7 +344,7 @@ def test_a_hook_that_acquires_or_closes_is_refused_at_once(other, name):
     with plumeria.Client(on_revoke=flush) as client:
         with client.lock(name), client.lock(name + "/cached"):
             pass
-        assert other.lock(name).acquire(timeout=PATIENCE)
+        assert other.lock(name).acquire(timeout=TIMEOUT)
         assert len(refused) == 2
 
 
@@ -358,7 +358,7 @@ def test_the_tasks_of_an_async_hook_are_refused_too(other, name):
         async with plumeria.AsyncClient(on_revoke=flush) as client:
             async with client.lock(name):
                 pass
-            assert await asyncio.to_thread(other.lock(name).acquire, timeout=PATIENCE)
+            assert await asyncio.to_thread(other.lock(name).acquire, timeout=TIMEOUT)
             assert [type(error) for error in results] == [plumeria.InvalidArgument]
             assert await client.lock(name + "/c").acquire()
 

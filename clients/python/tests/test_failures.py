@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from types import FrameType
 
 import pytest
-from support import PATIENCE, Script, in_thread, is_free, until
+from support import TIMEOUT, Script, in_thread, is_free, until
 
 import plumeria
 from plumeria import Client
@@ -46,9 +46,9 @@ def fails(use: Callable[[], object], error: BaseException, step: int) -> bool:
 
 
 def check_nothing_is_left(client: Client, name: str) -> None:
-    with client.lock_all([name, f"{name}/2"], timeout=PATIENCE) as locks:
+    with client.lock_all([name, f"{name}/2"], timeout=TIMEOUT) as locks:
         assert locks[name].valid
-    with client.semaphore(name, 1, timeout=PATIENCE) as permit:
+    with client.semaphore(name, 1, timeout=TIMEOUT) as permit:
         assert permit.valid
 
 
@@ -72,16 +72,16 @@ def test_ten_thousand_errors_leave_no_lock(other: Client, name: str) -> None:
             work(held)
 
     def nested() -> None:
-        with client.rlock(name, timeout=PATIENCE):
+        with client.rlock(name, timeout=TIMEOUT):
             block(client.rlock(name))
 
     # Each use has its weight, and the number of steps among which it fails.
     uses: list[tuple[int, int, Callable[[], object]]] = [
-        (200, 6, lambda: block(client.lock(name, timeout=PATIENCE))),
+        (200, 6, lambda: block(client.lock(name, timeout=TIMEOUT))),
         (200, 12, nested),
-        (10, 25, lambda: block(client.lock(name, cache=False, timeout=PATIENCE))),
-        (10, 25, lambda: block(client.lock_all([name, f"{name}/2"], timeout=PATIENCE))),
-        (10, 25, lambda: block(client.semaphore(name, 1, timeout=PATIENCE))),
+        (10, 25, lambda: block(client.lock(name, cache=False, timeout=TIMEOUT))),
+        (10, 25, lambda: block(client.lock_all([name, f"{name}/2"], timeout=TIMEOUT))),
+        (10, 25, lambda: block(client.semaphore(name, 1, timeout=TIMEOUT))),
         (10, 45, lambda: client.run_once(name, work, period=0.001, retry=True)),
         (2, 35, lambda: block(client.lock(f"{name}/busy", timeout=0.06))),
     ]
@@ -136,7 +136,7 @@ def test_endless_recursion_leaves_no_lock(
         except RecursionError:
             deepest = depth
         if deepest - depth < 20:
-            with client.lock(name, timeout=PATIENCE) as held:
+            with client.lock(name, timeout=TIMEOUT) as held:
                 held.check()
         return deepest
 
@@ -163,7 +163,7 @@ def test_the_hook_runs_after_threads_and_descriptors_had_run_out(
         input()
     """)
     assert program.line() == "exhausted"
-    with other.lock(name, timeout=PATIENCE):
+    with other.lock(name, timeout=TIMEOUT):
         # After this time, the wait for the next revoke needs a descriptor.
         time.sleep(0.2)
         program.go_on()
@@ -189,7 +189,7 @@ def test_an_exception_from_another_thread_ends_a_wait(
         ctypes.pythonapi.PyThreadState_SetAsyncExc(
             ctypes.c_ulong(thread), ctypes.py_object(SystemExit)
         )
-        assert isinstance(waiter.exception(PATIENCE), SystemExit)
+        assert isinstance(waiter.exception(TIMEOUT), SystemExit)
     until(lambda: is_free(other, name))
 
 
@@ -197,7 +197,7 @@ def test_a_block_passes_a_lost_one_in_a_generator_after_a_lease(
     cluster: Cluster, name: str
 ) -> None:
     @contextlib.contextmanager
-    def locked(timeout: float = PATIENCE) -> Iterator[int]:
+    def locked(timeout: float = TIMEOUT) -> Iterator[int]:
         with client.lock(name, timeout=timeout) as held:
             yield held.token
 
@@ -217,7 +217,7 @@ def test_a_child_task_passes_a_lost_block_after_a_lease(
     tokens = []
 
     async def child(client: plumeria.AsyncClient) -> None:
-        async with client.lock(name, timeout=PATIENCE) as held:
+        async with client.lock(name, timeout=TIMEOUT) as held:
             tokens.append(held.token)
 
     async def main() -> None:

@@ -19,7 +19,7 @@ import textwrap
 import time
 
 import pytest
-from support import PATIENCE, example, examples, in_thread, is_free, until
+from support import TIMEOUT, example, examples, in_thread, is_free, until
 
 GUIDE = "docs/clients/python.md"
 # `ship` counts, loses updates without a lock, and stalls while a file asks for that.
@@ -80,7 +80,7 @@ class Shop:
             self.start(command.format(descriptor), pass_fds=[descriptor])
 
     def post(self, path="orders"):
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, TIMEOUT)
         with contextlib.closing(connection):
             connection.request("POST", f"/{path}/{self.order}")
             response = connection.getresponse()
@@ -115,7 +115,7 @@ class Shop:
             self.process.terminate()
             assert self.observer.inspect(self.lock).holders
         # The thread of RQ's subscription can delay its exit by a minute.
-        self.process.wait(2 * PATIENCE)
+        self.process.wait(2 * TIMEOUT)
         assert self.shipped == shipped + 1
         self.await_free_lock()
 
@@ -405,7 +405,7 @@ def test_a_streamed_answer_has_its_lock_until_its_end_or_a_disconnect(shop, is_a
     shop.serve("uvicorn shop:app --fd={} --no-access-log")
     assert (shop.post_many(12, "chats"), shop.shipped) == ({200}, 12)
     for pause in (0, 0.5):
-        with socket.create_connection(("127.0.0.1", shop.port), PATIENCE) as caller:
+        with socket.create_connection(("127.0.0.1", shop.port), TIMEOUT) as caller:
             caller.sendall(b"POST /chats/0 HTTP/1.1\r\nHost: shop\r\n\r\n")
             until(lambda: b"xxx" in caller.recv(1000))
             time.sleep(pause)
@@ -425,7 +425,7 @@ def test_the_fastapi_application_starts_twice_in_one_process(shop):
     """
     shop.write("from fastapi import FastAPI", "FastAPI(", after)
     shop.start("shop")
-    assert (shop.process.wait(PATIENCE), shop.shipped) == (0, 2)
+    assert (shop.process.wait(TIMEOUT), shop.shipped) == (0, 2)
 
 
 def test_uvicorn_cancels_a_request_at_the_end_of_its_graceful_shutdown(shop):
@@ -433,7 +433,7 @@ def test_uvicorn_cancels_a_request_at_the_end_of_its_graceful_shutdown(shop):
     shop.serve("uvicorn shop:app --fd={} --timeout-graceful-shutdown=1")
     with shop.stalled(lambda: in_thread(shop.post)):
         shop.process.terminate()
-        shop.process.wait(PATIENCE)
+        shop.process.wait(TIMEOUT)
     assert shop.shipped == 0
     shop.await_free_lock()
 

@@ -9,7 +9,7 @@ import sys
 import sysconfig
 
 import pytest
-from support import PATIENCE, until
+from support import TIMEOUT, until
 
 import plumeria
 from plumeria.testing import Cluster, FakeAsyncHeld, FakeHeld, find_program
@@ -27,7 +27,7 @@ def test_a_stopped_member_comes_back_with_its_locks(name):
             cluster.stop_member(1)
             assert not is_listening(cluster.endpoints[0])
             cluster.start_member(1)
-            with plumeria.Client(cluster.endpoints, connect_timeout=PATIENCE) as other:
+            with plumeria.Client(cluster.endpoints, connect_timeout=TIMEOUT) as other:
                 assert other.inspect(name).holders[0].token == held.token
         with pytest.raises(plumeria.PlumeriaError, match="'stop 2' failed"):
             cluster.stop_member(2)
@@ -120,7 +120,7 @@ def test_it(plumeria_cluster, plumeria_client):
     plumeria_cluster.{outage}
 """)
     command = [sys.executable, "-m", "pytest", "-q"]
-    subprocess.run(command, cwd=tmp_path, check=True, timeout=PATIENCE)
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=TIMEOUT)
 
 
 def run_pytest(folder, text, *options):

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from unittest import mock
 
 import pytest
-from support import PATIENCE, in_thread, is_free, until
+from support import TIMEOUT, in_thread, is_free, until
 
 import plumeria
 
@@ -20,7 +20,7 @@ def dependency(lock):
 
 
 def elsewhere(function, *arguments):
-    return in_thread(lambda: function(*arguments)).result(PATIENCE)
+    return in_thread(lambda: function(*arguments)).result(TIMEOUT)
 
 
 @pytest.fixture
@@ -32,11 +32,11 @@ def worker():
 
 def test_a_thread_that_entered_a_suspended_block_waits_for_it(client, name, worker):
     first, second = dependency(client.lock(name)), dependency(client.lock(name))
-    worker(next, first).result(PATIENCE)
+    worker(next, first).result(TIMEOUT)
     waiting = worker(next, second)
     assert not wait([waiting], 0.3).done
     next(first, None)
-    assert waiting.result(PATIENCE).valid
+    assert waiting.result(TIMEOUT).valid
 
 
 @pytest.mark.parametrize("kind", ["semaphore", "shared"])
@@ -47,10 +47,10 @@ def test_each_block_of_one_object_ends_its_own_hold_on_any_thread(
     if kind == "shared":
         lock = client.lock(name, shared=True)
     blocks = [dependency(lock) for _ in range(3)]
-    holds = [worker(next, block).result(PATIENCE) for block in blocks]
+    holds = [worker(next, block).result(TIMEOUT) for block in blocks]
     next(blocks[1], None)
     assert [held.valid for held in holds] == [True, False, True]
-    worker(next, blocks[0], None).result(PATIENCE)
+    worker(next, blocks[0], None).result(TIMEOUT)
     assert [held.valid for held in holds] == [False, False, True]
 
 
@@ -139,7 +139,7 @@ def test_a_break_from_an_async_generator_returns_its_own_permit(name):
                 for _ in range(3):
                     async for inner in rows(semaphore):  # noqa: B007
                         break
-                    assert await inner.wait_lost(PATIENCE)
+                    assert await inner.wait_lost(TIMEOUT)
                 assert outer.valid
 
     asyncio.run(main())
@@ -147,7 +147,7 @@ def test_a_break_from_an_async_generator_returns_its_own_permit(name):
 
 def test_an_acquire_inside_wait_for_belongs_to_the_calling_task(name):
     async def work(semaphore, slots):
-        assert await asyncio.wait_for(semaphore.acquire(), PATIENCE)
+        assert await asyncio.wait_for(semaphore.acquire(), TIMEOUT)
         permit = semaphore.held
         slots.append(permit.slot)
         await asyncio.sleep(0.01)

@@ -9,7 +9,7 @@ import os
 import time
 
 import pytest
-from support import BRIEF, PATIENCE, force, in_thread, lockctl, until
+from support import BRIEF, TIMEOUT, force, in_thread, lockctl, until
 
 import plumeria
 
@@ -37,7 +37,7 @@ def test_a_semaphore_admits_its_limit_with_a_slot_for_each_permit(client, other,
     with client.lock(name, shared=True):
         pass
     for thread in [in_thread(lambda s=semaphore: work(s)) for semaphore in semaphores]:
-        thread.result(PATIENCE)
+        thread.result(TIMEOUT)
 
 
 def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
@@ -57,8 +57,8 @@ def test_another_thread_must_name_the_permit_that_it_releases(client, name):
     semaphore = client.semaphore(name, 2)
     first, second = [semaphore.acquire() and semaphore.held for _ in "ab"]
     with pytest.raises(plumeria.NotHeld, match="pass the permit"):
-        in_thread(semaphore.release).result(PATIENCE)
-    in_thread(lambda: semaphore.release(first)).result(PATIENCE)
+        in_thread(semaphore.release).result(TIMEOUT)
+    in_thread(lambda: semaphore.release(first)).result(TIMEOUT)
     assert (first.valid, second.valid) == (False, True)
     with pytest.raises(plumeria.NotHeld):
         semaphore.release(first)
@@ -68,7 +68,7 @@ def test_a_maximum_hold_ends_a_permit(other, name):
     with plumeria.Client(lease=5) as client:
         with pytest.raises(plumeria.LockLost, match="permit.*maximum hold"):
             with client.semaphore(name, 1, max_hold=0.1) as first:
-                assert first.wait_lost(PATIENCE)
+                assert first.wait_lost(TIMEOUT)
                 with other.semaphore(name, 1) as second:
                     assert second.token > first.token
 

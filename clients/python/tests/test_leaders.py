@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from support import PATIENCE, example, in_thread
+from support import TIMEOUT, example, in_thread
 
 import plumeria
 
@@ -24,7 +24,7 @@ def test_a_watch_follows_the_leaders_of_exactly_one_name(client, other, name):
         )
         assert other.inspect(name).holders == (leader,)
         assert other.inspect(name[:-1]) == plumeria.LockState(name[:-1])
-    events = [watch.poll(PATIENCE) for _ in range(3)]
+    events = [watch.poll(TIMEOUT) for _ in range(3)]
     assert [(event.kind, event.lock.value) for event in events] == [
         ("granted", None),
         ("published", "10.0.0.7:8080"),
@@ -59,7 +59,7 @@ def test_a_close_ends_a_watch(client, name):
     waiting = in_thread(lambda: next(watch))
     client.close()
     with pytest.raises(plumeria.Closed):
-        waiting.result(PATIENCE)
+        waiting.result(TIMEOUT)
 
 
 def test_a_signal_handler_that_ends_a_wait_loses_no_event(script):

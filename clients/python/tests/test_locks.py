@@ -8,7 +8,7 @@ import traceback
 
 import cloudpickle
 import pytest
-from support import BRIEF, PATIENCE, force, in_thread, until
+from support import BRIEF, TIMEOUT, force, in_thread, until
 
 import plumeria
 
@@ -56,7 +56,7 @@ def test_threads_of_two_clients_lose_no_update(client, other, name):
 
     locks = [client.lock(name), other.lock(name)] * 4
     for thread in [in_thread(lambda lock=lock: add(lock)) for lock in locks]:
-        thread.result(PATIENCE)
+        thread.result(TIMEOUT)
     assert counter == [800]
 
 
@@ -86,7 +86,7 @@ def test_leaving_the_block_of_a_lost_lock_raises(client, name):
     with pytest.raises(plumeria.LockLost, match=name), client.lock(name) as held:
         assert not held.wait_lost(0.05)
         force(name)
-        assert held.wait_lost(PATIENCE)
+        assert held.wait_lost(TIMEOUT)
         with pytest.raises(plumeria.LockLost):
             held.check()
     with client.lock(name) as again:
@@ -111,14 +111,14 @@ def test_the_exit_of_a_lost_block_leaves_the_next_holder_alone(client, name):
     def next_user():
         lock.acquire()
         inside.append(lock.held)
-        done.wait(PATIENCE)
+        done.wait(TIMEOUT)
         return lock.held
 
     with pytest.raises(plumeria.LockLost), lock:
         thread = in_thread(next_user)
         until(lambda: inside)
     done.set()
-    assert thread.result(PATIENCE) is inside[0]
+    assert thread.result(TIMEOUT) is inside[0]
 
 
 def test_a_maximum_hold_frees_the_lock_one_margin_after_it_became_invalid(other, name):
@@ -128,7 +128,7 @@ def test_a_maximum_hold_frees_the_lock_one_margin_after_it_became_invalid(other,
         with pytest.raises(plumeria.LockLost, match="maximum hold"):
             with client.lock(name, max_hold=0.3) as held:
                 assert held.valid_for <= 0.3
-                assert held.wait_lost(PATIENCE)
+                assert held.wait_lost(TIMEOUT)
                 with other.lock(name):
                     assert time.monotonic() - started >= 0.3 + 0.5
 
@@ -139,7 +139,7 @@ def test_a_release_frees_the_lock_although_a_thread_waits_for_its_loss(client, n
             waiting = in_thread(held.wait_lost)
             time.sleep(0.005)
         with client.lock(name, timeout=0):
-            assert waiting.result(PATIENCE)
+            assert waiting.result(TIMEOUT)
 
 
 def test_a_thread_that_would_wait_for_itself_gets_an_error(client, name):
@@ -159,7 +159,7 @@ def test_a_nested_rlock_does_not_wait_for_a_revoke(client, other, name):
         assert outer.valid and not waiter.done()
         with pytest.raises(plumeria.Deadlock), client.rlock(name):
             pass
-    assert waiter.result(PATIENCE)
+    assert waiter.result(TIMEOUT)
 
 
 def test_an_rlock_ends_with_its_last_release_in_any_order(client, name):
@@ -210,7 +210,7 @@ def test_a_decorated_function_holds_the_lock_until_it_fails(client, other, name)
     assert (work(2), work.__name__) == (0.5, "work")
     with pytest.raises(ZeroDivisionError):
         work(0)
-    assert other.lock(name).acquire(timeout=PATIENCE)
+    assert other.lock(name).acquire(timeout=TIMEOUT)
 
 
 def test_functions_that_return_before_their_body_cannot_be_decorated(client, name):
@@ -254,7 +254,7 @@ def test_a_close_ends_waiters_and_later_calls(client, other, name):
         until(lambda: other.inspect(name).waiters)
         client.close()
         with pytest.raises(plumeria.Closed):
-            waiter.result(PATIENCE)
+            waiter.result(TIMEOUT)
     for call in (
         client.lock(name).acquire,
         client.connect,

@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 
 import pytest
-from support import PATIENCE, in_thread, is_free, suspended, until
+from support import TIMEOUT, in_thread, is_free, suspended, until
 
 import plumeria
 from plumeria.sql import create_table, fence, fenced
@@ -31,7 +31,7 @@ def test_a_fenced_transaction_never_waits_while_it_is_open(
     own_cluster, client, name, tmp_path
 ):
     first, second = (
-        sqlite3.connect(tmp_path / "db", PATIENCE, check_same_thread=False)
+        sqlite3.connect(tmp_path / "db", TIMEOUT, check_same_thread=False)
         for _ in range(2)
     )
     create_table(first)
@@ -63,7 +63,7 @@ def test_a_fenced_transaction_never_waits_while_it_is_open(
         first.rollback()
         assert first.execute("SELECT * FROM parts").fetchall() == [(1,)]
         own_cluster.start_member(1)
-        blocked.result(PATIENCE)
+        blocked.result(TIMEOUT)
     assert first.execute("SELECT * FROM parts").fetchall() == [(1,), (2,)]
     assert statements.count("BEGIN IMMEDIATE") == 2
 
@@ -103,7 +103,7 @@ def test_a_nested_use_waits_for_the_outer_one_and_does_not_end_its_work(
             with pytest.raises(plumeria.UnavailableTimeout):
                 client.rlock(name).acquire(timeout=0.01)
             restarted = in_thread(lambda: own_cluster.start_member(1))
-        restarted.result(PATIENCE)
+        restarted.result(TIMEOUT)
         own_cluster.stop_member(1)
         until(lambda: not held.valid)
         own_cluster.start_member(1)
@@ -155,8 +155,8 @@ def test_ctrl_c_ends_each_wait_and_only_the_end_of_a_block_releases(
     own_cluster.stop_member(1)
     assert program.line() == "False"
     own_cluster.start_member(1)
-    with client.lock_all(["reentrant", "a", "b", "job"], timeout=PATIENCE):
-        assert client.semaphore("pool", 1).acquire(timeout=PATIENCE)
+    with client.lock_all(["reentrant", "a", "b", "job"], timeout=TIMEOUT):
+        assert client.semaphore("pool", 1).acquire(timeout=TIMEOUT)
     assert not is_free(client, "kept")
     program.kill()
 
@@ -200,7 +200,7 @@ def test_a_task_waits_at_the_end_of_its_block_unless_it_fails_or_is_cancelled(
         go_on.set()
         for task in failing:
             with pytest.raises(plumeria.LockLost) as raised:
-                await asyncio.wait_for(task, PATIENCE)
+                await asyncio.wait_for(task, TIMEOUT)
             assert isinstance(raised.value.__context__, KeyError)
         for task in cancelled:
             assert task.cancel()
@@ -210,7 +210,7 @@ def test_a_task_waits_at_the_end_of_its_block_unless_it_fails_or_is_cancelled(
         own_cluster.start_member(1)
         assert await whole == "done"
         names = [held.name for held in entered if held]
-        assert await client.lock_all(names).acquire(timeout=PATIENCE)
+        assert await client.lock_all(names).acquire(timeout=TIMEOUT)
 
     async def with_client():
         async with plumeria.AsyncClient(lease=2) as client:
@@ -238,8 +238,8 @@ def test_a_child_cannot_confirm_and_its_parent_exits_after_the_outage(
     own_cluster.stop_member(1)
     assert program.line() == "0"
     own_cluster.start_member(1)
-    assert program.process.wait(PATIENCE) == 0
-    assert client.lock(name).acquire(timeout=PATIENCE)
+    assert program.process.wait(TIMEOUT) == 0
+    assert client.lock(name).acquire(timeout=TIMEOUT)
 
 
 def test_a_process_exits_during_an_outage_after_its_block_has_failed(
@@ -252,7 +252,7 @@ def test_a_process_exits_during_an_outage_after_its_block_has_failed(
     """)
     assert program.line() == "ready"
     own_cluster.stop_member(1)
-    assert program.process.wait(PATIENCE) == 3
+    assert program.process.wait(TIMEOUT) == 3
 
 
 def test_a_wrong_grace_is_named(other, name):

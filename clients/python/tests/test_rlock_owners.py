@@ -8,7 +8,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import PATIENCE, until
+from support import TIMEOUT, until
 
 import plumeria
 from plumeria import _mistakes
@@ -34,7 +34,7 @@ def bare_dependency(lock):
 def on_new_thread(function):
     """Returns the id of the thread, which has ended, and the result."""
     with ThreadPoolExecutor(1) as pool:
-        return pool.submit(lambda: (threading.get_ident(), function())).result(PATIENCE)
+        return pool.submit(lambda: (threading.get_ident(), function())).result(TIMEOUT)
 
 
 @pytest.mark.parametrize("take", [dependency, bare_dependency])

@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 
-from support import PATIENCE, in_thread, is_free
+from support import TIMEOUT, in_thread, is_free
 
 
 def test_greenlets_wait_without_blocking_each_other(script):
@@ -46,7 +46,7 @@ def application(environment, start):
 """)
 
     def ask():
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
         connection.request("GET", "/")
         return int(connection.getresponse().read())
 
@@ -63,9 +63,9 @@ def application(environment, start):
             workers = []
             while len(set(workers)) < 3:
                 asked = [in_thread(ask) for _ in range(12)]
-                workers += [answer.result(PATIENCE) for answer in asked]
+                workers += [answer.result(TIMEOUT) for answer in asked]
         finally:
             server.terminate()
-            assert server.wait(PATIENCE) == 0
+            assert server.wait(TIMEOUT) == 0
     assert (tmp_path / "counter").read_text() == str(len(workers))
     assert is_free(client, name)

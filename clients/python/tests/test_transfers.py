@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Callable
 
 import pytest
-from support import PATIENCE, Script, in_thread, is_free, until
+from support import TIMEOUT, Script, in_thread, is_free, until
 
 import plumeria
 from plumeria import Client, InvalidArgument, LockLost, TicketSpent
@@ -56,7 +56,7 @@ def test_a_release_after_a_transfer_leaves_a_later_holder_alone(
     lock = client.lock(name)
     lock.acquire()
     lock.held.transfer(within=0.001)
-    assert in_thread(lock.acquire).result(PATIENCE)
+    assert in_thread(lock.acquire).result(TIMEOUT)
     lock.release()
     assert lock.locked()
     lock.release()
@@ -74,7 +74,7 @@ def test_a_release_for_others_does_not_choose_between_a_transfer_and_a_later_use
         lock.held.transfer(within=0.001)
         lock.acquire()
 
-    in_thread(use_twice).result(PATIENCE)
+    in_thread(use_twice).result(TIMEOUT)
     with pytest.raises(plumeria.NotHeld, match="its own lock object"):
         lock.release()
     assert lock.locked()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lock_client::{LockName, Mode, PermitSize, WatchedLock};
 use tokio::sync::watch::Receiver;
 
-use crate::engine::{self, Held, Patience, ProcessLocal, Purpose, Session, Sessions, Wait};
+use crate::engine::{self, Held, ProcessLocal, Purpose, Session, Sessions, Wait, WaitLimits};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::listener::CurrentUse;
@@ -308,7 +308,7 @@ impl Client {
     ) -> Result<Vec<Guard<F>>, Error> {
         let RequestOptions { cache, max_hold, grace, allows_no_table, .. } = plan.options;
         let guard = |held| self.guard(held, allows_no_table);
-        let (sessions, patience) = (self.sessions_outside_hook()?, Patience::new(wait, engine::outage_grace(grace)?));
+        let (sessions, limits) = (self.sessions_outside_hook()?, WaitLimits::new(wait, engine::outage_grace(grace)?));
         let mut ticket = None;
         let locks = match plan.what {
             What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
@@ -323,18 +323,18 @@ impl Client {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
                 }
                 // The boxes keep the future small for a lock.
-                return Ok(vec![guard(Box::pin(sessions.claim(ticket, None, max_hold, purpose, patience)).await?)]);
+                return Ok(vec![guard(Box::pin(sessions.claim(ticket, None, max_hold, purpose, limits)).await?)]);
             }
             What::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
-                return Ok(vec![guard(Box::pin(sessions.acquire_permit(&name, size, max_hold, patience)).await?)]);
+                return Ok(vec![guard(Box::pin(sessions.acquire_permit(&name, size, max_hold, limits)).await?)]);
             }
         };
         if purpose == Purpose::Block {
             purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
         }
-        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, ticket, purpose, patience).await?;
+        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, ticket, purpose, limits).await?;
         Ok(held.into_iter().map(guard).collect())
     }
 }

@@ -121,7 +121,7 @@ mod tests {
     use crate::core::clerk::Pause;
     use crate::core::clock::Clocks;
     use crate::core::session::Session;
-    use crate::core::view_check::{PATIENCE_MIN, ViewCheck, question_pause, quiet_time, renewal_due};
+    use crate::core::view_check::{SUSPICION_TIMEOUT_MIN, ViewCheck, question_pause, quiet_time, renewal_due};
 
     const MS: u64 = 1_000_000;
 
@@ -175,7 +175,7 @@ mod tests {
                 ("welcome", [_]) => nanoseconds(welcome_timeout(lease)) / MS,
                 ("keeps", [_]) => crowd.needs_spare().into(),
                 ("opens", &[at_ms, has_spare, _]) => {
-                    crowd.opens_spare(at_ms * MS, has_spare == 1, session.is_slow(PATIENCE_MIN)).into()
+                    crowd.opens_spare(at_ms * MS, has_spare == 1, session.is_slow(SUSPICION_TIMEOUT_MIN)).into()
                 }
                 ("late", [_]) => nanoseconds(renewal_due(&session, crowd.spread(lease))) / MS,
                 ("answered" | "status", &[took_ms, _]) => {

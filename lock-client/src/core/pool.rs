@@ -49,7 +49,7 @@ pub enum PoolEvent {
 
 /// The times that an errand follows.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// Length of a visit that dials. The welcome starts this time again.
     pub(crate) timeout: Duration,
     /// Additional time for the answer on an open connection.
@@ -106,7 +106,7 @@ struct Dial {
 #[derive(Debug)]
 struct Visit {
     endpoint: Endpoint,
-    patience: Patience,
+    timeouts: Timeouts,
     has_begun: bool,
     /// When it begins, and after that, when it ends.
     next_ns: u64,
@@ -114,8 +114,8 @@ struct Visit {
 
 impl Pool {
     /// Plans the next visit, which replaces the current one.
-    pub(crate) fn plan_visit(&mut self, endpoint: Endpoint, from_ns: u64, patience: Patience) {
-        self.visit = Some(Visit { endpoint, patience, has_begun: false, next_ns: from_ns });
+    pub(crate) fn plan_visit(&mut self, endpoint: Endpoint, from_ns: u64, timeouts: Timeouts) {
+        self.visit = Some(Visit { endpoint, timeouts, has_begun: false, next_ns: from_ns });
     }
 
     /// Begins the planned visit no later than this boot time, ns.
@@ -138,7 +138,7 @@ impl Pool {
     /// Ends the visit if its time is over, and returns its address and timeout. The attempt continues.
     pub(crate) fn take_overdue(&mut self, now_ns: u64) -> Option<(Endpoint, Duration)> {
         let visit = self.visit.take_if(|visit| visit.has_begun && now_ns >= visit.next_ns)?;
-        Some((visit.endpoint, visit.patience.timeout))
+        Some((visit.endpoint, visit.timeouts.timeout))
     }
 
     /// Ends the visit, because its attempt has ended.
@@ -149,7 +149,7 @@ impl Pool {
     /// Begins the visit if it is due, and returns the addresses at which the caller must now make the errand's call.
     pub(crate) fn calls(&mut self, now_ns: u64) -> Vec<Endpoint> {
         if let Some(mut visit) = self.visit.take_if(|visit| !visit.has_begun && now_ns >= visit.next_ns) {
-            let length = self.begin_attempt(now_ns, &visit.endpoint, visit.patience);
+            let length = self.begin_attempt(now_ns, &visit.endpoint, visit.timeouts);
             (visit.has_begun, visit.next_ns) = (true, now_ns.saturating_add(nanoseconds(length)));
             self.visit = Some(visit);
         }
@@ -169,33 +169,33 @@ impl Pool {
     }
 
     /// Begins an attempt unless one is under way, and dials if it needs that. Returns the length of the visit.
-    fn begin_attempt(&mut self, now_ns: u64, endpoint: &Endpoint, patience: Patience) -> Duration {
+    fn begin_attempt(&mut self, now_ns: u64, endpoint: &Endpoint, timeouts: Timeouts) -> Duration {
         // If the whole cluster is paused, a further race would find out nothing that the current one does not.
         let mut races = self.peers.iter().flat_map(|peer| &peer.dial).filter(|dial| dial.is_race);
-        let may_race = races.all(|race| now_ns.saturating_sub(race.began_ns) >= nanoseconds(patience.silence));
+        let may_race = races.all(|race| now_ns.saturating_sub(race.began_ns) >= nanoseconds(timeouts.silence));
 
         let peer = self.peer(endpoint);
         peer.attempt.get_or_insert(Attempt::Waiting);
         match &peer.socket {
-            None => self.dial(now_ns, endpoint, patience),
-            Some(socket) if may_race && socket.is_silent(now_ns, patience) => self.race(now_ns, endpoint, patience),
-            Some(_) => return patience.timeout + patience.extra,
+            None => self.dial(now_ns, endpoint, timeouts),
+            Some(socket) if may_race && socket.is_silent(now_ns, timeouts) => self.race(now_ns, endpoint, timeouts),
+            Some(_) => return timeouts.timeout + timeouts.extra,
         }
-        patience.timeout
+        timeouts.timeout
     }
 
     /// Dials this address, unless a dial is under way.
-    pub(crate) fn dial(&mut self, now_ns: u64, endpoint: &Endpoint, patience: Patience) {
-        self.start_dial(endpoint, Dial { began_ns: now_ns, is_race: false }, patience);
+    pub(crate) fn dial(&mut self, now_ns: u64, endpoint: &Endpoint, timeouts: Timeouts) {
+        self.start_dial(endpoint, Dial { began_ns: now_ns, is_race: false }, timeouts);
     }
 
     /// Begins an attempt on a second connection to this address, whose first one is silent.
-    pub(crate) fn race(&mut self, now_ns: u64, endpoint: &Endpoint, patience: Patience) {
+    pub(crate) fn race(&mut self, now_ns: u64, endpoint: &Endpoint, timeouts: Timeouts) {
         self.peer(endpoint).attempt.get_or_insert(Attempt::Waiting);
-        self.start_dial(endpoint, Dial { began_ns: now_ns, is_race: true }, patience);
+        self.start_dial(endpoint, Dial { began_ns: now_ns, is_race: true }, timeouts);
     }
 
-    fn start_dial(&mut self, endpoint: &Endpoint, dial: Dial, Patience { timeout, welcome, .. }: Patience) {
+    fn start_dial(&mut self, endpoint: &Endpoint, dial: Dial, Timeouts { timeout, welcome, .. }: Timeouts) {
         let peer = self.peer(endpoint);
         if peer.dial.is_none() {
             peer.dial = Some(dial);
@@ -233,7 +233,7 @@ impl Pool {
     /// Gives a member that has just spoken the full time for its next answer.
     fn extend_visit(&mut self, now_ns: u64, endpoint: &Endpoint) {
         if let Some(visit) = self.visit.as_mut().filter(|visit| visit.has_begun && visit.endpoint == *endpoint) {
-            visit.next_ns = now_ns.saturating_add(nanoseconds(visit.patience.timeout + visit.patience.extra));
+            visit.next_ns = now_ns.saturating_add(nanoseconds(visit.timeouts.timeout + visit.timeouts.extra));
         }
     }
 
@@ -325,9 +325,9 @@ impl Pool {
 }
 
 impl Socket {
-    fn is_silent(&self, now_ns: u64, patience: Patience) -> bool {
-        let is_slow = self.has_spoken && patience.waits_for_slow_member;
-        let limit = if is_slow { patience.silence.max(patience.welcome) } else { patience.silence };
+    fn is_silent(&self, now_ns: u64, timeouts: Timeouts) -> bool {
+        let is_slow = self.has_spoken && timeouts.waits_for_slow_member;
+        let limit = if is_slow { timeouts.silence.max(timeouts.welcome) } else { timeouts.silence };
         self.call_ns.is_some_and(|call_ns| now_ns.saturating_sub(call_ns) >= nanoseconds(limit))
     }
 }
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
-    const PATIENCE: Patience = Patience {
+    const TIMEOUTS: Timeouts = Timeouts {
         timeout: Duration::from_secs(1),
         extra: Duration::ZERO,
         welcome: Duration::from_secs(7),
@@ -351,7 +351,7 @@ mod tests {
 
     /// Visits an address at this second, and returns the number of dials and of calls.
     fn visit(pool: &mut Pool, second: u64, port: u16) -> (usize, usize) {
-        pool.plan_visit(at(port), second * SECOND, PATIENCE);
+        pool.plan_visit(at(port), second * SECOND, TIMEOUTS);
         let calls = pool.calls(second * SECOND).len();
         (pool.effects.drain(..).filter(|effect| matches!(effect, PoolEffect::Dial { .. })).count(), calls)
     }
@@ -371,7 +371,7 @@ mod tests {
     fn l32_an_attempt_outlasts_its_visit_and_is_never_doubled() {
         let mut pool = Pool::default();
         assert_eq!(visit(&mut pool, 0, 1), (1, 0));
-        assert_eq!(pool.take_overdue(SECOND), Some((at(1), PATIENCE.timeout)));
+        assert_eq!(pool.take_overdue(SECOND), Some((at(1), TIMEOUTS.timeout)));
         assert_eq!([visit(&mut pool, 1, 1), visit(&mut pool, 2, 2)], [(0, 0), (1, 0)]);
         pool.on_event(2 * SECOND, &at(1), PoolEvent::Welcomed);
         assert_eq!(pool.calls(2 * SECOND), [at(1)]);
@@ -384,7 +384,7 @@ mod tests {
         let mut pool = Pool::default();
         pool.on_event(0, &at(1), PoolEvent::Welcomed);
         assert_eq!(visit(&mut pool, 0, 1), (0, 1));
-        pool.plan_visit(at(1), 3 * SECOND, Patience { waits_for_slow_member: false, ..PATIENCE });
+        pool.plan_visit(at(1), 3 * SECOND, Timeouts { waits_for_slow_member: false, ..TIMEOUTS });
         pool.calls(3 * SECOND);
         assert!(pool.is_dialling());
     }

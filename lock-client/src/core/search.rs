@@ -14,7 +14,7 @@ use wire::{DialError, Endpoint};
 use crate::core::clerk::Pause;
 use crate::core::crowd::welcome_timeout;
 use crate::core::exchange::BUSY_PAUSE;
-use crate::core::pool::{Patience, Pool, PoolEffect, PoolEvent};
+use crate::core::pool::{Pool, PoolEffect, PoolEvent, Timeouts};
 use crate::core::session::nanoseconds;
 
 /// Most visits to an open connection in place of the next address, while no member names a primary.
@@ -64,12 +64,12 @@ impl Search {
     }
 
     /// The times of the next visit.
-    pub(crate) fn patience(&self) -> Patience {
+    pub(crate) fn timeouts(&self) -> Timeouts {
         let Pace { lease, spread, is_crowd, silence, .. } = self.pace;
         // All clients with a spare connection come at once.
         let extra = if is_crowd { spread } else { Duration::ZERO };
         let timeout = self.route.dial_timeout(lease) + spread;
-        Patience { timeout, extra, welcome: welcome_timeout(lease), silence, waits_for_slow_member: true }
+        Timeouts { timeout, extra, welcome: welcome_timeout(lease), silence, waits_for_slow_member: true }
     }
 
     /// Begins a search, unless one is running. Its dials wait for the client's part of `spread`.
@@ -126,7 +126,7 @@ impl Search {
             return self.on_refusal(now_ns, endpoint, answer, None);
         }
         self.note(endpoint, answer, None);
-        self.pool.plan_visit(endpoint.clone(), now_ns.saturating_add(nanoseconds(BUSY_PAUSE)), self.patience());
+        self.pool.plan_visit(endpoint.clone(), now_ns.saturating_add(nanoseconds(BUSY_PAUSE)), self.timeouts());
     }
 
     fn has_refused_for_long(&mut self, now_ns: u64, endpoint: &Endpoint) -> bool {
@@ -180,6 +180,6 @@ impl Search {
         }
         // Behind a load balancer, a member that hangs after its welcome would block the way to all others.
         let waits_for_slow_member = !self.pace.has_session || self.route.is_one_member(&endpoint, None);
-        self.pool.plan_visit(endpoint, from_ns, Patience { waits_for_slow_member, ..self.patience() });
+        self.pool.plan_visit(endpoint, from_ns, Timeouts { waits_for_slow_member, ..self.timeouts() });
     }
 }

@@ -25,11 +25,11 @@ use wire::Endpoint;
 use crate::core::session::{Session, nanoseconds};
 
 /// Shortest time without an answer after which the client asks another member.
-pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(100);
+pub(crate) const SUSPICION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
-const LONG_PATIENCE: Duration = Duration::from_millis(500);
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The client waits for at least this many times the usual time of an answer.
-const PATIENCE_FACTOR: u64 = 4;
+const SUSPICION_FACTOR: u64 = 4;
 /// The usual time of an answer is a moving average. Each new answer has a weight of one divided by
 /// this number.
 const AVERAGED_ANSWERS: u64 = 8;
@@ -166,9 +166,9 @@ impl ViewCheck {
     }
 
     fn suspect_ns(&self, waiting_since_ns: u64) -> u64 {
-        let patience_ns =
-            nanoseconds(PATIENCE_MIN).max(self.answer_time_ns.max(self.status_time_ns).saturating_mul(PATIENCE_FACTOR));
-        waiting_since_ns.saturating_add(patience_ns).max(self.quiet_until_ns)
+        let timeout_ns = nanoseconds(SUSPICION_TIMEOUT_MIN)
+            .max(self.answer_time_ns.max(self.status_time_ns).saturating_mul(SUSPICION_FACTOR));
+        waiting_since_ns.saturating_add(timeout_ns).max(self.quiet_until_ns)
     }
 }
 
@@ -179,12 +179,12 @@ pub(super) fn question_pause(asked: u32) -> Duration {
 
 /// Time after a reconnect in which the members are busy with all clients that return.
 pub(super) fn quiet_time(spread: Duration) -> Duration {
-    LONG_PATIENCE + 2 * spread
+    LATE_ANSWER_TIMEOUT + 2 * spread
 }
 
 /// Time after which the answer to a keep-alive is due. The primary holds it back until its next tick.
 pub(super) fn renewal_due(session: &Session, spread: Duration) -> Duration {
-    session.timeout(tick_interval(session.lease()) + LONG_PATIENCE) + spread
+    session.timeout(tick_interval(session.lease()) + LATE_ANSWER_TIMEOUT) + spread
 }
 
 fn address_in(view: &ViewSummary, id: u64) -> Option<&str> {

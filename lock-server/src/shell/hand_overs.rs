@@ -33,7 +33,7 @@ const CALM_CHECKS: u64 = 3600;
 
 /// Runs until the task is dropped.
 pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrimaries, tls: Option<Tls>) {
-    let mut patience = Patience::default();
+    let mut timer = Timer::default();
     loop {
         // A member keeps up if it has all that was committed one check earlier.
         let needed_op = handle.status().commit_op;
@@ -41,7 +41,7 @@ pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrima
         let clocks = handle.compare_clocks();
         let by_clock = clocks.as_ref().and_then(|clocks| clocks.successor);
         let wanted = first_with_room(candidates(&handle, &preferred, clocks.as_ref(), needed_op), tls.as_ref()).await;
-        let Some(successor) = patience.on_check(wanted) else { continue };
+        let Some(successor) = timer.on_check(wanted) else { continue };
         let reasons = match by_clock {
             Some(_) => clocks.iter().flat_map(ClockComparison::problems).collect(),
             None => vec![format!("the setting preferred-primaries is {preferred}")],
@@ -106,7 +106,7 @@ async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<Mem
 
 /// Decides when to hand over. It counts time in checks, so a pause of the process does not count.
 #[derive(Default)]
-struct Patience {
+struct Timer {
     /// Number of successive checks with a successor.
     wanted: u32,
     attempts: u32,
@@ -116,7 +116,7 @@ struct Patience {
     calm: u64,
 }
 
-impl Patience {
+impl Timer {
     /// Takes the successor that a check has found, if any. Returns it if the hand-over is due.
     fn on_check(&mut self, successor: Option<MemberId>) -> Option<MemberId> {
         self.wanted = if successor.is_some() { self.wanted.saturating_add(1) } else { 0 };
@@ -141,8 +141,8 @@ mod tests {
     use super::*;
 
     fn attempts(is_outvoted: impl Fn(u32) -> bool) -> Vec<u32> {
-        let mut patience = Patience::default();
-        (1..=1000).filter(|check| patience.on_check(is_outvoted(*check).then_some(MemberId(2))).is_some()).collect()
+        let mut timer = Timer::default();
+        (1..=1000).filter(|check| timer.on_check(is_outvoted(*check).then_some(MemberId(2))).is_some()).collect()
     }
 
     #[test]
@@ -158,15 +158,15 @@ mod tests {
 
     #[test]
     fn a_calm_hour_makes_the_pause_short_again() {
-        let mut patience = Patience::default();
+        let mut timer = Timer::default();
         let successor = |check: u32| (!(200..4100).contains(&check)).then_some(MemberId(2));
-        let attempts: Vec<_> = (1..4200).filter(|check| patience.on_check(successor(*check)).is_some()).collect();
+        let attempts: Vec<_> = (1..4200).filter(|check| timer.on_check(successor(*check)).is_some()).collect();
         assert_eq!(attempts, [5, 65, 185, 4104, 4164]);
     }
 
     #[test]
     fn two_members_that_prefer_each_other_hand_over_ever_more_rarely() {
-        let (mut members, mut primary, mut hand_overs) = ([Patience::default(), Patience::default()], 0, 0);
+        let (mut members, mut primary, mut hand_overs) = ([Timer::default(), Timer::default()], 0, 0);
         for _ in 0..30 * 24 * 3600 {
             let wishes = [0, 1].map(|id| members[id].on_check((id == primary).then_some(MemberId(9))));
             if wishes[primary].is_some() {

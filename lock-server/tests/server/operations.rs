@@ -26,7 +26,7 @@ async fn wait_for_status(port: u16, path: &str, status: &str) -> String {
 }
 
 #[test]
-fn a_pause_shows_in_the_metric_of_the_patience_and_in_the_log() {
+fn a_pause_shows_in_the_metric_of_the_election_timeout_and_in_the_log() {
     run(async {
         let (mut cluster, ports) = watched(3);
         // An empty variable selects the default filter.

@@ -7,7 +7,7 @@
 //! until the cluster answers or is known to be down. Otherwise a free lock would be reported as
 //! busy on a slow link.
 //!
-//! A request waits through an outage for its [patience](LockRequest::patience). It returns its grants
+//! A request waits through an outage for its [search timeout](LockRequest::search_timeout). It returns its grants
 //! only under a fresh lease, so that a command never starts with a lease that is nearly over.
 
 use std::time::{Duration, SystemTime};
@@ -106,8 +106,8 @@ impl<'a> LockRequest<'a> {
     }
 
     /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
-    fn patience(&self, waited: Duration) -> Duration {
-        let patience = match self.limit {
+    fn search_timeout(&self, waited: Duration) -> Duration {
+        let timeout = match self.limit {
             _ if self.must_claim => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
             WaitLimit::None if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX),
             WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
@@ -115,7 +115,7 @@ impl<'a> LockRequest<'a> {
             // Its wait for other holders does not count.
             WaitLimit::None => self.outage_grace,
         };
-        self.period_end.map_or(patience, |end| patience.min(end.duration_since(SystemTime::now()).unwrap_or_default()))
+        self.period_end.map_or(timeout, |end| timeout.min(end.duration_since(SystemTime::now()).unwrap_or_default()))
     }
 }
 
@@ -124,7 +124,7 @@ pub(super) enum NotAcquired {
     SessionLost,
     /// The grant was lost before its use. The request continues in the same session.
     Again,
-    /// No primary has answered. The request continues if it has patience left.
+    /// No primary has answered. The request continues until its search timeout expires.
     Unanswered(Failure),
     /// The cluster says that others hold it.
     InUse(Failure),
@@ -219,11 +219,11 @@ pub(super) async fn in_session<T>(
     let mut waiting = Waiting::new(request);
     let mut session = None;
     loop {
-        let patience = request.patience(waiting.elapsed());
+        let limit = request.search_timeout(waiting.elapsed());
         let client = match session.take() {
             Some(client) => client,
             None => tokio::select! {
-                client = connect_patiently(common, request.lease, patience, |cause| waiting.show_outage(cause)) => client,
+                client = connect_patiently(common, request.lease, limit, |cause| waiting.show_outage(cause)) => client,
                 failure = interrupted() => Err(failure),
             }
             .inspect_err(|_| waiting.clear())?,
@@ -237,7 +237,7 @@ pub(super) async fn in_session<T>(
             Ok(acquired) => return Ok((client, acquired, waiting.elapsed())),
             Err(NotAcquired::SessionLost) => client.abandon(),
             Err(NotAcquired::Again) => session = Some(client),
-            Err(NotAcquired::Unanswered(_)) if !request.patience(waiting.elapsed()).is_zero() => {
+            Err(NotAcquired::Unanswered(_)) if !request.search_timeout(waiting.elapsed()).is_zero() => {
                 waiting.show_outage("");
                 session = Some(client);
             }
@@ -295,7 +295,7 @@ pub(super) async fn acquire_locks(
         Some(ticket) if request.must_claim => {
             // A claim waits only for the cluster, never for a holder. Its timeout is at least the length of a lease,
             // even if the request has used up its time to wait for a primary.
-            let limit = request.patience(waiting.elapsed()).max(client.lease());
+            let limit = request.search_timeout(waiting.elapsed()).max(client.lease());
             (vec![claimed(ticket, client.claim_timeout(ticket, limit).await)?], true)
         }
         // The transfer may not have reached the cluster yet, so the claim is repeated. The ticket may also be spent, so

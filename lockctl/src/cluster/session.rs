@@ -32,15 +32,15 @@ pub(crate) async fn connect_with(
     explained(connected, NO_SESSION, common).await
 }
 
-/// Opens a session. During an outage, it repeats the search until `patience` is over, unless the user has set a connect
-/// timeout. Before each further search, it calls `on_outage` with the members' answers.
+/// Opens a session. During an outage, it repeats the search until `search_timeout` is over, unless the user has set a
+/// connect timeout. Before each further search, it calls `on_outage` with the members' answers.
 pub(crate) async fn connect_patiently(
     common: &Common,
     lease: Duration,
-    patience: Duration,
+    search_timeout: Duration,
     mut on_outage: impl FnMut(&str),
 ) -> Result<LockClient, Failure> {
-    let patience = if common.given_connect_timeout.is_some() { Duration::ZERO } else { patience };
+    let search_timeout = if common.given_connect_timeout.is_some() { Duration::ZERO } else { search_timeout };
     let (began, mut limit) = (Instant::now(), common.connect_timeout());
     loop {
         let connected = builder(common, limit).name(client_name(common)).lease(lease).connect().await;
@@ -48,7 +48,7 @@ pub(crate) async fn connect_patiently(
         let Err(ConnectError::NoPrimary { tried, .. }) = connected else { return Ok(connected?) };
 
         // Waiting helps only during an outage. It does not help if a member refuses this client or needs a certificate.
-        let left = patience.saturating_sub(began.elapsed());
+        let left = search_timeout.saturating_sub(began.elapsed());
         if left.is_zero() || !is_outage || lacks_certificate(common).await {
             return explained(Err(ConnectError::NoPrimary { waited: began.elapsed(), tried }), NO_SESSION, common)
                 .await;

@@ -76,7 +76,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// Longest search for a primary, for a call without further patience.
+    /// Longest search for a primary, for a call that does not wait through an outage.
     pub(crate) fn connect_timeout(&self) -> Duration {
         self.given_connect_timeout.unwrap_or(CONNECT_TIMEOUT)
     }

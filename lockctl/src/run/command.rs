@@ -115,9 +115,9 @@ impl RunningCommand {
     }
 
     /// Lets all of its stopped processes continue while they `may_run`, except for the commands of nested runs. It
-    /// waits at most `patience` to keep their order.
-    pub(super) fn resume_all(&mut self, patience: Duration, may_run: impl Fn() -> bool) {
-        self.signalled = platform::continue_all(&mut self.processes.clone(), Instant::now() + patience, &may_run);
+    /// waits at most `timeout` to keep their order.
+    pub(super) fn resume_all(&mut self, timeout: Duration, may_run: impl Fn() -> bool) {
+        self.signalled = platform::continue_all(&mut self.processes.clone(), Instant::now() + timeout, &may_run);
         if may_run() {
             self.watchdog.anchor(&[]);
         }
@@ -133,9 +133,9 @@ impl RunningCommand {
         platform::can_pause(&self.processes)
     }
 
-    /// Stops all of its processes. It waits at most `patience` to keep their order. Returns false if one may still run.
-    pub(super) fn pause(&mut self, patience: Duration) -> bool {
-        let is_paused = self.stop_all(patience);
+    /// Stops all of its processes. It waits at most `timeout` to keep their order. Returns false if one may still run.
+    pub(super) fn pause(&mut self, timeout: Duration) -> bool {
+        let is_paused = self.stop_all(timeout);
         if is_paused {
             self.watchdog.anchor(&self.signalled.linked_groups());
         }
@@ -143,14 +143,14 @@ impl RunningCommand {
     }
 
     /// Stops the processes that another program has continued during a pause. Returns false if one may still run.
-    pub(super) fn keep_paused(&mut self, patience: Duration) -> bool {
-        self.signalled.are_stopped() || self.stop_all(patience)
+    pub(super) fn keep_paused(&mut self, timeout: Duration) -> bool {
+        self.signalled.are_stopped() || self.stop_all(timeout)
     }
 
     /// Stops all of its processes, and tells the watchdog their groups. Returns false if one may still run.
-    fn stop_all(&mut self, patience: Duration) -> bool {
+    fn stop_all(&mut self, timeout: Duration) -> bool {
         let mut processes = self.processes.clone();
-        let stopped = platform::pause(&mut processes, Instant::now() + patience, |_| true);
+        let stopped = platform::pause(&mut processes, Instant::now() + timeout, |_| true);
         if let Some(listener) = &self.listener {
             listener.resume();
         }

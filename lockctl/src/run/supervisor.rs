@@ -373,8 +373,8 @@ impl Supervisor<'_> {
         }
         match step {
             Step::Pause => {
-                let patience = self.held.valid_for().saturating_sub(KILL_MARGIN).max(PAUSING_MIN);
-                let is_paused = self.command.pause(patience);
+                let timeout = self.held.valid_for().saturating_sub(KILL_MARGIN).max(PAUSING_MIN);
+                let is_paused = self.command.pause(timeout);
                 if is_paused {
                     self.reports.paused();
                 } else {

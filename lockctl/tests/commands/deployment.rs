@@ -8,7 +8,7 @@ use test_cluster::wait::block_until;
 use test_cluster::{Launcher, Program};
 
 use crate::http::caller::Process;
-use crate::program::{PATIENCE, exit_of, lockctl, until};
+use crate::program::{TIMEOUT, exit_of, lockctl, until};
 use crate::server::{Server, ThisProgram};
 
 /// Three members that do not run yet.
@@ -274,7 +274,7 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
     (1..=3).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code", 0, "in sync");
     // On a busy machine, the second attempt can be needed.
-    block_until(5 * PATIENCE, "member 3 is the primary", || deployment.lockctl("status").1.contains("primary 3,"));
+    block_until(5 * TIMEOUT, "member 3 is the primary", || deployment.lockctl("status").1.contains("primary 3,"));
     assert!((1..=2).any(|id| deployment.0.logged(id).contains("the setting preferred-primaries is [3]")));
 
     deployment.0.kill(2);

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::job::Job;
-use crate::program::{PATIENCE, output, until};
+use crate::program::{TIMEOUT, output, until};
 use crate::server::Server;
 
 /// Kind, process and outcome of each record, oldest first. Empty if no member answers.
@@ -110,7 +110,7 @@ fn with_short_lease() -> (Server, blocking::LockClient, usize) {
     let has_served = |id| server.cluster.data_dir(id).join("history/served").exists();
     until("all members have seen the cluster serve", || (1..=3).all(has_served));
     let builder = LockClient::builder(server.endpoint.split(',')).lease(Duration::from_secs(2));
-    let client = blocking::LockClient::connect(builder.connect_timeout(PATIENCE)).expect("a session");
+    let client = blocking::LockClient::connect(builder.connect_timeout(TIMEOUT)).expect("a session");
     // A query makes each member look at the sessions.
     server.json(&["history"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -158,7 +158,7 @@ fn an_outage_that_a_patient_primary_outlasts_is_reported() {
     // With the default lease, the ticks after the outage add seconds of service time.
     let _other = server.connect();
     let backups = [(primary + 1) % 3, (primary + 2) % 3];
-    // This pause raises the primary's patience.
+    // This pause raises the primary's election timeout.
     signal(&server, &backups[..1], Signal::STOP);
     sleep(FAULT / 2);
     signal(&server, &backups[..1], Signal::CONT);

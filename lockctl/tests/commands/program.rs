@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fake::Cluster;
 
 /// Limit for everything that a test waits for, on a busy machine too.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An address on which no server listens.
 pub(crate) const NO_SERVER: &str = "127.0.0.1:1";
@@ -51,7 +51,7 @@ pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (blocking::LockCl
 }
 
 pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
-    test_cluster::wait::block_until(PATIENCE, what, holds);
+    test_cluster::wait::block_until(TIMEOUT, what, holds);
 }
 
 /// Checks cases that mostly wait, several at a time.
@@ -80,7 +80,7 @@ impl Lines {
 
     /// The next line, or `None` at the end.
     pub(crate) fn next(&self) -> Option<String> {
-        match self.0.recv_timeout(PATIENCE) {
+        match self.0.recv_timeout(TIMEOUT) {
             Ok(line) => Some(line),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => panic!("no further line"),
@@ -105,7 +105,7 @@ pub(crate) fn runs(pid: i32) -> bool {
 
 /// The exit status of a child. One that runs for too long is killed and has none.
 pub(crate) fn exit_of(child: &mut Child) -> Option<i32> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(status) = child.try_wait().expect("a child") {
             return status.code();

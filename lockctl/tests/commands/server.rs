@@ -79,7 +79,7 @@ impl Server {
     pub(crate) fn connect(&self) -> blocking::LockClient {
         let builder = LockClient::builder(self.endpoint.split(','))
             .lease(Duration::from_secs(60))
-            .connect_timeout(program::PATIENCE);
+            .connect_timeout(program::TIMEOUT);
         blocking::LockClient::connect(builder).expect("a session")
     }
 }

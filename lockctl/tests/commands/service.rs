@@ -33,7 +33,7 @@ fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_othe
 fn names_are_shown_as_they_are_and_no_client_can_drive_the_terminal() {
     let server = Server::start();
     let builder = LockClient::builder([&server.endpoint]).name("\u{1b}[31m\u{9b}2Jevil\u{202e}");
-    let client = blocking::LockClient::connect(builder.connect_timeout(program::PATIENCE)).expect("a session");
+    let client = blocking::LockClient::connect(builder.connect_timeout(program::TIMEOUT)).expect("a session");
     let held = ["a b", "a  b", "注文/倉庫"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
     let (exit, stdout, _) = output(&server.endpoint, &["locks"]);
     assert_eq!(exit, 0);

@@ -8,7 +8,7 @@ use crate::member;
 use crate::member::Members;
 
 /// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts `lockctl` at a new terminal of 80 columns and 24 rows.
 fn at_terminal(members: &Members, arguments: &str, variables: &[(&str, &str)]) -> Child {
@@ -59,7 +59,7 @@ fn a_key_ends_a_watch_and_the_terminal_is_as_before() {
         let (mut output, mut part, begun) = (Vec::new(), [0; 4096], Instant::now());
         let mut stdout = watch.stdout.take().expect("it is piped");
         while !String::from_utf8_lossy(&output).contains("\u{1b}[J") {
-            assert!(begun.elapsed() < PATIENCE, "{arguments} shows nothing");
+            assert!(begun.elapsed() < TIMEOUT, "{arguments} shows nothing");
             let read = stdout.read(&mut part).expect("output");
             output.extend_from_slice(&part[..read]);
         }

@@ -4,7 +4,7 @@ use lock_client::{Mode, blocking};
 use serde_json::{Value, json};
 
 use crate::job::Job;
-use crate::program::{PATIENCE, until};
+use crate::program::{TIMEOUT, until};
 use crate::server::Server;
 
 fn until_waiting(server: &Server, count: usize) {
@@ -12,8 +12,8 @@ fn until_waiting(server: &Server, count: usize) {
 }
 
 fn named(server: &Server, name: &str) -> blocking::LockClient {
-    let builder = blocking::LockClient::builder([&server.endpoint]).name(name).lease(PATIENCE * 3);
-    blocking::LockClient::connect(builder.connect_timeout(PATIENCE)).expect("a session")
+    let builder = blocking::LockClient::builder([&server.endpoint]).name(name).lease(TIMEOUT * 3);
+    blocking::LockClient::connect(builder.connect_timeout(TIMEOUT)).expect("a session")
 }
 
 #[test]

@@ -49,7 +49,7 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause between two attempts to accept a connection or to ask a member.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time for which a client waits for an answer, and a server for a request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How many times a client asks all members.
 const ROUNDS_MAX: u32 = 200;
 
@@ -89,13 +89,13 @@ async fn accept_peer(mut connection: Connection, handle: Handle) {
 
 async fn serve(connection: Connection, handle: Handle) {
     let mut stream = BufReader::new(connection);
-    while let Ok(Ok(Some(line))) = timeout(PATIENCE, read_line(&mut stream, REQUEST_MAX_BYTES)).await {
+    while let Ok(Ok(Some(line))) = timeout(TIMEOUT, read_line(&mut stream, REQUEST_MAX_BYTES)).await {
         let answer = match handle.submit(line.into_bytes(), false).await {
             Ok(answer) => String::from_utf8_lossy(&answer).into_owned(),
             Err(Rejection::Unknown) => "unknown".into(),
             Err(_) => "retry".into(),
         };
-        let Ok(Ok(())) = timeout(PATIENCE, stream.write_all(format!("{answer}\n").as_bytes())).await else { return };
+        let Ok(Ok(())) = timeout(TIMEOUT, stream.write_all(format!("{answer}\n").as_bytes())).await else { return };
     }
 }
 
@@ -110,13 +110,13 @@ async fn read_line(stream: &mut BufReader<impl AsyncRead + Unpin>, max_bytes: u6
 pub(crate) async fn request(endpoints: &[String], line: &str) -> String {
     for _ in 0..ROUNDS_MAX {
         for endpoint in endpoints {
-            let Ok(Ok(stream)) = timeout(PATIENCE, TcpStream::connect(endpoint)).await else { continue };
+            let Ok(Ok(stream)) = timeout(TIMEOUT, TcpStream::connect(endpoint)).await else { continue };
             let mut stream = BufReader::new(stream);
             let exchange = async {
                 stream.write_all(format!("{line}\n").as_bytes()).await?;
                 read_line(&mut stream, 2 * REQUEST_MAX_BYTES).await
             };
-            match timeout(PATIENCE, exchange).await {
+            match timeout(TIMEOUT, exchange).await {
                 Ok(Ok(Some(answer))) if answer == "retry" => {}
                 Ok(Ok(Some(answer))) => return answer,
                 _ => return "unknown".into(),

@@ -116,7 +116,7 @@ impl Program {
             ended = member.wait() => Some(ended),
             never = manager.report(member.handle()) => match never {},
             never = log_changes(member.handle(), &settings.listen) => match never {},
-            never = log_patience(member.handle()) => match never {},
+            never = log_election_timeout(member.handle()) => match never {},
             _ = signals.next() => None,
         };
         match ended {
@@ -233,22 +233,22 @@ async fn log_changes(handle: &Handle, listen: &Endpoint) -> Infallible {
     }
 }
 
-/// Logs the *patience*, the silence after which this member suspects its primary, each time that it has risen by half.
-async fn log_patience(handle: &Handle) -> Infallible {
+/// Logs this member's election timeout each time it has risen by half.
+async fn log_election_timeout(handle: &Handle) -> Infallible {
     let quiet = Duration::from_micros(rsm::Timing::default().suspect);
     let mut lowest_since_line = quiet;
     loop {
         tokio::time::sleep(STATUS_INTERVAL).await;
-        let patience = handle.patience().max(quiet);
-        lowest_since_line = lowest_since_line.min(patience);
+        let timeout = handle.patience().max(quiet);
+        lowest_since_line = lowest_since_line.min(timeout);
         // A single server has no primary to wait for.
         let has_others = handle.status().view.as_ref().is_some_and(|view| view.slots.len() > 1);
-        if has_others && patience >= lowest_since_line * 3 / 2 {
+        if has_others && timeout >= lowest_since_line * 3 / 2 {
             tracing::info!(
-                patience_ms = patience.as_millis() as u64,
+                patience_ms = timeout.as_millis() as u64,
                 "a member or the network has paused, so this member waits longer for a silent primary"
             );
-            lowest_since_line = patience;
+            lowest_since_line = timeout;
         }
     }
 }

@@ -208,7 +208,7 @@ impl Handle {
     /// The silence after which this member suspects a primary. It rises after members have paused.
     #[doc(hidden)]
     pub fn patience(&self) -> Duration {
-        Duration::from_micros(self.shared.inbox.counts.patience())
+        Duration::from_micros(self.shared.inbox.counts.election_timeout())
     }
 
     /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.

@@ -43,7 +43,7 @@ pub(super) struct Counts {
     /// When the member entered its view, in µs of its clock.
     view_at: AtomicU64,
     /// The silence after which the member suspects a primary, in µs. 0 before the first tick.
-    patience: AtomicU64,
+    election_timeout: AtomicU64,
     /// See [`crate::Handle::is_in_contact`].
     is_in_contact: AtomicBool,
     is_disk_full: AtomicBool,
@@ -69,12 +69,12 @@ impl Counts {
         self.round_at.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_patience(&self, patience: Micros) {
-        self.patience.store(patience, Ordering::Relaxed);
+    pub(super) fn set_election_timeout(&self, election_timeout: Micros) {
+        self.election_timeout.store(election_timeout, Ordering::Relaxed);
     }
 
-    pub(super) fn patience(&self) -> Micros {
-        self.patience.load(Ordering::Relaxed)
+    pub(super) fn election_timeout(&self) -> Micros {
+        self.election_timeout.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_in_contact(&self, is_in_contact: bool) {

@@ -157,8 +157,8 @@ fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
         stage.cluster.restart(1).await;
         status(stage.cluster.handle(2), |status| status.identity != before[1]).await;
         let gives_up = status(stage.cluster.handle(1), |status| status.identity != before[0]);
-        let longer_than_its_patience = Duration::from_secs(7);
-        tokio::time::timeout(longer_than_its_patience, gives_up).await.expect_err("it keeps its incarnation");
+        let longer_than_its_timeout = Duration::from_secs(7);
+        tokio::time::timeout(longer_than_its_timeout, gives_up).await.expect_err("it keeps its incarnation");
 
         stage.cluster.stop(1).await;
         let settings = stage.cluster.settings(1);

@@ -57,7 +57,7 @@ import subprocess
 from urllib.parse import urlsplit
 
 from proxy import Gate, Proxy
-from servers import PATIENCE, clean_environment
+from servers import TIMEOUT, clean_environment
 
 
 class Refused(Exception):
@@ -95,7 +95,7 @@ class Driver:
             if not self.proxy:
                 self.gate.step()
             stdin.write(f"{line}\n".encode())
-            assert select.select([stdout], [], [], PATIENCE)[0], f"no answer to {line}"
+            assert select.select([stdout], [], [], TIMEOUT)[0], f"no answer to {line}"
             status, _, rest = stdout.readline().decode().strip().partition(" ")
             print(f"{self.process.pid}: {line} -> {status} {rest}")
             if status == "error":

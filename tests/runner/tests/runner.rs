@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const REAL_CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const REAL_TABLE: &str = include_str!("../../suites.toml");
@@ -570,7 +570,7 @@ impl Run {
 fn wait_until(what: &str, is_true: impl Fn() -> bool) {
     let started = Instant::now();
     while !is_true() {
-        assert!(started.elapsed() < PATIENCE, "no sign that {what}");
+        assert!(started.elapsed() < TIMEOUT, "no sign that {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

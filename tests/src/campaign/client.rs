@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::commands::draw_grace;
 use super::diary::{AcquireOptions, Ask, SEMAPHORE, Said, Store, ToClient, Value};
 use super::driver::Driver;
-use super::library::{Granted, Library, Patience, Refused};
+use super::library::{Granted, Library, Refused, WaitLimits};
 use crate::lab::{client_tls, monotonic};
 use crate::linearizability::locks::{HeldPermit, Start};
 use crate::simulator::dice::{Dice, MILLION};
@@ -238,7 +238,7 @@ impl Client {
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
         let (name, mode) = (format!("campaign/{lock}"), if options.exclusive { Mode::Exclusive } else { Mode::Shared });
         say(&Said::Called { op, session: library.session(), at: now(), lock, options });
-        let granted = library.acquire(op, &name, mode, self.patience(timeout_ms, dice)).await;
+        let granted = library.acquire(op, &name, mode, self.limits(timeout_ms, dice)).await;
         let at = now();
         let Granted { hold, token, .. } =
             granted.inspect_err(|why| say(&Said::NotGranted { op, at, why: why.to_string() }))?;
@@ -252,8 +252,8 @@ impl Client {
         held.release().await
     }
 
-    fn patience(&self, timeout_ms: Option<u64>, dice: &mut Dice) -> Patience {
-        Patience { timeout: timeout_ms.map(Duration::from_millis), grace: draw_grace(self.settings.lease, dice) }
+    fn limits(&self, timeout_ms: Option<u64>, dice: &mut Dice) -> WaitLimits {
+        WaitLimits { timeout: timeout_ms.map(Duration::from_millis), grace: draw_grace(self.settings.lease, dice) }
     }
 
     async fn work(&self, held: &Held<'_, impl Library>, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
@@ -300,9 +300,9 @@ impl Client {
     }
 
     async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-        let ((limit, weight), patience) = (*dice.pick(&SIZES), self.patience(draw_timeout_ms(dice), dice));
+        let ((limit, weight), limits) = (*dice.pick(&SIZES), self.limits(draw_timeout_ms(dice), dice));
         let called = now();
-        let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), patience).await?;
+        let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), limits).await?;
         let (returned, held) = (now(), Held { library, hold, op });
         let (session, until) = (library.session(), held.valid_until().await?);
         say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::client::ClientSettings;
-use super::library::{Granted, Library, Patience, Refused};
+use super::library::{Granted, Library, Refused, WaitLimits};
 
 /// Pause after a lost session. A library may report the loss at once until it has a new one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -131,7 +131,7 @@ impl Library for Driver {
         id: u64,
         name: &str,
         mode: Mode,
-        Patience { timeout, grace }: Patience,
+        WaitLimits { timeout, grace }: WaitLimits,
     ) -> Result<Granted<u64>, Refused> {
         self.set_grace(id, grace).await?;
         let mode = if mode == Mode::Exclusive { "exclusive" } else { "shared" };
@@ -144,7 +144,7 @@ impl Library for Driver {
         id: u64,
         name: &str,
         (limit, weight): (u32, u32),
-        Patience { timeout, grace }: Patience,
+        WaitLimits { timeout, grace }: WaitLimits,
     ) -> Result<Granted<u64>, Refused> {
         self.set_grace(id, grace).await?;
         let command = format!("permit {id} {name} {limit} {weight} {}", timeout_word(timeout));

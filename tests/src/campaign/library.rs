@@ -19,7 +19,7 @@ pub(super) trait Library {
         id: u64,
         name: &str,
         mode: Mode,
-        patience: Patience,
+        limits: WaitLimits,
     ) -> Result<Granted<Self::Hold>, Refused>;
 
     /// Runs `count` exclusive blocks in a row that read no token, so that the lock becomes hot. A library in
@@ -32,7 +32,7 @@ pub(super) trait Library {
         id: u64,
         name: &str,
         size: (u32, u32),
-        patience: Patience,
+        limits: WaitLimits,
     ) -> Result<Granted<Self::Hold>, Refused>;
 
     async fn valid_for(&self, hold: &Self::Hold) -> Result<Duration, Refused>;
@@ -48,7 +48,7 @@ pub(super) trait Library {
 
 /// How long a use waits.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct WaitLimits {
     /// Longest wait for the grant.
     pub(super) timeout: Option<Duration>,
     /// Outage grace, or zero.
@@ -121,7 +121,7 @@ impl Library for LockClient {
         _: u64,
         name: &str,
         mode: Mode,
-        Patience { timeout, grace }: Patience,
+        WaitLimits { timeout, grace }: WaitLimits,
     ) -> Result<Granted<Hold>, Refused> {
         let mut guard = match timeout {
             None => self.acquire(name, mode).await?,
@@ -152,7 +152,7 @@ impl Library for LockClient {
         _: u64,
         name: &str,
         (limit, weight): (u32, u32),
-        Patience { timeout, grace }: Patience,
+        WaitLimits { timeout, grace }: WaitLimits,
     ) -> Result<Granted<Hold>, Refused> {
         let semaphore = self.semaphore(name, limit)?.with_weight(weight)?;
         let mut permit = match timeout {

@@ -2,7 +2,7 @@
 //!
 //! The pauses continue until one view has outlasted several of them, and a holder has renewed its lease. The
 //! check does not limit the number of views, because a busy test machine adds pauses of any length. Those only
-//! delay its success. If the members' patience never rises, each pause of the primary ends a view.
+//! delay its success. If the members' election timeout never rises, each pause of the primary ends a view.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::fleet::DEADLINE;
 use super::nemesis::{POLL, Scene};
 use crate::lab::{Checked, wrong};
 
-/// Shortest and longest pause in ms. A primary of a quiet cluster gives up after 500 ms. The patience after the
+/// Shortest and longest pause in ms. A primary of a quiet cluster gives up after 500 ms. The election timeout after the
 /// shortest pause covers the longest one.
 const PAUSE_MS: (u64, u64) = (600, 750);
 /// Shortest and longest time between two pauses, in ms.

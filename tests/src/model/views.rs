@@ -31,7 +31,7 @@ const HEARTBEAT: Micros = 60_000;
 /// Time in µs after which a silent primary is suspected.
 const SILENT: Micros = 300_000;
 /// Time in µs after which a candidate may propose a view. The candidate sees this gap between its ticks as a
-/// pause. Its patience rises to 1.5 times the gap, which must stay below `SILENT + TURN`.
+/// pause. Its election timeout rises to 1.5 times the gap, which must stay below `SILENT + TURN`.
 const TURN: Micros = 500_000;
 /// Time in µs after which all timers fire.
 const LONG: Micros = 60_000_000;

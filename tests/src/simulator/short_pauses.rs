@@ -9,7 +9,7 @@ use super::invariants::{Check, Violation};
 use super::plan::Plan;
 use super::world::{Event, World};
 
-/// Range of a run's longest pause in µs. It is above the patience of a quiet cluster, and below the highest one.
+/// Range of a run's longest pause in µs. It lies between the election timeout of a quiet cluster and the highest one.
 const LONGEST_US: (u64, u64) = (400_000, 1_600_000);
 /// First seed that adds pauses to its other faults. The recorded seeds of the tests are lower.
 const FIRST_SEED: u64 = 2_000;
@@ -54,7 +54,7 @@ impl ShortPauses {
         ShortPauses { pattern: patterns[seed as usize % patterns.len()], longest_us }
     }
 
-    /// The pauses are so similar that the patience after the shortest one covers the longest one.
+    /// The pauses are so similar that the election timeout after the shortest one covers the longest one.
     fn pause_us(self) -> (u64, u64) {
         (self.longest_us / 10 * 9, self.longest_us)
     }

@@ -61,7 +61,7 @@ fn during_short_pauses_the_views_settle_and_a_holder_keeps_its_lock() {
 #[cfg(feature = "mutants")]
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_patience_that_never_rises_is_caught() {
+fn an_election_timeout_that_never_rises_is_caught() {
     let _turn = plumeria_tests::lab::Turn::wait();
     let mut command = round_of_short_pauses("short-pauses");
     let output = command.env("PLUMERIA_TEST_IGNORES_PAUSES", "1").output().expect("the program starts");

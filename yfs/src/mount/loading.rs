@@ -27,7 +27,7 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a load does if an extent is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum Urgency {
     /// It asks again, because a program waits.
     Program,
     /// It fails. No program needs all of the blocks, or the file is not held and the extent may be gone.
@@ -52,12 +52,12 @@ impl Session {
         // Another operation can drop the cached blocks during a load, so this repeats until none is missing.
         while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;
-            let patience = if has_extra_blocks { Patience::Background } else { Patience::Program };
+            let urgency = if has_extra_blocks { Urgency::Background } else { Urgency::Program };
             let (needed, later) = part_starts(start, last, end);
 
             let began = Instant::now();
-            let needed = self.load_parts(&grant, needed, end, patience);
-            let later = timeout(AHEAD_TIMEOUT, self.load_parts(&grant, later, end, patience));
+            let needed = self.load_parts(&grant, needed, end, urgency);
+            let later = timeout(AHEAD_TIMEOUT, self.load_parts(&grant, later, end, urgency));
             let (loaded, _) = join(needed, later).await;
             match loaded {
                 Ok(()) => {}
@@ -76,8 +76,8 @@ impl Session {
     }
 
     /// Loads the parts that begin at `starts` at the same time. No part extends beyond `end`.
-    async fn load_parts(&self, grant: &Grant, starts: Vec<u32>, end: u32, patience: Patience) -> Result<(), Errno> {
-        let loads = starts.into_iter().map(|start| self.load_part(grant, start, part_end(start).min(end), patience));
+    async fn load_parts(&self, grant: &Grant, starts: Vec<u32>, end: u32, urgency: Urgency) -> Result<(), Errno> {
+        let loads = starts.into_iter().map(|start| self.load_part(grant, start, part_end(start).min(end), urgency));
         try_join_all(loads).await?;
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Session {
     /// Loads the blocks from `first` up to `end`, unless the cache drops its blocks meanwhile.
     ///
     /// The store answers for each block with its bytes, or with its position in an extent and any patches on top of it.
-    pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, patience: Patience) -> Result<(), Errno> {
+    pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, urgency: Urgency) -> Result<(), Errno> {
         let (count, forgotten) = (end - first, grant.cache.lock().blocks.forgotten);
         let ino = grant.ino;
         let ask = if self.copies.has_patches() {
@@ -97,7 +97,7 @@ impl Session {
         // A cached block may have changes that the store lacks, so its stored form is not needed.
         blocks.retain(|(block, _)| grant.cache.lock().blocks.get(*block).is_none());
 
-        let read = self.read_extents_of(&blocks, patience).await?;
+        let read = self.read_extents_of(&blocks, urgency).await?;
         let in_extent = |extent: ExtentId, index: u32| {
             let (from, data) = &read[&extent];
             let start = (index - from) as usize * BLOCK_BYTES;
@@ -124,7 +124,7 @@ impl Session {
     async fn read_extents_of(
         &self,
         blocks: &[(u32, Block)],
-        patience: Patience,
+        urgency: Urgency,
     ) -> Result<BTreeMap<ExtentId, (u32, Bytes)>, Errno> {
         // One request reads all that is needed of an extent, even if some blocks in between are not.
         let mut spans: BTreeMap<ExtentId, (u32, u32)> = BTreeMap::new();
@@ -137,7 +137,7 @@ impl Session {
         }
 
         let read = |(extent, (first, last)): (ExtentId, (u32, u32))| async move {
-            let data = self.read_extent(extent, first, (last - first + 1) as usize, patience).await?;
+            let data = self.read_extent(extent, first, (last - first + 1) as usize, urgency).await?;
             Ok::<_, Errno>((extent, (first, data)))
         };
         Ok(try_join_all(spans.into_iter().map(read)).await?.into_iter().collect())
@@ -145,13 +145,7 @@ impl Session {
 
     /// Reads blocks of an extent. If a program waits, it retries for [`OPERATION_TIMEOUT`], because members may
     /// restart. It then fails with `TIMED_OUT` if the mount is cut off from the servers, and otherwise with `IO`.
-    async fn read_extent(
-        &self,
-        extent: ExtentId,
-        first: u32,
-        count: usize,
-        patience: Patience,
-    ) -> Result<Bytes, Errno> {
+    async fn read_extent(&self, extent: ExtentId, first: u32, count: usize, urgency: Urgency) -> Result<Bytes, Errno> {
         let began = Instant::now();
         loop {
             let data = self.copies.get(extent, first, count as u32).await;
@@ -160,7 +154,7 @@ impl Session {
             {
                 return Ok(data);
             }
-            if patience == Patience::Background {
+            if urgency == Urgency::Background {
                 return Err(Errno::IO);
             }
             if began.elapsed() >= OPERATION_TIMEOUT {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::edit::Edit;
 use super::held::{Held, INTERRUPTED};
-use super::loading::Patience;
+use super::loading::Urgency;
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
@@ -180,7 +180,7 @@ impl Session {
             return Err(Errno::IO);
         };
         let (Some((first, _)), Some((last, count))) = (pieces.first(), pieces.last()) else { return Ok(()) };
-        self.load_part(&grant, *first, last + count, Patience::Background).await?;
+        self.load_part(&grant, *first, last + count, Urgency::Background).await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         held.check()?;
         let changed = held.cache().inode.changed;

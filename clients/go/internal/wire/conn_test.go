@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-const patience = time.Minute
+const testTimeout = time.Minute
 
 // piped returns a connection and the member's end of it.
 func piped(t *testing.T) (*Conn, net.Conn) {
 	near, far := net.Pipe()
-	far.SetDeadline(time.Now().Add(patience))
+	far.SetDeadline(time.Now().Add(testTimeout))
 	c := &Conn{socket: near, stream: near, reader: bufio.NewReader(near)}
 	c.start()
 	t.Cleanup(func() { c.Close(net.ErrClosed) })
@@ -21,7 +21,7 @@ func piped(t *testing.T) (*Conn, net.Conn) {
 
 func awaitEndOfWriter(t *testing.T, c *Conn) {
 	t.Helper()
-	for began := time.Now(); time.Since(began) < patience; time.Sleep(time.Millisecond) {
+	for began := time.Now(); time.Since(began) < testTimeout; time.Sleep(time.Millisecond) {
 		c.mu.Lock()
 		isWriting := c.isWriting
 		c.mu.Unlock()

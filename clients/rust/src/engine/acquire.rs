@@ -18,7 +18,7 @@ use lock_client::{
 };
 
 use super::session::Session;
-use super::{Error, ErrorKind, EventKind, Held, Loss, Patience, Purpose, Request, Sessions, Wait};
+use super::{Error, ErrorKind, EventKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Longest wait for the answer to a claim whose timeout is 0.
@@ -55,17 +55,17 @@ impl Sessions {
         request: &Request,
         ticket: Option<&Ticket>,
         purpose: Purpose,
-        mut patience: Patience,
+        mut limits: WaitLimits,
     ) -> Result<Vec<Held>, Error> {
         if let Some(ticket) = ticket {
             request.check_ticket(ticket)?;
-            patience = patience.with_ticket();
+            limits = limits.with_ticket();
         }
 
         // All attempts together warn of a lost block at most once.
         let warning = Once::new();
-        let attempt = |session| self.acquire_in_session(session, request, ticket, purpose, &patience, &warning);
-        let call = pin!(self.call_within(patience, attempt));
+        let attempt = |session| self.acquire_in_session(session, request, ticket, purpose, &limits, &warning);
+        let call = pin!(self.call_within(limits, attempt));
         self.observe(&request.locks, Kind::Lock, call, Vec::as_slice).await.map_err(|error| request.named(error))
     }
 
@@ -77,10 +77,10 @@ impl Sessions {
         request: &Request,
         ticket: Option<&Ticket>,
         purpose: Purpose,
-        patience: &Patience,
+        limits: &WaitLimits,
         warning: &Once,
     ) -> Result<Vec<Held>, Error> {
-        let Patience { wait, started, grace, .. } = *patience;
+        let WaitLimits { wait, started, grace, .. } = *limits;
         if purpose == Purpose::MaybeNestedBlock {
             Box::pin(self.after_lost_blocks_or_lease(&session, request, wait, started, warning)).await?;
         }
@@ -154,12 +154,12 @@ impl Sessions {
         wait: Wait,
     ) -> Result<LockGuard, Error> {
         let locks = &[(LockName::new(name).map_err(Error::invalid)?, mode)];
-        let patience = Patience::new(wait, Duration::ZERO);
+        let limits = WaitLimits::new(wait, Duration::ZERO);
         let attempt = |session: Arc<Session>| async move {
-            let acquire = pin!(lock(session.caching(cache), name, mode, wait, patience.started));
+            let acquire = pin!(lock(session.caching(cache), name, mode, wait, limits.started));
             self.passing(&session, locks, acquire).await.map_err(|error| wait.error(error))?.ok_or_else(in_use)
         };
-        let call = pin!(self.call_within(patience, attempt));
+        let call = pin!(self.call_within(limits, attempt));
         let guard = self.observe(locks, Kind::Lock, call, |_| &[]).await;
         guard.inspect(|_| self.long_waits.lock().forget(locks)).map_err(|error| error.about(&locks[0].0))
     }
@@ -174,9 +174,9 @@ impl Sessions {
         cache: Option<bool>,
         max_hold: Option<Duration>,
         purpose: Purpose,
-        patience: Patience,
+        limits: WaitLimits,
     ) -> Result<Held, Error> {
-        let call = pin!(self.claim_unobserved(ticket, cache, max_hold, purpose, patience));
+        let call = pin!(self.claim_unobserved(ticket, cache, max_hold, purpose, limits));
         self.observe(&[(ticket.name().clone(), Mode::Exclusive)], Kind::Lock, call, std::slice::from_ref).await
     }
 
@@ -187,9 +187,9 @@ impl Sessions {
         cache: Option<bool>,
         max_hold: Option<Duration>,
         purpose: Purpose,
-        patience: Patience,
+        limits: WaitLimits,
     ) -> Result<Held, Error> {
-        let Patience { wait, started, grace, .. } = patience;
+        let WaitLimits { wait, started, grace, .. } = limits;
         let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
@@ -200,10 +200,10 @@ impl Sessions {
                 }
                 Purpose::Guard | Purpose::NestedBlock => {}
             }
-            let guard = claim_within(session.caching(cache), ticket, &patience).await?;
+            let guard = claim_within(session.caching(cache), ticket, &limits).await?;
             Ok(self.hold(Hold::Lock(guard), &session, max_hold, grace)?.claimed(true))
         };
-        let held = self.call_within(patience.with_ticket(), attempt).await.map_err(|error| request.named(error))?;
+        let held = self.call_within(limits.with_ticket(), attempt).await.map_err(|error| request.named(error))?;
         if purpose == Purpose::Guard {
             return Ok(held);
         }
@@ -218,8 +218,8 @@ impl Sessions {
     /// # Errors
     /// Like a claim with a timeout of 0.
     pub async fn cancel_ticket(&self, ticket: &Ticket) -> Result<bool, Error> {
-        let patience = Patience::new(Wait::Try, Duration::ZERO);
-        let held = match self.claim_unobserved(ticket, Some(false), None, Purpose::Guard, patience).await {
+        let limits = WaitLimits::new(Wait::Try, Duration::ZERO);
+        let held = match self.claim_unobserved(ticket, Some(false), None, Purpose::Guard, limits).await {
             Err(error) if error.is_spent() => return Ok(false),
             held => held?,
         };
@@ -255,9 +255,9 @@ impl Sessions {
         name: &LockName,
         size: PermitSize,
         max_hold: Option<Duration>,
-        patience: Patience,
+        limits: WaitLimits,
     ) -> Result<Held, Error> {
-        let Patience { wait, started, grace, .. } = patience;
+        let WaitLimits { wait, started, grace, .. } = limits;
         let attempt = |session: Arc<Session>| async move {
             loop {
                 let permit = permit(&session.client, name, size, wait, started).await;
@@ -269,7 +269,7 @@ impl Sessions {
                 }
             }
         };
-        let (call, names) = (pin!(self.call_within(patience, attempt)), [(name.clone(), Mode::Shared)]);
+        let (call, names) = (pin!(self.call_within(limits, attempt)), [(name.clone(), Mode::Shared)]);
         self.observe(&names, Kind::Permit, call, std::slice::from_ref).await.map_err(|error| error.about(name))
     }
 
@@ -307,8 +307,8 @@ fn has_missed_grace(held: &Held) -> bool {
 }
 
 /// Claims a parked lock in one session, within the time that the call has left.
-async fn claim_within(client: &LockClient, ticket: &Ticket, patience: &Patience) -> Result<LockGuard, Error> {
-    let Patience { wait, started, grace, .. } = *patience;
+async fn claim_within(client: &LockClient, ticket: &Ticket, limits: &WaitLimits) -> Result<LockGuard, Error> {
+    let WaitLimits { wait, started, grace, .. } = *limits;
     let claimed = match wait {
         Wait::Unlimited => client.claim(ticket).await,
         Wait::AtMost(limit) => client.claim_timeout(ticket, limit.saturating_sub(started.elapsed())).await,

@@ -41,7 +41,7 @@ pub use mutex::Mutex;
 pub use once::{Job, Turn};
 pub use process_local::ProcessLocal;
 pub use queue::Queue;
-pub use request::{Patience, Request, Wait, outage_grace};
+pub use request::{Request, Wait, WaitLimits, outage_grace};
 pub(crate) use session::Session;
 pub use sessions::{Hook, Sessions};
 pub(crate) use settings::OF_TEST_CLUSTER;

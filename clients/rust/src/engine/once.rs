@@ -12,7 +12,7 @@ use lock_client::cores::Hold;
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
 use super::session::Session;
-use super::{Error, EventKind, Held, Patience, Purpose, Sessions, Wait};
+use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Warning for a job that another schedule blocks.
@@ -66,9 +66,9 @@ impl Sessions {
 
     /// [`Sessions::run_once`] without the reports to the listener.
     async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
-        let patience = Patience::new(Wait::Try, outage_wait_max(job, is_regular, grace));
+        let limits = WaitLimits::new(Wait::Try, outage_wait_max(job, is_regular, grace));
         let attempt = |session| self.request_run(session, job, purpose, grace);
-        let (session, answer) = self.call_within(patience, attempt).await.map_err(|error| error.about(&job.name))?;
+        let (session, answer) = self.call_within(limits, attempt).await.map_err(|error| error.about(&job.name))?;
 
         match answer {
             Ok(Once::Run(run)) => {

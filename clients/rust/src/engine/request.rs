@@ -80,7 +80,7 @@ pub enum Wait {
 
 /// How long a call waits for other holders, and for the end of an outage (C6).
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct WaitLimits {
     pub(super) wait: Wait,
     pub(super) started: Instant,
     /// The outage grace of the use.
@@ -89,15 +89,15 @@ pub struct Patience {
     pub(super) search: Duration,
 }
 
-impl Patience {
-    /// The patience of a call that begins now. Check the grace with [`outage_grace`] first.
+impl WaitLimits {
+    /// The limits of a call that begins now. Check the grace with [`outage_grace`] first.
     pub fn new(wait: Wait, grace: Duration) -> Self {
-        Patience { wait, started: Instant::now(), grace, search: grace }
+        WaitLimits { wait, started: Instant::now(), grace, search: grace }
     }
 
     /// The time of a parked lock stands still during an outage, so a call without a timeout searches longer.
     pub(super) fn with_ticket(self) -> Self {
-        if self.wait == Wait::Unlimited { Patience { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
+        if self.wait == Wait::Unlimited { WaitLimits { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
     }
 }
 

@@ -14,7 +14,7 @@ use super::observation::LongWaits;
 use super::session::Session;
 use super::status::Reporter;
 use super::timer::Timer;
-use super::{CurrentUses, Error, ErrorKind, EventKind, Listener, Mutex, Patience, Queue, Settings, State, Wait};
+use super::{CurrentUses, Error, ErrorKind, EventKind, Listener, Mutex, Queue, Settings, State, Wait, WaitLimits};
 
 /// Longest wait of a close for running blocks. A shorter lease limits it, too.
 const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -187,22 +187,22 @@ impl Sessions {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.call_within(Patience::new(Wait::Unlimited, Duration::ZERO), call).await
+        self.call_within(WaitLimits::new(Wait::Unlimited, Duration::ZERO), call).await
     }
 
-    /// Like [`Sessions::call`], but the caller's patience decides how long an outage may last (C6).
+    /// Like [`Sessions::call`], but the caller's limits decide how long an outage may last (C6).
     ///
     /// A call without a timeout searches for a primary for the time `search`. A *try* does not wait for other holders.
     /// Its *outage grace* is the time for which the program tolerates a cluster that does not answer.
     pub(super) async fn call_within<T, F>(
         &self,
-        patience: Patience,
+        limits: WaitLimits,
         call: impl Fn(Arc<Session>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let Patience { wait, started, grace, search } = patience;
+        let WaitLimits { wait, started, grace, search } = limits;
         loop {
             let session = if let Some(session) = self.current() {
                 self.check_not_closed()?;

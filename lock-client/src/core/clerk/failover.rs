@@ -14,7 +14,7 @@ use super::{Clerk, ClerkEffect, Pause};
 use crate::core::clock::Clocks;
 use crate::core::connection::Connection;
 use crate::core::exchange::Departure;
-use crate::core::pool::{Patience, PoolEvent};
+use crate::core::pool::{PoolEvent, Timeouts};
 use crate::core::session::nanoseconds;
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
@@ -83,9 +83,9 @@ impl<L: SharedSession> Clerk<L> {
                 let Some(endpoint) = self.member_to_ask() else { return };
                 let pause = Pause::new(pause, self.spread()).at(self.crowd.lot);
                 // A question is less urgent than an attach, so its connection is raced later.
-                let usual = self.search.patience();
-                let patience = Patience { extra: Duration::ZERO, silence: usual.welcome, ..usual };
-                self.search.pool.plan_visit(endpoint, now_ns.saturating_add(nanoseconds(pause)), patience);
+                let usual = self.search.timeouts();
+                let timeouts = Timeouts { extra: Duration::ZERO, silence: usual.welcome, ..usual };
+                self.search.pool.plan_visit(endpoint, now_ns.saturating_add(nanoseconds(pause)), timeouts);
             }
             Some(ViewQuestion::Stop) => self.search.pool.end_errand(),
             None => {}
@@ -133,7 +133,7 @@ impl<L: SharedSession> Clerk<L> {
         if self.crowd.opens_spare(now_ns, missing.is_none(), is_slow)
             && let Some(successor) = missing
         {
-            self.search.pool.dial(now_ns, &successor, self.search.patience());
+            self.search.pool.dial(now_ns, &successor, self.search.timeouts());
         }
     }
 
@@ -143,7 +143,7 @@ impl<L: SharedSession> Clerk<L> {
     /// silence at different times, depending on their last renewal.
     fn on_silence(&mut self, now_ns: u64) {
         self.search.begin(now_ns, Duration::ZERO);
-        self.search.pool.race(now_ns, &self.endpoint, self.search.patience());
+        self.search.pool.race(now_ns, &self.endpoint, self.search.timeouts());
         self.search_beyond_server(now_ns, Departure::elsewhere("it does not answer"));
     }
 

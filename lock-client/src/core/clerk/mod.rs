@@ -46,7 +46,7 @@ use crate::core::search::{Pace, Search};
 use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
-use crate::core::view_check::PATIENCE_MIN;
+use crate::core::view_check::SUSPICION_TIMEOUT_MIN;
 use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent, Pause};
 use schedule::{Entry, Schedule};
@@ -393,7 +393,7 @@ impl<L: SharedSession> Clerk<L> {
                 Ok(renewed) => {
                     self.search.route.on_success();
                     exchange.on_renewed(&**locks, now, renewed);
-                    is_slow |= locks.session().is_slow(PATIENCE_MIN);
+                    is_slow |= locks.session().is_slow(SUSPICION_TIMEOUT_MIN);
                     // A new version of the session's waits makes the client check for a lost notice of a grant (L11).
                     if let Some(&Some(version)) = versions.get(index) {
                         exchange.wait_check.on_version(version, &locks.outbox().queued);

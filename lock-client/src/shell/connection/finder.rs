@@ -149,7 +149,7 @@ impl<T> Finder<T> {
             let answer = if pool.is_open(endpoint) {
                 self.unanswered.to_owned()
             } else {
-                DialError::Timeout(self.search.patience().timeout).to_string()
+                DialError::Timeout(self.search.timeouts().timeout).to_string()
             };
             tried.push(Tried { endpoint: endpoint.clone(), answer });
         }

@@ -127,13 +127,13 @@ pub(super) fn user(bench: &Arc<Bench>) {
 async fn use_lock(bench: &Bench, mode: Mode) {
     let locks = &bench.parts.locks;
     let Ok(local) = locks.table.local("l") else { panic!("it is a name") };
-    let patience = if thread_rng().gen_range(0..3) == 0 { thread_rng().gen_range(0..6) } else { usize::MAX };
+    let yields_max = if thread_rng().gen_range(0..3) == 0 { thread_rng().gen_range(0..6) } else { usize::MAX };
     let result = {
         let waiting = std::pin::pin!(one_or_all(locks, &local, mode));
-        if patience == usize::MAX {
+        if yields_max == usize::MAX {
             waiting.await
         } else {
-            match select(waiting, std::pin::pin!(yields(patience))).await {
+            match select(waiting, std::pin::pin!(yields(yields_max))).await {
                 Either::Left((result, _)) => result,
                 Either::Right(_) => return,
             }
@@ -179,14 +179,14 @@ async fn change_mode(bench: &Bench, mut guard: LockGuard, id: u64, local: &Local
         return Some(guard);
     }
     let is_patient = thread_rng().gen_range(0..2) == 0;
-    let patience = async {
+    let give_up = async {
         if is_patient {
             std::future::pending::<()>().await;
         }
         yields(2).await;
     };
     let upgrading = std::pin::pin!(guard.upgrade());
-    match select(upgrading, std::pin::pin!(patience)).await {
+    match select(upgrading, std::pin::pin!(give_up)).await {
         Either::Left((Ok(guard) | Err(UpgradeError::NotAlone(guard)), _)) => {
             bench.oracle.change(id, &guard, local);
             Some(guard)

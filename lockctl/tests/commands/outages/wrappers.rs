@@ -15,7 +15,7 @@ use super::pauses::{CONTINUED, PAUSED, is_stopped, processes_with, status};
 use super::{Run, WORK, resume, serving};
 use crate::fake::Cluster;
 use crate::http::caller::Process;
-use crate::program::{Lines, PATIENCE, endpoints, exit_of, in_parallel, pid_in, runs, until};
+use crate::program::{Lines, TIMEOUT, endpoints, exit_of, in_parallel, pid_in, runs, until};
 use crate::server::Server;
 
 const PAUSING: &str = "--lease 10s --outage-grace 2m";
@@ -145,7 +145,7 @@ fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
         for Wrapped { run, lock, line, worker } in &all {
             let rival = &rival;
             scope.spawn(move || {
-                let _guard = rival.acquire_timeout(lock, Mode::Exclusive, PATIENCE).expect("the lock");
+                let _guard = rival.acquire_timeout(lock, Mode::Exclusive, TIMEOUT).expect("the lock");
                 assert!(!runs(*worker), "{line}");
             });
             run.signal(Signal::TERM);

@@ -5,7 +5,7 @@ use crate::{ClusterId, Incarnation, Kind, Payload, Slot, SlotState};
 
 const RETRANSMIT: Micros = 100_000;
 /// After this time the next member is asked, even after many useless answers.
-const PATIENCE: Micros = 10 * RETRANSMIT;
+const TIMEOUT: Micros = 10 * RETRANSMIT;
 
 fn at(view: u64, op: u64) -> Viewstamp {
     Viewstamp { view, op }
@@ -217,7 +217,7 @@ fn a_log_without_its_end_is_given_up_only_when_a_majority_serves() {
     for (entries, last_lost) in [(nine()[..6].to_vec(), 9), (Vec::new(), 9), (nine(), 9), (with_a_gap, 9)] {
         let mut repair = repair(damaged(1, entries, last_lost));
         for turn in 0..20 {
-            let (to, _, upto) = asked(&mut repair, turn * PATIENCE).expect("it never ends");
+            let (to, _, upto) = asked(&mut repair, turn * TIMEOUT).expect("it never ends");
             assert_eq!(upto, None, "the end of the log is unknown");
             let answer = Message::Kept { upto, previous: at(1, 6), entries: Vec::new(), serves: false };
             told(&mut repair, to.0, answer);
@@ -234,11 +234,11 @@ fn a_store_is_given_up_after_many_useless_answers_of_a_serving_primary() {
     let mut repair = repair(damaged(1, without(&nine(), 4..=6), 6));
     let nothing = |serves| kept(at(1, 6), at(1, 3), &[], serves);
     for turn in 0..u64::from(USELESS_ANSWERS_MAX) * 2 {
-        let (to, ..) = asked(&mut repair, turn * PATIENCE).expect("it asks in turn");
+        let (to, ..) = asked(&mut repair, turn * TIMEOUT).expect("it asks in turn");
         told(&mut repair, to.0, nothing(to == MemberId(2)));
         assert_eq!(repair.take_verdict(), None, "turn {turn}");
     }
-    asked(&mut repair, 1_000 * PATIENCE);
+    asked(&mut repair, 1_000 * TIMEOUT);
     told(&mut repair, 3, nothing(false));
     assert_eq!(repair.take_verdict(), None);
     told(&mut repair, 2, nothing(true));
@@ -251,11 +251,11 @@ fn a_store_is_not_given_up_because_of_silence() {
     for silence in 1_000..1_004 {
         let mut repair = repair(damaged(1, without(&nine, 6..=7), 7));
         for turn in 0..silence {
-            asked(&mut repair, turn * PATIENCE).expect("it continues to ask");
+            asked(&mut repair, turn * TIMEOUT).expect("it continues to ask");
         }
         // Then the others are back, and member 2 serves. Its log starts after op 4.
         let verdict = (silence..silence + 100).find_map(|turn| {
-            let (to, after, upto) = asked(&mut repair, turn * PATIENCE)?;
+            let (to, after, upto) = asked(&mut repair, turn * TIMEOUT)?;
             let is_known = to == MemberId(2) && after.op >= 4;
             let between =
                 nine.iter().filter(|entry| is_known && entry.viewstamp > after && Some(entry.viewstamp) <= upto);
@@ -398,7 +398,7 @@ fn duplicate_answers_count_once() {
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
     let mut repair = repair(damaged(1, [&old[..], &new[6..]].concat(), 6));
     for turn in 0..100 {
-        let Some((to, after, Some(upto))) = asked(&mut repair, turn * PATIENCE) else { break };
+        let Some((to, after, Some(upto))) = asked(&mut repair, turn * TIMEOUT) else { break };
         // The log of member 2 starts after op 2 and has nothing of view 2.
         let is_known = to == MemberId(2) && after.op >= 2 && after.view != 2;
         let between = new.iter().filter(|entry| is_known && entry.viewstamp > after && entry.viewstamp <= upto);

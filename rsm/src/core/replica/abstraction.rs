@@ -22,8 +22,8 @@
 //! Everything else stays. The checker compares the whole `Debug` text. So a field that is missing
 //! here can only keep equal states apart. It can never merge different ones.
 
+use super::election_timeout::Pauses;
 use super::pace::{Backoff, Lag, Pace};
-use super::patience::Pauses;
 use super::random::Random;
 use super::roles::{Primary, Role};
 use super::{Replica, views};

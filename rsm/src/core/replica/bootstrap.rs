@@ -24,9 +24,9 @@ use crate::{Bootstrap, ClusterId, Kind, MemberId, Message, Micros, Output, Slot,
 
 /// Shortest timeout for all members to store view 1, in retransmit times. After it, the bootstrap
 /// starts again.
-const BOOTSTRAP_PATIENCE: u64 = 20;
+const BOOTSTRAP_TIMEOUT: u64 = 20;
 /// Retransmit times between two requests to be listed.
-const JOIN_PATIENCE: u64 = 2;
+const JOIN_TIMEOUT: u64 = 2;
 
 impl<M: StateMachine> Replica<M> {
     /// Lets this member only join an existing cluster. A new one needs all members, so none is created.
@@ -55,7 +55,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         bootstrap.asked_at = Some(now);
-        let shortest = BOOTSTRAP_PATIENCE * retransmit;
+        let shortest = BOOTSTRAP_TIMEOUT * retransmit;
         if bootstrap.proposal.as_ref().is_some_and(|(_, since, _)| now > since + self.pace.timeout(shortest)) {
             self.pace.fail(Setback::BootstrapOverdue, shortest);
             *bootstrap = Bootstrapper { asked_at: Some(now), ..Bootstrapper::default() };
@@ -76,7 +76,7 @@ impl<M: StateMachine> Replica<M> {
         let address = self.own_slot().map_or(&self.settings.address, |slot| &slot.address).clone();
         let message = Message::Join { address, kind: self.kind };
         let Role::Outsider { asked_at, .. } = &mut self.role else { return };
-        if asked_at.is_none_or(|at| now >= at + JOIN_PATIENCE * retransmit) {
+        if asked_at.is_none_or(|at| now >= at + JOIN_TIMEOUT * retransmit) {
             *asked_at = Some(now);
             for member in self.others() {
                 self.send(member, message.clone(), out);

@@ -38,7 +38,7 @@ use crate::{MemberId, Message, Micros, Output, Record, RecordNumber, SnapshotIma
 
 /// A member that was offered a snapshot and does not ask for it within this many intervals of its
 /// back-off gets entries instead.
-const FETCH_PATIENCE: u64 = 3;
+const FETCH_TIMEOUT: u64 = 3;
 
 /// Successive refusals of its last acknowledged entry after which a member counts as having lost it. A single
 /// refusal can be a late or duplicated message. A member that has lost the entry refuses it after each heartbeat.
@@ -133,14 +133,14 @@ impl<M: StateMachine> Replica<M> {
         self.send(to, Message::SnapshotOffer { view, viewstamp, bytes, hash }, out);
     }
 
-    /// The member is fetching a snapshot, so it gets no entries for the next [`FETCH_PATIENCE`]
+    /// The member is fetching a snapshot, so it gets no entries for the next [`FETCH_TIMEOUT`]
     /// intervals.
     fn expect_fetches(&mut self, now: Micros, from: MemberId) {
         let retransmit = self.settings.timing.retransmit;
         if let Role::Primary(primary) = &mut self.role
             && let Some(progress) = primary.progress.get_mut(&from)
         {
-            progress.fetches_until = now + FETCH_PATIENCE * progress.backoff.interval(retransmit);
+            progress.fetches_until = now + FETCH_TIMEOUT * progress.backoff.interval(retransmit);
         }
     }
 

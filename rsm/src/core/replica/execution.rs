@@ -20,7 +20,7 @@ use crate::{Entry, MemberId, Message, Micros, Output, Payload, SnapshotImage, St
 
 /// After this many stall times without a majority for one state, all members stop. The *stall time* is how long a
 /// primary with work may make no progress.
-const JUDGEMENT_PATIENCE: u64 = 2;
+const JUDGEMENT_TIMEOUT: u64 = 2;
 
 /// The state machine, and how far it has executed the log.
 #[derive(Clone, Debug)]
@@ -185,15 +185,15 @@ impl<M: StateMachine> Replica<M> {
     /// Stops the members whose state differs from the majority's, this primary included.
     ///
     /// The primary calls this at each tick, with the results of [`Self::compare_with_backup`]. While neither side has a
-    /// majority, it waits for more results, at most for [`JUDGEMENT_PATIENCE`].
+    /// majority, it waits for more results, at most for [`JUDGEMENT_TIMEOUT`].
     pub(super) fn judge_differences(&mut self, now: Micros, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let Role::Primary(primary) = &self.role else { return };
         if primary.differing.is_empty() {
             return;
         }
-        let patience = JUDGEMENT_PATIENCE * self.settings.timing.stall;
-        let is_overdue = primary.differing.values().any(|(.., since)| now > since + patience);
+        let timeout = JUDGEMENT_TIMEOUT * self.settings.timing.stall;
+        let is_overdue = primary.differing.values().any(|(.., since)| now > since + timeout);
         // The primary counts itself. A learner counts for neither side (S12), but is stopped like any other member
         // whose state differs.
         let agreeing = 1 + view.voters().filter(|slot| primary.agreeing.contains(&slot.member)).count();

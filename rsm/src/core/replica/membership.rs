@@ -29,7 +29,7 @@ use crate::{Change, ChangeError, Kind, Micros, Output, Rejection, Slot, SlotStat
 
 /// After this many stall times a change is answered as unknown, or as not made if it was never
 /// proposed.
-const CHANGE_PATIENCE: u64 = 5;
+const CHANGE_TIMEOUT: u64 = 5;
 
 /// A change of the members that an operator waits for.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
     /// Checks that the others can continue without this primary.
     fn check_others_continue(&self, now: Micros, view: &View) -> Result<(), String> {
         let left = view.voters().count() - 1;
-        // No later answer is awaited before the hand-over, so a raised patience must not count here.
+        // No later answer is awaited before the hand-over, so a raised election timeout must not count here.
         let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
@@ -163,7 +163,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The earliest time at which a message counts as recent.
     fn recently(&self, now: Micros) -> Micros {
-        now.saturating_sub(self.patience()) + 1
+        now.saturating_sub(self.election_timeout()) + 1
     }
 
     /// How many in-sync members of a view were heard at `since` or later. This primary counts as
@@ -250,8 +250,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Answers a change that takes too long.
     pub(super) fn tick_change(&mut self, now: Micros, out: &mut Output) {
-        let patience = CHANGE_PATIENCE * self.stall_timeout();
-        if self.change.as_ref().is_some_and(|pending| now >= pending.asked_at + patience) {
+        let timeout = CHANGE_TIMEOUT * self.stall_timeout();
+        if self.change.as_ref().is_some_and(|pending| now >= pending.asked_at + timeout) {
             self.give_change_up(out);
         }
     }

@@ -13,7 +13,7 @@
 //! - `suspicion.rs`: when a primary is replaced, and by whom (S15). `election.rs` has its state.
 //! - `primary_health.rs`: a primary's ticks, its health, and when it gives up (S15).
 //! - `pace.rs`: timeouts that follow the speed of disks and links.
-//! - `patience.rs`: timeouts that follow the pauses of busy hosts.
+//! - `election_timeout.rs`: timeouts that follow the pauses of busy hosts.
 //! - `execution.rs`: executing committed entries, and comparing states (S9).
 //! - `catch_up.rs`: how a member that is behind gets entries or a snapshot (S2).
 //! - `snapshots.rs`: taking snapshots (S9).
@@ -40,13 +40,13 @@ mod catch_up;
 mod contacts;
 mod damage;
 mod election;
+mod election_timeout;
 mod execution;
 mod leaving;
 mod membership;
 mod normal;
 mod own_log;
 mod pace;
-mod patience;
 mod primary_health;
 mod random;
 mod records;
@@ -79,12 +79,12 @@ use broken_rules as rule;
 use catch_up::Transfer;
 use contacts::Contacts;
 use election::{Election, PreVote};
+use election_timeout::Pauses;
 use execution::State;
 use membership::PendingChange;
 use own_log::OwnLog;
 pub(crate) use pace::FailedAttempt;
 use pace::Pace;
-use patience::Pauses;
 use random::Random;
 use records::Records;
 use roles::{Command, Role};
@@ -181,7 +181,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last attempt to get a serving primary, if it failed since the previous call.
     pub(crate) fn take_failed_attempt(&mut self) -> Option<FailedAttempt> {
-        self.pace.take_failed_attempt(self.patience())
+        self.pace.take_failed_attempt(self.election_timeout())
     }
 
     fn on_tick(&mut self, now: Micros, out: &mut Output) {

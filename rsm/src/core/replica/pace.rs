@@ -12,7 +12,7 @@
 //! A successful attempt never waits for these timeouts, so they do not slow down a failover.
 //!
 //! The timeout for a primary that falls silent does not follow these rules, because heartbeats wait
-//! for no flush and no answer. `patience.rs` chooses it.
+//! for no flush and no answer. `election_timeout.rs` chooses it.
 
 use crate::Micros;
 use crate::mutant::{self, Mutant};

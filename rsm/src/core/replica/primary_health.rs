@@ -56,10 +56,10 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
 
-        let patience = self.patience();
-        let up = view
-            .in_sync()
-            .filter(|slot| slot.member == self.identity.member || primary.has_heard(slot.member, now, patience));
+        let election_timeout = self.election_timeout();
+        let up = view.in_sync().filter(|slot| {
+            slot.member == self.identity.member || primary.has_heard(slot.member, now, election_timeout)
+        });
         let can_commit = up.count() >= view.majority();
         if !can_commit && let Role::Primary(primary) = &mut self.role {
             primary.moved_at = now;

@@ -43,7 +43,7 @@ const INTERVAL_SHARE: usize = 6;
 
 /// After this many stall times without a request, a lent snapshot is dropped if there is a newer
 /// one.
-const LENT_PATIENCE: u64 = 2;
+const LENT_TIMEOUT: u64 = 2;
 
 /// Pause after a snapshot for which there was no room, in µs.
 const NO_ROOM_PAUSE: Micros = 10_000_000;
@@ -142,7 +142,7 @@ impl Snapshots {
     pub(super) fn tick(&mut self, now: Micros, stall: Micros) {
         self.is_part_due = true;
         self.no_room_since.take_if(|since| now >= *since + NO_ROOM_PAUSE);
-        if let Some((image, _)) = self.lent.take_if(|(_, asked_at)| now > *asked_at + LENT_PATIENCE * stall) {
+        if let Some((image, _)) = self.lent.take_if(|(_, asked_at)| now > *asked_at + LENT_TIMEOUT * stall) {
             self.shed_when_free(Some(image));
         }
     }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use super::contacts::Contacts;
 use super::election::Election;
+use super::election_timeout::Pauses;
 use super::execution::State;
 use super::leaving::Leaving;
 use super::pace::Pace;
-use super::patience::Pauses;
 use super::random::Random;
 use super::records::Records;
 use super::roles::{Backup, Bootstrapper, Primary, Role};

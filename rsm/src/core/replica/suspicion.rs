@@ -11,7 +11,7 @@
 //! listened for long enough and heard no healthy primary itself. The backup proposes a view when a
 //! majority of the voters agree. So a member with a broken connection cannot replace a working
 //! primary. Raft has the same rule (Ongaro, 2014, section 9.6). On busy hosts, the members
-//! listen for longer, see `patience.rs`.
+//! listen for longer, see `election_timeout.rs`.
 //!
 //! # Why a failed primary is replaced
 //!
@@ -43,14 +43,14 @@ use crate::{
 };
 
 /// Shortest timeout for a proposal, in retransmit times. An abandoned proposal may still be decided.
-const PROPOSAL_PATIENCE: u64 = 15;
+const PROPOSAL_TIMEOUT: u64 = 15;
 /// Steps of a proposal: promises and votes.
 const PROPOSAL_STEPS: u64 = 2;
 /// Rank delays for which a primary that gave up waits for syncing members, if a majority of in-sync
 /// members has answered.
-const NEWCOMER_PATIENCE: u64 = 3;
+const NEWCOMER_TIMEOUT: u64 = 3;
 /// Rank delays without a request for prevotes, after which an earlier candidate counts as gone.
-const EARLIER_PATIENCE: u64 = 2;
+const EARLIER_TIMEOUT: u64 = 2;
 /// After n failed attempts a candidate waits up to 2^n rank delays longer, with n up to this limit.
 const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 
@@ -58,14 +58,14 @@ impl<M: StateMachine> Replica<M> {
     /// The periodic work of a backup: it judges the primary, and repeats its report until the view has started.
     pub(super) fn tick_backup(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
-        let patience = self.patience();
+        let election_timeout = self.election_timeout();
         let Role::Backup(backup) = &mut self.role else { return };
         // The primary has already subtracted the time that pauses explain.
         let unhealthy = backup.health.is_some_and(|health| {
             health.quorum_contact_ms > timing.suspect / 1000 || health.stalled_ms > timing.stall / 1000
         });
         // The first heartbeat waits until the primary has learned the view and durably entered it.
-        let timeout = if backup.health.is_some() { patience } else { self.pace.timeout(patience) };
+        let timeout = if backup.health.is_some() { election_timeout } else { self.pace.timeout(election_timeout) };
         backup.silent = unhealthy || now > backup.heard_at + timeout;
         if !backup.has_heard_serving() && now >= backup.reported_at + timing.retransmit {
             self.report(now, out);
@@ -222,7 +222,7 @@ impl<M: StateMachine> Replica<M> {
     fn waits_for_earlier(&self, now: Micros) -> bool {
         let (timing, election) = (self.settings.timing, &self.election);
         // The earlier one flushes its vote between its last request and its proposal.
-        election.earlier_asked_at.is_some_and(|at| now < at + self.pace.timeout(EARLIER_PATIENCE * timing.rank_delay))
+        election.earlier_asked_at.is_some_and(|at| now < at + self.pace.timeout(EARLIER_TIMEOUT * timing.rank_delay))
             && election.candidacy.as_ref().is_some_and(|own| own.failures == 0 && now < own.not_before + timing.suspect)
     }
 
@@ -233,7 +233,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// The next primary is `successor`, or else this member. While it waits, it sends requests if `is_time_to_ask`.
     fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, is_time_to_ask: bool, out: &mut Output) {
-        let patience = NEWCOMER_PATIENCE * self.settings.timing.rank_delay;
+        let newcomer_timeout = NEWCOMER_TIMEOUT * self.settings.timing.rank_delay;
         let (Some(view), Some(candidacy)) = (self.view().cloned(), &mut self.election.candidacy) else { return };
         let me = self.identity.member;
 
@@ -249,7 +249,7 @@ impl<M: StateMachine> Replica<M> {
                 _ => {}
             }
         }
-        let may_stop_waiting = in_sync_answers >= view.majority() && now >= candidacy.not_before + patience;
+        let may_stop_waiting = in_sync_answers >= view.majority() && now >= candidacy.not_before + newcomer_timeout;
 
         if !awaits_syncing_member || may_stop_waiting {
             let promoted = ready_newcomers(&view, &candidacy.answers);
@@ -348,7 +348,7 @@ impl<M: StateMachine> Replica<M> {
         let backoff = self.pace.timeout(timing.rank_delay) + self.random.below(timing.rank_delay * 3);
         // `pace` has timeouts for a single step, so both times are divided by the number of steps.
         let elapsed_per_step = now.saturating_sub(proposed_at) / PROPOSAL_STEPS;
-        let step_timeout = PROPOSAL_PATIENCE * timing.retransmit / PROPOSAL_STEPS + self.pause_allowance();
+        let step_timeout = PROPOSAL_TIMEOUT * timing.retransmit / PROPOSAL_STEPS + self.pause_allowance();
         let is_overdue = elapsed_per_step >= self.pace.timeout(step_timeout);
         let yields_to_rival = self.yields_to_rival(now);
         let (Some(node), Some(candidacy)) = (&mut self.paxos, &mut self.election.candidacy) else { return };

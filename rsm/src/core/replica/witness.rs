@@ -31,7 +31,7 @@ use super::{Replica, rule};
 use crate::{Kind, MemberId, Message, Micros, Output, Record, SnapshotImage, StateMachine, Viewstamp};
 
 /// Retransmit times between two requests of a witness for a snapshot.
-const WANT_PATIENCE: u64 = 5;
+const WANT_TIMEOUT: u64 = 5;
 
 impl<M: StateMachine> Replica<M> {
     pub(super) fn is_witness(&self) -> bool {
@@ -92,9 +92,9 @@ impl<M: StateMachine> Replica<M> {
     /// Asks the primary for a snapshot if the log is more than half full and nothing may be
     /// dropped.
     pub(super) fn tick_witness(&mut self, now: Micros, out: &mut Output) {
-        let patience = WANT_PATIENCE * self.settings.timing.retransmit;
+        let timeout = WANT_TIMEOUT * self.settings.timing.retransmit;
         let is_room_coming = self.is_fetching_snapshot() || self.snapshots.is_under_way();
-        if !self.is_witness() || !self.is_crowded() || is_room_coming || now < self.snapshot_asked_at + patience {
+        if !self.is_witness() || !self.is_crowded() || is_room_coming || now < self.snapshot_asked_at + timeout {
             return;
         }
         if let (Some(view), Role::Backup(_)) = (self.view(), &self.role) {

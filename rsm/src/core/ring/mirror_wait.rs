@@ -12,13 +12,13 @@ use crate::mutant::{self, Mutant};
 use crate::{Control, Identity, MemberId, MemoryId, Micros, StoredState, Timing, View};
 
 /// Time in µs for which a member prefers a silent mirror to a serving primary. The mirror's process may be starting.
-pub(crate) const PATIENCE: Micros = 5_000_000;
+pub(crate) const MIRROR_TIMEOUT: Micros = 5_000_000;
 
 /// Decides when a member stops waiting for its mirror.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct MirrorWait {
-    patient_until: Micros,
+    deadline: Micros,
     is_overdue: bool,
     is_refused: bool,
 }
@@ -34,17 +34,17 @@ impl MirrorWait {
     ) -> (MirrorWait, Repair) {
         let recovered = StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 };
         let search = Repair::new(Damaged { recovered, ops: "all".into(), last_lost: u64::MAX }, configured, timing);
-        (MirrorWait { patient_until: now + PATIENCE, is_overdue: false, is_refused: false }, search)
+        (MirrorWait { deadline: now + MIRROR_TIMEOUT, is_overdue: false, is_refused: false }, search)
     }
 
     /// Counts the time for which the member has asked its mirror before the wait began.
     pub(crate) fn count_earlier(&mut self, waited: Micros) {
-        self.patient_until = self.patient_until.saturating_sub(waited);
+        self.deadline = self.deadline.saturating_sub(waited);
     }
 
     /// Notes that a request for the copy has ended without an answer.
     pub fn on_silence(&mut self, now: Micros) {
-        self.is_overdue = now >= self.patient_until;
+        self.is_overdue = now >= self.deadline;
     }
 
     /// Notes that the mirror has refused the copy.

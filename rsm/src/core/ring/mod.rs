@@ -78,7 +78,7 @@ use crate::{Identity, Incarnation, Kind, MemberId, Micros, SlotState, Timing, Vi
 /// it.
 const LAG_MAX_OPS: u64 = 4096;
 /// A mirror that other members wait for is removed from the ring after this many suspect times.
-const WAIT_PATIENCE: u64 = 2;
+const WAIT_TIMEOUT: u64 = 2;
 /// Suspect times for which a removed member cannot return to the ring.
 const REMOVED_FOR: u64 = 4;
 
@@ -275,10 +275,10 @@ impl RingMember {
             return;
         }
         let Timing { suspect, heartbeat, .. } = self.timing;
-        let is_late = |since: Micros, patience: u64| now > since + patience * suspect;
+        let is_late = |since: Micros, timeout: u64| now > since + timeout * suspect;
         let is_silent = |(member, heard_at): &(&MemberId, &Micros)| **member != self.primary && is_late(**heard_at, 1);
         let silent = self.neighbours.iter().find(is_silent).map(|(member, _)| *member);
-        let is_mirror_slow = self.waits_since.is_some_and(|since| is_late(since, WAIT_PATIENCE));
+        let is_mirror_slow = self.waits_since.is_some_and(|since| is_late(since, WAIT_TIMEOUT));
         if let Some(neighbour) = silent {
             self.remove(now, neighbour, out);
         } else if is_mirror_slow && let Some(mirror) = self.ring.before(self.me.member) {

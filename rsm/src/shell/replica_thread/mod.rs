@@ -177,7 +177,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             if let Some(attempt) = self.replica.take_failed_attempt() {
                 log_failed_attempt(attempt);
             }
-            self.inbox.counts.set_patience(self.replica.lasting_patience());
+            self.inbox.counts.set_election_timeout(self.replica.lasting_election_timeout());
             self.inbox.counts.set_in_contact(self.replica.is_in_contact(now));
         }
         self.finish_round()

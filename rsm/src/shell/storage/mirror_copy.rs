@@ -173,12 +173,12 @@ impl Fetcher {
         Fetched::Silent
     }
 
-    /// Asks at least once, and asks a silent mirror again within `patience`. Blocks the calling thread.
-    pub(crate) fn fetch_within(&mut self, patience: Duration) -> Fetched {
+    /// Asks at least once, and asks a silent mirror again within `limit`. Blocks the calling thread.
+    pub(crate) fn fetch_within(&mut self, limit: Duration) -> Fetched {
         let fetched = alone(async {
             loop {
                 match self.fetch().await {
-                    Fetched::Silent if self.began.elapsed() < patience => tokio::time::sleep(RETRY).await,
+                    Fetched::Silent if self.began.elapsed() < limit => tokio::time::sleep(RETRY).await,
                     fetched => return Ok(fetched),
                 }
             }

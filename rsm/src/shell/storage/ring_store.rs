@@ -27,7 +27,7 @@ use nvm_log::{Backend, Options, Outcome, Store, StoreContents};
 use wire::{Endpoint, Tls};
 
 use crate::core::ring::current_memory::CurrentMemory;
-use crate::core::ring::mirror_wait::PATIENCE;
+use crate::core::ring::mirror_wait::MIRROR_TIMEOUT;
 use crate::shell::node::StartError;
 use crate::shell::storage::epoch_store::begin_anew;
 use crate::shell::storage::format;
@@ -130,9 +130,9 @@ impl RingStore {
         let mut fetcher = fetcher(ring_options, identity, &life);
         // With an outdated memory, the start fails unless the copy arrives here. So the mirror gets time to start.
         // Otherwise the member asks once, and can wait for a silent mirror while it runs.
-        let patience = if has_outdated_memory { Duration::from_micros(PATIENCE) } else { Duration::ZERO };
+        let timeout = if has_outdated_memory { Duration::from_micros(MIRROR_TIMEOUT) } else { Duration::ZERO };
         let fetched = match &mut fetcher {
-            Some(fetcher) => fetcher.fetch_within(patience),
+            Some(fetcher) => fetcher.fetch_within(timeout),
             None => Fetched::Refused, // The member has no mirror.
         };
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::site::{FORWARD_PORT, PORT, endpoints};
 use crate::campaign::balancer;
 use crate::campaign::fleet::DEADLINE;
-use crate::campaign::library::{Granted, Library, Patience, Refused};
+use crate::campaign::library::{Granted, Library, Refused, WaitLimits};
 use crate::lab::{Checked, Failure, wrong};
 
 /// The longest lease of all clients, and so the wait after a restore.
@@ -72,8 +72,8 @@ impl Keepers {
             }
         }
         self.names += 1;
-        let (name, patience) = (format!("kept/{}", self.names), Patience { timeout: None, grace: GRACE });
-        let granted = Library::acquire(client, 0, &name, Mode::Exclusive, patience).await.map_err(refused)?;
+        let (name, limits) = (format!("kept/{}", self.names), WaitLimits { timeout: None, grace: GRACE });
+        let granted = Library::acquire(client, 0, &name, Mode::Exclusive, limits).await.map_err(refused)?;
         locks.push((name, granted));
         if index == 0 {
             self.marks.insert(self.names, 0);

@@ -1,4 +1,4 @@
-//! The patience follows the pauses of members on busy hosts.
+//! The election timeout follows the pauses of members on busy hosts.
 
 use super::script::Script;
 use crate::core::replica::random::Random;
@@ -7,8 +7,8 @@ use crate::{Change, Input, MemberId};
 
 const QUIET_MS: [u64; 3] = [250; 3];
 
-fn patience_ms(script: &Script) -> Vec<u64> {
-    script.members.values().map(|replica| replica.patience() / 1000).collect()
+fn election_timeouts_ms(script: &Script) -> Vec<u64> {
+    script.members.values().map(|replica| replica.election_timeout() / 1000).collect()
 }
 
 /// Pauses these members together, and lets the cluster recover.
@@ -67,12 +67,12 @@ fn repeated_pauses_cause_only_a_few_view_changes() {
 }
 
 #[test]
-fn pauses_of_all_members_cause_no_view_change_and_only_the_second_raises_the_patience() {
+fn pauses_of_all_members_cause_no_view_change_and_only_the_second_raises_the_election_timeout() {
     let mut script = Script::serving(3, None);
     for expected_ms in [QUIET_MS, [2_000; 3]] {
         pause(&mut script, &[1, 2, 3], 1_900);
         assert_eq!(script.view(1).number, 1);
-        assert_eq!(patience_ms(&script), expected_ms);
+        assert_eq!(election_timeouts_ms(&script), expected_ms);
     }
 }
 
@@ -81,7 +81,7 @@ fn a_single_pause_of_any_member_does_not_slow_a_later_failover() {
     for paused in 1..=3 {
         let mut script = Script::serving(3, None);
         pause(&mut script, &[paused], 1_500);
-        assert_eq!(patience_ms(&script), QUIET_MS, "after a pause of {paused}");
+        assert_eq!(election_timeouts_ms(&script), QUIET_MS, "after a pause of {paused}");
         script.kill(script.primary().expect("a member serves"));
         script.expect_within(500, "a new primary serves", |script| script.primary().is_some());
     }
@@ -98,7 +98,7 @@ fn the_late_messages_of_two_replaced_primaries_protect_the_third() {
 }
 
 #[test]
-fn the_patience_covers_the_shorter_of_two_pauses_for_two_minutes_after_the_later_one() {
+fn the_election_timeout_covers_the_shorter_of_two_pauses_for_two_minutes_after_the_later_one() {
     let mut script = Script::serving(1, None);
     pause(&mut script, &[1], 1_000);
     script.run(90_000);
@@ -106,20 +106,20 @@ fn the_patience_covers_the_shorter_of_two_pauses_for_two_minutes_after_the_later
     script.run(60_000);
     pause(&mut script, &[1], 400);
     for expected_ms in [1_500, 600, 250] {
-        assert_eq!(patience_ms(&script), [expected_ms]);
+        assert_eq!(election_timeouts_ms(&script), [expected_ms]);
         script.run(60_000);
     }
 }
 
 #[test]
-fn a_silence_that_no_patience_would_cover_does_not_raise_it() {
+fn a_silence_that_no_election_timeout_would_cover_does_not_raise_it() {
     let mut script = Script::serving(3, None);
     pause_twice(&mut script, &[1], 2_100);
-    assert_eq!(patience_ms(&script), QUIET_MS);
+    assert_eq!(election_timeouts_ms(&script), QUIET_MS);
 }
 
 #[test]
-fn restarts_and_hand_overs_do_not_raise_the_patience() {
+fn restarts_and_hand_overs_do_not_raise_the_election_timeout() {
     let mut script = Script::serving(3, None);
     for restarted in [3, 2, 1] {
         script.kill(restarted);
@@ -129,14 +129,14 @@ fn restarts_and_hand_overs_do_not_raise_the_patience() {
         script.run(700);
         script.start(restarted);
         script.run(700);
-        assert_eq!(patience_ms(&script), QUIET_MS, "after the restart of {restarted}");
+        assert_eq!(election_timeouts_ms(&script), QUIET_MS, "after the restart of {restarted}");
     }
     for (from, to) in [(2, 3), (3, 2)] {
         script.step(from, Input::HandOver { to: Some(MemberId(to)) });
         script.run(700);
         assert_eq!(script.primary(), Some(to));
     }
-    assert_eq!(patience_ms(&script), QUIET_MS);
+    assert_eq!(election_timeouts_ms(&script), QUIET_MS);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member
 }
 
 #[test]
-fn with_the_longest_patience_a_silent_primary_is_replaced_after_two_seconds_and_a_dead_one_at_once() {
+fn with_the_longest_election_timeout_a_silent_primary_is_replaced_after_two_seconds_and_a_dead_one_at_once() {
     for (is_reported, limit_ms) in [(false, 2_200), (true, 120)] {
         let mut script = Script::serving(3, None);
         pause_twice(&mut script, &[1, 2, 3], 1_900);
@@ -169,7 +169,7 @@ fn with_the_longest_patience_a_silent_primary_is_replaced_after_two_seconds_and_
 }
 
 #[test]
-fn with_the_longest_patience_a_primary_that_hears_no_backup_is_replaced_within_four_seconds() {
+fn with_the_longest_election_timeout_a_primary_that_hears_no_backup_is_replaced_within_four_seconds() {
     let mut script = Script::serving(3, None);
     pause_twice(&mut script, &[1, 2, 3], 1_900);
     script.cut_one_way(2, 1);

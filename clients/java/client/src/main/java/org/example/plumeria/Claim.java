@@ -15,7 +15,7 @@ import org.jspecify.annotations.Nullable;
  */
 final class Claim extends LockWaiter implements Outbox.Handler {
     /** Longest time for which a lock can be parked. */
-    private static final long PATIENCE = 3600 * Clerk.SECOND;
+    private static final long TRANSFER_MAX = 3600 * Clerk.SECOND;
 
     private final Ticket ticket;
     private final boolean waits;
@@ -35,8 +35,8 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     }
 
     @Override
-    long patience() {
-        return Math.max(super.patience(), hasTimeout ? 0 : PATIENCE);
+    long searchTimeout() {
+        return Math.max(super.searchTimeout(), hasTimeout ? 0 : TRANSFER_MAX);
     }
 
     @Override

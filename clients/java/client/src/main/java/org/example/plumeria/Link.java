@@ -346,7 +346,7 @@ final class Link {
     /** Whether an answer is overdue. */
     boolean isSuspect() {
         long waited = Math.max(oldestAge(awaited), oldestAge(keepAlives) - clerk.pace.primaryTick());
-        return viewCheck.isSilent || waited > clerk.pace.timeout(Pace.LONG_PATIENCE);
+        return viewCheck.isSilent || waited > clerk.pace.timeout(Pace.LATE_ANSWER_TIMEOUT);
     }
 
     private long nextKeepAlive() {

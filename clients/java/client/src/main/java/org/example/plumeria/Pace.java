@@ -11,11 +11,11 @@ final class Pace {
     /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
-    static final long LONG_PATIENCE = 500 * Clerk.MS;
+    static final long LATE_ANSWER_TIMEOUT = 500 * Clerk.MS;
     /** The client suspects a member whose answer has been due for this many usual answer times, or for the minimum. */
-    private static final int PATIENCE_FACTOR = 4;
+    private static final int SUSPICION_FACTOR = 4;
 
-    private static final long PATIENCE_MIN = 100 * Clerk.MS;
+    private static final long SUSPICION_TIMEOUT_MIN = 100 * Clerk.MS;
     /** Each answer has a weight of one divided by this number in the usual answer time. */
     private static final int AVERAGED_ANSWERS = 8;
     /** Pause before a question to another member. After the quick questions, it doubles up to a second. */
@@ -75,7 +75,7 @@ final class Pace {
 
     /** Time after which the answer to a keep-alive is due. */
     long renewalDue() {
-        return timeout(primaryTick() + LONG_PATIENCE) - extraTimeout;
+        return timeout(primaryTick() + LATE_ANSWER_TIMEOUT) - extraTimeout;
     }
 
     void onAnswered(long took) {
@@ -86,8 +86,8 @@ final class Pace {
         usualStatus = (usualStatus * (AVERAGED_ANSWERS - 1) + took) / AVERAGED_ANSWERS;
     }
 
-    long patience() {
-        return Math.max(PATIENCE_MIN, PATIENCE_FACTOR * Math.max(usualAnswer, usualStatus));
+    long suspicionTimeout() {
+        return Math.max(SUSPICION_TIMEOUT_MIN, SUSPICION_FACTOR * Math.max(usualAnswer, usualStatus));
     }
 
     /** The pause after this many questions. The lot is a random number from 0 to 1. */
@@ -98,7 +98,7 @@ final class Pace {
 
     /** Time after a reconnect in which the members are busy with all clients that return. */
     long quietTime() {
-        return LONG_PATIENCE + 2 * spread;
+        return LATE_ANSWER_TIMEOUT + 2 * spread;
     }
 
     /** Time without an answer before a probe: 1 ms for each connection of the primary. */
@@ -153,7 +153,7 @@ final class Pace {
         if (opens || !isMissing) {
             missingSince = Long.MAX_VALUE;
         }
-        return opens && answerTime <= primaryTick() + PATIENCE_MIN;
+        return opens && answerTime <= primaryTick() + SUSPICION_TIMEOUT_MIN;
     }
 
     static long doubled(long first, int times, long limit) {

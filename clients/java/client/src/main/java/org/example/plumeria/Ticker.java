@@ -84,7 +84,8 @@ final class Ticker {
             boolean isPatient =
                     !clerk.settings.isConnectTimeoutSet() && !route.hasMetLimit() && !route.hasFailedInTls();
             for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {
-                long limit = Math.max(clerk.settings.connectTimeout().toNanos(), isPatient ? waiter.patience() : 0);
+                long searchTimeout = isPatient ? waiter.searchTimeout() : 0;
+                long limit = Math.max(clerk.settings.connectTimeout().toNanos(), searchTimeout);
                 if (clerk.now - Math.max(waiter.began, clerk.sessionEndedAt) >= limit) {
                     waiter.fail(clerk.unavailable(waiter.name, false));
                 }

@@ -129,7 +129,7 @@ final class ViewCheck {
         long due = Math.min(link.answerDue(), statusSent + slack);
         return due == Long.MAX_VALUE
                 ? due
-                : Math.max(quietUntil, due + clerk.pace.patience()) + clerk.pace.questionPause(0, lot);
+                : Math.max(quietUntil, due + clerk.pace.suspicionTimeout()) + clerk.pace.questionPause(0, lot);
     }
 
     /** Monotonic time of the next status call, question or search. */

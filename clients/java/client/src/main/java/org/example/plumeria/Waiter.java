@@ -116,7 +116,7 @@ abstract class Waiter<T extends Hold> {
     }
 
     /** Time for which the caller agrees to wait for a session (C6). A timeout has a timer of its own. */
-    long patience() {
+    long searchTimeout() {
         return hasTimeout && !isTry ? Long.MAX_VALUE : outageWait;
     }
 

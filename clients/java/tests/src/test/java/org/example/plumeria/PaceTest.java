@@ -48,11 +48,11 @@ class PaceTest {
             case "late" -> pace.renewalDue() / Clerk.MS;
             case "answered" -> {
                 pace.onAnswered(words.nextLong() * Clerk.MS);
-                yield pace.patience() / Clerk.MS;
+                yield pace.suspicionTimeout() / Clerk.MS;
             }
             case "status" -> {
                 pace.onStatus(words.nextLong() * Clerk.MS);
-                yield pace.patience() / Clerk.MS;
+                yield pace.suspicionTimeout() / Clerk.MS;
             }
             case "question" -> pace.questionPause(words.nextInt(), lot) / Clerk.MS;
             case "quiet" -> pace.quietTime() / Clerk.MS;

@@ -9,13 +9,13 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// A call's patience is the time for which it searches for a primary while the client has no session (C6).
+// A call's search timeout is the time for which it searches for a primary while the client has no session (C6).
 // With 0, the call waits for one attempt to open a session, which lasts for the connect timeout.
 
-// patience returns that time. The client calls it only if it has no session. Nil stands for 0.
-type patience func() time.Duration
+// searchTimeout returns that time. The client calls it only if it has no session. Nil stands for 0.
+type searchTimeout func() time.Duration
 
-// untilDeadline returns the patience of a wait: all the time until the deadline of ctx, or else this time.
+// untilDeadline returns the search timeout of a wait: all the time until the deadline of ctx, or else this time.
 func untilDeadline(ctx context.Context, otherwise time.Duration) time.Duration {
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		return math.MaxInt64
@@ -34,8 +34,8 @@ func (o *options) beginTry(c *Client) {
 	}
 }
 
-// patience of an acquire. A deadline does not make a try wait longer.
-func (o *options) patience(ctx context.Context, c *Client) time.Duration {
+// searchTimeout of an acquire. A deadline does not make a try wait longer.
+func (o *options) searchTimeout(ctx context.Context, c *Client) time.Duration {
 	if o.isTry {
 		return o.triesUntil - c.config.clock().mono
 	}
@@ -43,7 +43,7 @@ func (o *options) patience(ctx context.Context, c *Client) time.Duration {
 }
 
 // session returns the current session, and opens one if there is none.
-func (c *Client) session(ctx context.Context, patience patience) (*session, error) {
+func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*session, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, &Error{Kind: err}
 	}
@@ -51,8 +51,8 @@ func (c *Client) session(ctx context.Context, patience patience) (*session, erro
 		return s, nil
 	}
 	began, limit := time.Now(), time.Duration(0)
-	if patience != nil && c.config.isPatient {
-		limit = patience()
+	if searchTimeout != nil && c.config.isPatient {
+		limit = searchTimeout()
 	}
 	var timeout <-chan time.Time
 	for {
@@ -92,9 +92,10 @@ func (c *Client) isOutage(err error) bool {
 }
 
 // withSession calls use with the current session, and again with a new one if that is lost meanwhile.
-func withSession[T any](ctx context.Context, c *Client, patience patience, use func(*session) (T, error)) (T, error) {
+func withSession[T any](ctx context.Context, c *Client, searchTimeout searchTimeout,
+	use func(*session) (T, error)) (T, error) {
 	for {
-		s, err := c.session(ctx, patience)
+		s, err := c.session(ctx, searchTimeout)
 		if err != nil {
 			var nothing T
 			return nothing, err
