@@ -34,7 +34,7 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
 
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
-fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
+fn clients_within_the_limit_keep_their_locks_and_those_beyond_it_are_refused() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.args(["--case=clients,shared,limit", "--clients=200", "--kills=1"]);
     command.args(["--watch-seconds=1", "--pause-seconds=1"]);
@@ -52,7 +52,7 @@ fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
 /// Spare connections begin at 1,000 clients.
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
-fn a_crowd_with_tls_keeps_its_locks_in_failovers_a_restart_and_a_rush() {
+fn many_clients_with_tls_keep_their_locks_in_failovers_a_restart_and_a_rush() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.args(["--case=tls,cold,rush", "--clients=1200", "--kills=1", "--watch-seconds=1", "--pause-seconds=10"]);
     let table = expect_success(&mut command);

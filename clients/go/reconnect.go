@@ -127,7 +127,8 @@ func (e *keeper) search(ctx context.Context, left *link, hasWaited bool) *wire.C
 		e.others.notBefore = time.Now().Add(left.partOf(pace.spread))
 	}
 	attaches := search[bool]{
-		errand: newErrand(e.others, s.prove), session: s, left: left.conn, spread: pace.spread, isCrowd: pace.needsSpare(),
+		errand: newErrand(e.others, s.prove), session: s, left: left.conn, spread: pace.spread,
+		isLargeCluster: pace.needsSpare(),
 	}
 	attaches.silence = silence + pace.spread
 	found, err := attaches.run(ctx)

@@ -29,7 +29,7 @@ type search[T any] struct {
 	// Time that is added to the timeouts (L32).
 	spread time.Duration
 	// Whether all clients have a spare connection, and would overload the members if they dialled further ones.
-	isCrowd bool
+	isLargeCluster bool
 
 	endpoints []string
 	// The address to visit next in place of the next one in the list, or empty.
@@ -93,7 +93,7 @@ func (s *search[T]) visitNext(ctx context.Context) (*attempt[T], error) {
 	}
 	extra := electionWait
 	// All clients with a spare connection come at once.
-	if s.isCrowd {
+	if s.isLargeCluster {
 		extra += s.spread
 	}
 	for timeLeft := m.timeLeft(timeout, extra); ; {
@@ -172,7 +172,7 @@ func (s *search[T]) onSilence(endpoint string) {
 	s.silences++
 	// The client asks on an open connection whether the slow member is still the primary.
 	if s.hints > 0 {
-		if s.hintTimeouts++; s.hintTimeouts%hintTimeoutsMax != 0 && s.isCrowd {
+		if s.hintTimeouts++; s.hintTimeouts%hintTimeoutsMax != 0 && s.isLargeCluster {
 			s.hint, s.hints = s.spare(), 0
 		}
 	}
@@ -201,7 +201,7 @@ func (s *search[T]) onFailure(a *attempt[T]) {
 
 // spare returns the address of the spare connection, or an empty string.
 func (s *search[T]) spare() string {
-	if !s.isCrowd {
+	if !s.isLargeCluster {
 		return ""
 	}
 	return s.pool.firstOpen(s.endpoints)

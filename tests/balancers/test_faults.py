@@ -21,7 +21,7 @@ from launcher import TIMEOUT, until
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
 # It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
 FAULT_S = 18
-# Each client renews in this time, and so learns how large the cluster's crowd is.
+# Each client renews in this time, and so learns how many clients the cluster has.
 RENEWAL_S = 3
 
 
@@ -55,8 +55,10 @@ class Holders:
 
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
-        self.crowd = deployment.client(name, self.variables, f"{deployment.folder}/holders", name, str(options.holders))
-        assert ask(self.crowd) == "0\n", f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
+        self.holders = deployment.client(
+            name, self.variables, f"{deployment.folder}/holders", name, str(options.holders)
+        )
+        assert ask(self.holders) == "0\n", f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
         self.runs = [self.run(str(number)) for number in range(options.runs)]
         assert all(map(ask, self.runs)), "a run has failed before the fault"
 
@@ -66,8 +68,8 @@ class Holders:
 
     def end(self) -> tuple[int, int, int]:
         """Returns the lost locks in Go, those of `lockctl`, and the exit status of a new run."""
-        lost, new = int(ask(self.crowd)), self.run("new")
-        for process in [*self.runs, new, self.crowd]:
+        lost, new = int(ask(self.holders)), self.run("new")
+        for process in [*self.runs, new, self.holders]:
             process.communicate(timeout=TIMEOUT)
         return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
 

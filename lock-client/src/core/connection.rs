@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary};
 
-use crate::core::crowd::Crowd;
 use crate::core::outbox::BatchId;
 use crate::core::session::{SILENCE_MAX, nanoseconds};
+use crate::core::storm::StormPacing;
 use crate::core::view_check::{ViewCheck, ViewQuestion, quiet_time};
 
 /// Most submissions, lists of waits, reports and requests to end a session that are under way.
@@ -107,7 +107,7 @@ impl Connection {
         now_ns: u64,
         sessions: BTreeSet<SessionId>,
         known: Option<(u64, ViewSummary)>,
-        crowd: &Crowd,
+        pacing: &StormPacing,
         spread: Duration,
     ) -> Self {
         let mut view_check = ViewCheck::default();
@@ -115,7 +115,7 @@ impl Connection {
         if let Some((member, view)) = known {
             view_check.on_own_view(member, view);
             view_check.quiet_until_ns = now_ns.saturating_add(nanoseconds(quiet_time(spread)));
-            ask_members_ns = view_check.quiet_until_ns.saturating_add(nanoseconds(crowd.stagger(spread)));
+            ask_members_ns = view_check.quiet_until_ns.saturating_add(nanoseconds(pacing.stagger(spread)));
         }
         Connection {
             is_shared: sessions.len() > 1,
@@ -306,11 +306,11 @@ impl Connection {
     }
 
     /// Whether to ask the server for the members now.
-    pub(crate) fn asks_members(&mut self, now_ns: u64, crowd: &Crowd, spread: Duration) -> bool {
+    pub(crate) fn asks_members(&mut self, now_ns: u64, pacing: &StormPacing, spread: Duration) -> bool {
         let is_due = self.next_members_ns().is_some_and(|next_ns| now_ns >= next_ns);
         if is_due {
-            self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS + crowd.stagger(spread)));
-            self.members_ns = Some((now_ns, now_ns.saturating_add(nanoseconds(crowd.status_slack()))));
+            self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS + pacing.stagger(spread)));
+            self.members_ns = Some((now_ns, now_ns.saturating_add(nanoseconds(pacing.status_slack()))));
         }
         is_due
     }

@@ -12,10 +12,10 @@ use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint};
 
 use crate::core::clerk::Pause;
-use crate::core::crowd::welcome_timeout;
 use crate::core::exchange::BUSY_PAUSE;
 use crate::core::pool::{Pool, PoolEffect, PoolEvent, Timeouts};
 use crate::core::session::nanoseconds;
+use crate::core::storm::welcome_timeout;
 
 /// Most visits to an open connection in place of the next address, while no member names a primary.
 const SPARE_TURNS: u32 = 3;
@@ -24,10 +24,10 @@ const SPARE_TURNS: u32 = 3;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     pub(crate) lease: Duration,
-    /// See [`crowd`](crate::core::crowd).
+    /// See [`storm`](crate::core::storm).
     pub(crate) spread: Duration,
     /// Whether the cluster is so large that all clients have a spare connection.
-    pub(crate) is_crowd: bool,
+    pub(crate) is_large_cluster: bool,
     /// Time without an answer after which a connection is silent.
     pub(crate) silence: Duration,
     /// Whether the client has a lease to save.
@@ -65,9 +65,9 @@ impl Search {
 
     /// The times of the next visit.
     pub(crate) fn timeouts(&self) -> Timeouts {
-        let Pace { lease, spread, is_crowd, silence, .. } = self.pace;
+        let Pace { lease, spread, is_large_cluster, silence, .. } = self.pace;
         // All clients with a spare connection come at once.
-        let extra = if is_crowd { spread } else { Duration::ZERO };
+        let extra = if is_large_cluster { spread } else { Duration::ZERO };
         let timeout = self.route.dial_timeout(lease) + spread;
         Timeouts { timeout, extra, welcome: welcome_timeout(lease), silence, waits_for_slow_member: true }
     }
@@ -161,7 +161,7 @@ impl Search {
     }
 
     fn prefer_open_connection(&mut self) {
-        if self.pace.is_crowd
+        if self.pace.is_large_cluster
             && let Some(open) = self.pool.first_free()
         {
             self.route.ask_again(open.clone());

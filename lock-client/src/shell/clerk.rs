@@ -166,7 +166,7 @@ async fn run(
         }
     };
     let mut core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
-    (core.crowd.lot, core.crowd.has_tls) = (rand::random(), link.cluster.tls.is_some());
+    (core.pacing.lot, core.pacing.has_tls) = (rand::random(), link.cluster.tls.is_some());
     core.revision = found.server.revision;
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));

@@ -206,7 +206,7 @@ impl SimulatedClient {
 
     /// Sets the random number, from 0 to 1, that orders this client among the others. The default is 0.
     pub fn set_lot(&mut self, lot: f64) {
-        self.clerk.crowd.lot = lot;
+        self.clerk.pacing.lot = lot;
     }
 
     /// The hook for a dead session has ended.

@@ -236,7 +236,7 @@ async fn serve<C: Clients>(
             edge.refuse(&mut connection, &peer, TurnedAway::Member, line.into()).await;
         }
         Role::Peer => {
-            // The home runtime serves the members, so that a crowd of clients does not delay their messages.
+            // The home runtime serves the members, so that a reconnect storm does not delay their messages.
             drop(runtime);
             // Dropping a `JoinSet` aborts its task, so that task cannot outlive this one. Its result is ignored,
             // because a panic must end only this connection.

@@ -2,7 +2,7 @@
 //!
 //! The member's own runtime serves the other members and the first few connections. So the request of a lone
 //! client wakes no further thread. Each other connection goes to the network thread that has the fewest, and
-//! stays there. A crowd of clients then does not delay the messages of members.
+//! stays there. A large number of clients then does not delay the messages of members.
 
 use std::io;
 use std::sync::Arc;

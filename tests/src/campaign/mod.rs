@@ -13,7 +13,7 @@
 //! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
 //! - A reserved lock is never promised to two holders at once, and its tokens rise (`reservers.rs`).
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
-//! - In rounds with TLS, a crowd of clients never exceeds its quota (`crowd.rs`).
+//! - In rounds with TLS, many clients with one identity never exceed its quota (`many_clients.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
 //!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
 //! - During short, repeated pauses, the views settle and a holder keeps its lock (`short_pauses.rs`).
@@ -48,7 +48,6 @@ mod balancer;
 mod calls;
 mod client;
 mod commands;
-mod crowd;
 mod diary;
 mod driver;
 mod endurance;
@@ -59,6 +58,7 @@ mod kill_loops;
 mod languages;
 mod ledger;
 mod library;
+mod many_clients;
 mod nemesis;
 mod network;
 mod operator;

@@ -10,12 +10,12 @@ use rsm::Durability;
 use tokio::time::{Instant, sleep};
 
 use super::commands::Commands;
-use super::crowd::{self, Crowd};
 use super::fault::Fault;
 use super::fleet::{Books, Crew, all_are_granted};
 use super::ground::{CLIENTS, Ground};
 use super::kill_loops::KillLoops;
 use super::languages::Languages;
+use super::many_clients::{self, ManyClients};
 use super::nemesis::Scene;
 use super::network::Network;
 use super::porcupine;
@@ -137,7 +137,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, d
     cluster.set_durability(settings.durability.unwrap_or(draw_mode(dice)))?;
     cluster.add_flag(&format!("--network-threads={threads}"));
     if has_tls {
-        cluster.secure_with_quotas(crowd::QUOTA)?;
+        cluster.secure_with_quotas(many_clients::QUOTA)?;
     }
     let disks = ground.disks(&cluster, dice)?;
     cluster.pipe_outputs()?;
@@ -168,9 +168,10 @@ fn draw_mode(dice: &mut Dice) -> Durability {
     }
 }
 
-async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: bool) -> Checked<Report> {
+async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clients: bool) -> Checked<Report> {
     let books = scene.crew.books.clone();
-    let crowd = if has_crowd { Some(Crowd::gather(&scene.cluster, books.clone()).await?) } else { None };
+    let many_clients =
+        if has_many_clients { Some(ManyClients::gather(&scene.cluster, books.clone()).await?) } else { None };
     for slot in 0..usize::from(CLIENTS) {
         let client = scene.start_client(slot)?;
         scene.clients.push(client);
@@ -221,8 +222,8 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: boo
     for client in std::mem::take(&mut scene.clients) {
         client.ended().await?;
     }
-    let beyond_quota = match crowd {
-        Some(crowd) => crowd.end().await?,
+    let beyond_quota = match many_clients {
+        Some(many_clients) => many_clients.end().await?,
         None => 0,
     };
     let (promises, borrowings) = reservers.end().await?;

@@ -10,7 +10,7 @@ use super::failure::{Checked, Failure, wrong};
 /// Name in the certificate of ordinary clients.
 const CLIENT: &str = "lab";
 /// Name in the certificate of the clients that have a small quota.
-const CROWD: &str = "crowd";
+const CLIENT_WITH_QUOTA: &str = "crowd";
 const DIR: &str = "certificates";
 
 impl Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
     pub fn secure(&mut self) -> Checked<()> {
         let dir = self.launcher.dir.path().join(DIR);
         let mut command = std::process::Command::new(&self.launcher.program.server);
-        command.arg("certs").arg(&dir).args(["--client", CLIENT, "--client", CROWD]);
+        command.arg("certs").arg(&dir).args(["--client", CLIENT, "--client", CLIENT_WITH_QUOTA]);
         let output = command.args(self.places().keys().map(|id| format!("--member={id}"))).output()?;
         if !output.status.success() {
             return wrong(format!("no certificates: {}", String::from_utf8_lossy(&output.stderr)));
@@ -36,7 +36,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::secure`], with quotas. Ordinary clients do not reach theirs. The clients of
-    /// [`Cluster::crowd_client`] share this number of lock entries.
+    /// [`Cluster::client_with_quota`] share this number of lock entries.
     pub(crate) fn secure_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
         let path = self.launcher.dir.path().join("rules.toml");
         let rules = format!(
@@ -45,7 +45,7 @@ client = "{CLIENT}"
 may = ["acquire", "list", "members", "promote", "reserve", "force-release"]
 quota = {{ sessions = 1000, lock-entries = 10000, marks = 10 }}
 [[rule]]
-client = "{CROWD}"
+client = "{CLIENT_WITH_QUOTA}"
 may = ["acquire"]
 quota = {{ lock-entries = {lock_entries} }}
 "#
@@ -66,9 +66,11 @@ quota = {{ lock-entries = {lock_entries} }}
     }
 
     /// The settings of a client that has the small quota, if there are quotas.
-    pub(crate) fn crowd_client(&self) -> Checked<Builder> {
+    pub(crate) fn client_with_quota(&self) -> Checked<Builder> {
         let Some(dir) = self.certificates() else { return Ok(self.client()) };
-        Ok(self.client().tls(Tls::client(files(&dir, CROWD)).map_err(|error| Failure::Wrong(error.to_string()))?))
+        Ok(self
+            .client()
+            .tls(Tls::client(files(&dir, CLIENT_WITH_QUOTA)).map_err(|error| Failure::Wrong(error.to_string()))?))
     }
 
     /// Start of a command line that gives a client library its certificate. Empty without TLS.

@@ -81,7 +81,7 @@ impl<L: SharedSession> Clerk<L> {
         match connection.view_question(now_ns) {
             Some(ViewQuestion::Ask(pause)) => {
                 let Some(endpoint) = self.member_to_ask() else { return };
-                let pause = Pause::new(pause, self.spread()).at(self.crowd.lot);
+                let pause = Pause::new(pause, self.spread()).at(self.pacing.lot);
                 // A question is less urgent than an attach, so its connection is raced later.
                 let usual = self.search.timeouts();
                 let timeouts = Timeouts { extra: Duration::ZERO, silence: usual.welcome, ..usual };
@@ -130,7 +130,7 @@ impl<L: SharedSession> Clerk<L> {
     pub(super) fn open_spare_if_due(&mut self, now_ns: u64, is_slow: bool) {
         let address = self.connection.as_ref().and_then(|connection| connection.view_check.successor());
         let missing = address.and_then(|address| address.parse().ok()).filter(|it| !self.search.pool.has(it));
-        if self.crowd.opens_spare(now_ns, missing.is_none(), is_slow)
+        if self.pacing.opens_spare(now_ns, missing.is_none(), is_slow)
             && let Some(successor) = missing
         {
             self.search.pool.dial(now_ns, &successor, self.search.timeouts());
@@ -198,7 +198,7 @@ impl<L: SharedSession> Clerk<L> {
         if self.connection.take().is_none() {
             return;
         }
-        self.crowd.on_departure();
+        self.pacing.on_departure();
         self.effects.push(ClerkEffect::Disconnect);
         for Entry { locks, exchange, .. } in self.sessions.all() {
             if exchange.take().is_some() {
@@ -261,7 +261,7 @@ impl<L: SharedSession> Clerk<L> {
 
         (self.endpoint, self.revision) = (endpoint, revision);
         let sessions = self.sessions_to_attach().collect();
-        let mut connection = Connection::new(now_ns, sessions, self.known_server(), &self.crowd, self.spread());
+        let mut connection = Connection::new(now_ns, sessions, self.known_server(), &self.pacing, self.spread());
         connection.on_attach_sent(offered, now_ns);
         self.connection = Some(connection);
     }

@@ -39,13 +39,13 @@ use wire::route::Route;
 
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
-use crate::core::crowd::Crowd;
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange};
 use crate::core::outbox::BatchId;
 use crate::core::search::{Pace, Search};
 use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
+use crate::core::storm::StormPacing;
 use crate::core::view_check::SUSPICION_TIMEOUT_MIN;
 use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent, Pause};
@@ -61,7 +61,7 @@ pub(crate) struct Clerk<L> {
     pub(crate) revision: u32,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
-    pub(crate) crowd: Crowd,
+    pub(crate) pacing: StormPacing,
     /// The sessions of the last [`ClerkEffect::AttachAt`] to each address, during a search.
     offered: Vec<(Endpoint, Vec<SessionId>)>,
     sessions: Schedule<L>,
@@ -78,7 +78,7 @@ impl<L: SharedSession> Clerk<L> {
         let pace = Pace {
             lease: DEFAULT_LEASE,
             spread: Duration::ZERO,
-            is_crowd: false,
+            is_large_cluster: false,
             silence: SILENCE_MAX,
             has_session: true,
             lot: 0.0,
@@ -88,10 +88,10 @@ impl<L: SharedSession> Clerk<L> {
             endpoint,
             revision: wire::REVISION,
             view: None,
-            crowd: Crowd::default(),
+            pacing: StormPacing::default(),
             offered: Vec::new(),
             sessions: Schedule::new(now),
-            connection: Some(Connection::new(now.boot_ns, [].into(), None, &Crowd::default(), Duration::ZERO)),
+            connection: Some(Connection::new(now.boot_ns, [].into(), None, &StormPacing::default(), Duration::ZERO)),
             due: Vec::new(),
             effects: Vec::new(),
         }
@@ -295,7 +295,7 @@ impl<L: SharedSession> Clerk<L> {
         while let Some(keep_alives) = connection.next_renewal(now_ns) {
             self.effects.push(ClerkEffect::Renew(keep_alives));
         }
-        if connection.asks_members(now_ns, &self.crowd, spread) {
+        if connection.asks_members(now_ns, &self.pacing, spread) {
             self.effects.push(ClerkEffect::AskMembers);
         }
     }
@@ -304,15 +304,15 @@ impl<L: SharedSession> Clerk<L> {
     fn update_pace(&mut self) {
         let (lease, spread) = (self.lease(), self.spread());
         let silence = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + spread;
-        let is_crowd = self.crowd.needs_spare();
-        self.search.pace = Pace { lease, spread, is_crowd, silence, has_session: true, lot: self.crowd.lot };
+        let is_large_cluster = self.pacing.needs_spare();
+        self.search.pace = Pace { lease, spread, is_large_cluster, silence, has_session: true, lot: self.pacing.lot };
         if let Some(connection) = &mut self.connection {
             connection.silence_timeout = silence;
         }
     }
 
     fn spread(&self) -> Duration {
-        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.crowd.spread(self.lease()) }
+        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.pacing.spread(self.lease()) }
     }
 
     /// Reports to each session that its release was written to the socket. A user may wait for that (C2).
@@ -410,9 +410,9 @@ impl<L: SharedSession> Clerk<L> {
             }
         }
 
-        self.crowd.on_renewed(Duration::from_millis(load.spread_ms.into()));
+        self.pacing.on_renewed(Duration::from_millis(load.spread_ms.into()));
         if let Some(Connection { probe_interval: Some(interval), .. }) = &mut self.connection {
-            *interval = self.crowd.probe_interval();
+            *interval = self.pacing.probe_interval();
         }
         self.open_spare_if_due(now.boot_ns, is_slow);
         result
@@ -462,7 +462,7 @@ impl<L: SharedSession> Clerk<L> {
         connection.view_check.on_own_view(member, view.clone());
         // A probe is useful only if the client can ask another member when the probe gets no answer.
         let other = self.search.route.other_server(&self.endpoint, connection.view_check.own_address(), 0);
-        connection.probe_interval = other.map(|_| self.crowd.probe_interval());
+        connection.probe_interval = other.map(|_| self.pacing.probe_interval());
         self.view = Some(view);
     }
 }

@@ -9,10 +9,10 @@ use tokio::time::timeout;
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint};
 
-use crate::core::crowd::welcome_timeout;
 use crate::core::pool::{PoolEffect, PoolEvent};
 use crate::core::search::{Pace, Search};
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
+use crate::core::storm::welcome_timeout;
 use crate::error::{ConnectError, list};
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, Server};
@@ -48,8 +48,14 @@ impl<T> Finder<T> {
     ) -> Self {
         // No lease is at risk yet, so even a client that wants a short one has time for a slow link.
         let (lease, silence) = (DEFAULT_LEASE, welcome_timeout(DEFAULT_LEASE));
-        let pace =
-            Pace { lease, spread: Duration::ZERO, is_crowd: false, silence, has_session: false, lot: rand::random() };
+        let pace = Pace {
+            lease,
+            spread: Duration::ZERO,
+            is_large_cluster: false,
+            silence,
+            has_session: false,
+            lot: rand::random(),
+        };
         let mut search = Search::new(route, pace);
         search.begin(0, Duration::ZERO);
         search.move_on(0);

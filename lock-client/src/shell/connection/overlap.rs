@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
 use wire::{DialError, Endpoint, Greetings};
 
-use crate::core::crowd::overlap_interval;
+use crate::core::storm::overlap_interval;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::Connected;
 

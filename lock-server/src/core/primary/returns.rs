@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn l8_time_runs_at_an_eighth_of_its_speed_while_a_crowd_returns_however_large_it_is() {
+    fn l8_time_runs_at_an_eighth_of_its_speed_during_a_reconnect_storm_however_large_it_is() {
         assert_eq!(with_returns(40, 40, 375), 5_000);
         assert_eq!(with_returns(40, 40, 25_000), 5_000);
     }

@@ -150,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.advance(entry);
 
         // In a log that is more than half full, each entry advances the snapshot, so that it frees room in time.
-        if self.is_crowded() {
+        if self.is_log_half_full() {
             self.snapshots.make_part_due();
         }
     }

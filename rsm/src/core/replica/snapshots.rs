@@ -235,7 +235,7 @@ impl<M: StateMachine> Replica<M> {
     /// log after a restart, when there is nothing to execute and so no new snapshot to take.
     fn make_room(&mut self, out: &mut Output) {
         if let Some(image) = &self.snapshots.newest
-            && self.is_crowded()
+            && self.is_log_half_full()
             && !self.is_witness()
             && self.log.released() < image.viewstamp.op
         {
@@ -246,7 +246,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether the log is more than half full.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(super) fn is_log_half_full(&self) -> bool {
         self.log.bytes() > self.settings.log_capacity_bytes / 2
     }
 
@@ -261,7 +261,7 @@ impl<M: StateMachine> Replica<M> {
             size.max(self.settings.snapshot_every_bytes).min(self.settings.log_capacity_bytes / INTERVAL_SHARE);
 
         let is_possible = !self.is_witness() && !self.snapshots.lacks_room() && self.state.executed() > covered;
-        let is_needed = self.is_crowded() || *grown_bytes >= interval || covered < *wanted;
+        let is_needed = self.is_log_half_full() || *grown_bytes >= interval || covered < *wanted;
         is_possible && is_needed
     }
 
@@ -314,7 +314,7 @@ impl<M: StateMachine> Replica<M> {
         // A member that fetches the lent snapshot needs the entries after it. They are released
         // only if room is short.
         let lent = self.snapshots.lent.as_ref().map_or(u64::MAX, |(image, _)| image.viewstamp.op);
-        let release = if self.is_crowded() { viewstamp.op } else { previous.min(lent) };
+        let release = if self.is_log_half_full() { viewstamp.op } else { previous.min(lent) };
         let image = Arc::new(image);
         let record_number = self.persist(Record::Snapshot { image: Arc::clone(&image), release }, out);
         self.snapshots.store(image, release, record_number);

@@ -74,7 +74,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
 
-        let is_log_short = self.log.bytes() <= self.settings.snapshot_every_bytes && !self.is_crowded();
+        let is_log_short = self.log.bytes() <= self.settings.snapshot_every_bytes && !self.is_log_half_full();
         if is_log_short {
             return; // A longer log helps members that are behind.
         }
@@ -94,7 +94,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn tick_witness(&mut self, now: Micros, out: &mut Output) {
         let timeout = WANT_TIMEOUT * self.settings.timing.retransmit;
         let is_room_coming = self.is_fetching_snapshot() || self.snapshots.is_under_way();
-        if !self.is_witness() || !self.is_crowded() || is_room_coming || now < self.snapshot_asked_at + timeout {
+        if !self.is_witness() || !self.is_log_half_full() || is_room_coming || now < self.snapshot_asked_at + timeout {
             return;
         }
         if let (Some(view), Role::Backup(_)) = (self.view(), &self.role) {

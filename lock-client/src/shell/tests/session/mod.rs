@@ -1,7 +1,6 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
-mod crowd;
 pub(crate) mod grace;
 mod hot;
 mod loan;
@@ -9,6 +8,7 @@ pub(crate) mod promises;
 pub(crate) mod sharing;
 mod silence;
 mod slow;
+mod storm;
 pub(crate) mod waits;
 
 use std::collections::BTreeMap;

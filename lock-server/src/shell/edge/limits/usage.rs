@@ -91,14 +91,14 @@ impl Resources {
 
 impl Service {
     /// Whether the identity uses more than three quarters of its lock entries. Its clients then give back
-    /// idle cached locks, as in a crowded cluster.
+    /// idle cached locks, as in a cluster that is near its limit.
     pub(crate) async fn is_near_quota(&self) -> bool {
         let Some(most) = self.caller.quota().lock_entries else { return false };
         let identity = self.caller.identity();
         let look = move |application: &mut LockApplication| {
             application.machine().lock_entries_of(&identity) > most - most.div_ceil(4)
         };
-        self.visitor.share.is_crowded(self.edge.handle.visit(look)).await
+        self.visitor.share.is_near_quota(self.edge.handle.visit(look)).await
     }
 
     /// Returns the use of the member's resources, and one page of the identities behind `after`. A client that may not

@@ -322,8 +322,8 @@ fn s12_a_change_that_would_stop_the_service_is_refused() {
     assert!(refusal(script.make(add(3))).contains("has a member 3 already"));
     assert!(refusal(script.make(remove(9))).contains("no member 9"));
     assert!(refusal(script.make(replace(9))).contains("no member 9"));
-    let crowded = Change::Add { member: MemberId(6), address: "m2".into(), kind: Kind::Replica };
-    assert!(refusal(script.make(crowded)).contains("member 2 has the address m2"));
+    let same_address = Change::Add { member: MemberId(6), address: "m2".into(), kind: Kind::Replica };
+    assert!(refusal(script.make(same_address)).contains("member 2 has the address m2"));
     let nowhere = Change::Add { member: MemberId(6), address: String::new(), kind: Kind::Replica };
     assert!(refusal(script.make(nowhere)).contains("an address has"));
     let tag = script.change(2, add(6));

@@ -91,8 +91,8 @@ struct Share {
     windows: [Window; 3],
     queries: Window,
     reads: Arc<ReadShare>,
-    /// See [`ConnectionShare::is_crowded`]. It has the time of the last look.
-    crowded: Mutex<(Option<Instant>, bool)>,
+    /// See [`ConnectionShare::is_near_quota`]. It has the time of the last look.
+    near_quota: Mutex<(Option<Instant>, bool)>,
 }
 
 /// The share of one connection.
@@ -202,7 +202,7 @@ impl Share {
             identity,
             windows,
             queries,
-            crowded: Mutex::default(),
+            near_quota: Mutex::default(),
             reads: Arc::new(ReadShare::new(turn_bytes)),
         })
     }
@@ -242,14 +242,14 @@ impl ConnectionShare {
     }
 
     /// Whether the identity is near its quota. All its connections together look at most once a second.
-    pub(crate) async fn is_crowded(&self, look: impl Future<Output = Option<bool>>) -> bool {
-        let (crowded, now) = (&self.share.crowded, Instant::now());
-        if crowded.lock().0.is_none_or(|looked| now - looked >= Duration::from_secs(1)) {
-            crowded.lock().0 = Some(now);
-            let is_crowded = look.await.unwrap_or(false);
-            crowded.lock().1 = is_crowded;
+    pub(crate) async fn is_near_quota(&self, look: impl Future<Output = Option<bool>>) -> bool {
+        let (near_quota, now) = (&self.share.near_quota, Instant::now());
+        if near_quota.lock().0.is_none_or(|looked| now - looked >= Duration::from_secs(1)) {
+            near_quota.lock().0 = Some(now);
+            let is_near_quota = look.await.unwrap_or(false);
+            near_quota.lock().1 = is_near_quota;
         }
-        crowded.lock().1
+        near_quota.lock().1
     }
 
     /// Waits until the identity may have another query under way.

@@ -57,7 +57,7 @@ public final class Watch implements AutoCloseable {
     /** Time for which the primary holds a fetch back. It is short if other watches need the place. */
     private static final long FETCH_WAIT_MS = 10_000;
 
-    private static final long CROWDED_WAIT_MS = 100;
+    private static final long URGENT_WAIT_MS = 100;
     private static final long SILENCE_CHECK_INTERVAL = 100 * Clerk.MS;
 
     private final Plumeria client;
@@ -186,7 +186,7 @@ public final class Watch implements AutoCloseable {
         if (isRead && position != null) {
             boolean isUrgent = isSilent || clerk.get(() -> clerk.queries.size() >= Queries.FETCHES_MAX);
             return client.query(
-                    prefix, Call.fetchChanges(prefix, position, isUrgent ? CROWDED_WAIT_MS : FETCH_WAIT_MS), true);
+                    prefix, Call.fetchChanges(prefix, position, isUrgent ? URGENT_WAIT_MS : FETCH_WAIT_MS), true);
         }
         return client.query(
                 prefix,

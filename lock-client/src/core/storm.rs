@@ -1,5 +1,5 @@
-//! What a client does because its primary has many others (L32). `spec/pacing.txt` has the traces that all three
-//! clients follow.
+//! How a client paces itself in a *reconnect storm*, when many clients connect at once (L32). `spec/pacing.txt` has the
+//! traces that all three clients follow.
 //!
 //! With each renewal, the primary announces a *spread*: the time that another member would need to take over all its
 //! connections. Most times in this file follow from it. A *welcome* is a member's first answer on a new connection.
@@ -39,9 +39,9 @@ pub(crate) fn overlap_interval(dial_timeout: Duration) -> Duration {
     dial_timeout / 2
 }
 
-/// The load that the primaries have announced.
+/// Derives this client's delays from the load that the primaries have announced.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd {
+pub(crate) struct StormPacing {
     /// Random number from 0 to 1, which orders this client among the others.
     pub(crate) lot: f64,
     pub(crate) has_tls: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Crowd {
     missing_since_ns: Option<u64>,
 }
 
-impl Crowd {
+impl StormPacing {
     /// A renewal has announced this spread.
     pub(crate) fn on_renewed(&mut self, spread: Duration) {
         self.announced = spread.max(self.announced / 4 * 3);
@@ -145,7 +145,8 @@ mod tests {
         let (name, start) = rows.next().expect("a name");
         let mut session =
             Session::opened(Opened { session: SessionId(1), lease_ms: start[0] }, at(0)).expect("a lease");
-        let (mut crowd, lease) = (Crowd { lot: start[1] as f64 / 100.0, ..Crowd::default() }, session.lease());
+        let (mut pacing, lease) =
+            (StormPacing { lot: start[1] as f64 / 100.0, ..StormPacing::default() }, session.lease());
         let send = |session: &mut Session| {
             session.on_connected();
             session.keep_alive(at(0), RequestNumber(0)).stamp
@@ -156,10 +157,10 @@ mod tests {
                 ("renewed", &[took_ms, announced_ms, _]) => {
                     let stamp = send(&mut session);
                     session.on_renewed(stamp, at(took_ms));
-                    crowd.on_renewed(Duration::from_millis(announced_ms));
-                    nanoseconds(crowd.spread(lease)) / MS
+                    pacing.on_renewed(Duration::from_millis(announced_ms));
+                    nanoseconds(pacing.spread(lease)) / MS
                 }
-                ("timeout", [_]) => nanoseconds(session.silence_timeout() + crowd.spread(lease)) / MS,
+                ("timeout", [_]) => nanoseconds(session.silence_timeout() + pacing.spread(lease)) / MS,
                 ("interval", &[is_waiting, is_unanswered, _]) => {
                     send(&mut session);
                     if is_unanswered == 0 {
@@ -170,27 +171,27 @@ mod tests {
                 ("dial", &[servers, silences, _]) => {
                     let mut route = Route::new(vec![Endpoint::Tcp("h:1".into()); servers as usize]).expect("a server");
                     (0..silences).for_each(|_| route.on_silence());
-                    nanoseconds(route.dial_timeout(lease) + crowd.spread(lease)) / MS
+                    nanoseconds(route.dial_timeout(lease) + pacing.spread(lease)) / MS
                 }
                 ("welcome", [_]) => nanoseconds(welcome_timeout(lease)) / MS,
-                ("keeps", [_]) => crowd.needs_spare().into(),
+                ("keeps", [_]) => pacing.needs_spare().into(),
                 ("opens", &[at_ms, has_spare, _]) => {
-                    crowd.opens_spare(at_ms * MS, has_spare == 1, session.is_slow(SUSPICION_TIMEOUT_MIN)).into()
+                    pacing.opens_spare(at_ms * MS, has_spare == 1, session.is_slow(SUSPICION_TIMEOUT_MIN)).into()
                 }
-                ("late", [_]) => nanoseconds(renewal_due(&session, crowd.spread(lease))) / MS,
+                ("late", [_]) => nanoseconds(renewal_due(&session, pacing.spread(lease))) / MS,
                 ("answered" | "status", &[took_ms, _]) => {
                     let take = if kind == "status" { ViewCheck::on_status } else { ViewCheck::on_answered };
                     take(&mut check, took_ms * MS);
                     check.next_ns(Some(0)).expect("it may ask") / MS
                 }
                 ("question", &[asked, _]) => {
-                    nanoseconds(Pause::new(question_pause(asked as u32), crowd.spread(lease)).at(crowd.lot)) / MS
+                    nanoseconds(Pause::new(question_pause(asked as u32), pacing.spread(lease)).at(pacing.lot)) / MS
                 }
-                ("quiet", [_]) => nanoseconds(quiet_time(crowd.spread(lease))) / MS,
-                ("stagger", [_]) => nanoseconds(crowd.stagger(crowd.spread(lease))) / MS,
+                ("quiet", [_]) => nanoseconds(quiet_time(pacing.spread(lease))) / MS,
+                ("stagger", [_]) => nanoseconds(pacing.stagger(pacing.spread(lease))) / MS,
                 ("probe" | "slack", &[has_tls, _]) => {
-                    crowd.has_tls = has_tls == 1;
-                    nanoseconds(if kind == "probe" { crowd.probe_interval() } else { crowd.status_slack() }) / MS
+                    pacing.has_tls = has_tls == 1;
+                    nanoseconds(if kind == "probe" { pacing.probe_interval() } else { pacing.status_slack() }) / MS
                 }
                 ("overlap", &[timeout_ms, _]) => nanoseconds(overlap_interval(Duration::from_millis(timeout_ms))) / MS,
                 _ => panic!("{name}: {kind} {numbers:?}"),

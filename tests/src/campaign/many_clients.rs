@@ -1,7 +1,7 @@
-//! A crowd of clients, each with its own connection and its own lock.
+//! Many clients, each with its own connection and its own lock.
 //!
-//! The crowd fills the main thread of the primary, so that later clients get a network thread. With TLS it
-//! also wants more locks than its quota allows, and must never have more.
+//! They fill the main thread of the primary, so that later clients get a network thread. With TLS they
+//! also want more locks than their quota allows, and must never have more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,13 +16,13 @@ use crate::lab::{Checked, Cluster, Failure};
 
 /// More clients than the 12 connections that the main thread of a member takes.
 const CLIENTS: usize = 14;
-/// Lock entries of the whole crowd.
+/// Lock entries of all these clients together.
 pub(super) const QUOTA: usize = 5;
 /// Time for which a client holds its lock, and then pauses.
 const PAUSE: Duration = Duration::from_millis(400);
 
 /// The running clients.
-pub(super) struct Crowd {
+pub(super) struct ManyClients {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
 }
@@ -42,10 +42,10 @@ struct State {
     is_ending: bool,
 }
 
-impl Crowd {
+impl ManyClients {
     /// Returns when each client has its lock or was refused. None releases before, so the quota is reached.
-    pub(super) async fn gather(cluster: &Cluster, books: Books) -> Checked<Crowd> {
-        let builder = cluster.crowd_client()?.name("crowd").no_cache();
+    pub(super) async fn gather(cluster: &Cluster, books: Books) -> Checked<ManyClients> {
+        let builder = cluster.client_with_quota()?.name("crowd").no_cache();
         let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), books, state: Mutex::default() });
         let tasks = (0..CLIENTS).map(|number| Arc::clone(&shared).live(builder.clone(), number)).collect();
         let deadline = Instant::now() + DEADLINE;
@@ -55,7 +55,7 @@ impl Crowd {
             }
             sleep(PAUSE / 10).await;
         }
-        Ok(Crowd { shared, tasks })
+        Ok(ManyClients { shared, tasks })
     }
 
     /// Closes all sessions. Returns how many acquires the quota has refused.
