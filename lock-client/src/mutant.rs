@@ -1,4 +1,4 @@
-//! Known bugs that tests put back one at a time, to see that other tests find them.
+//! Bugs that tests inject one at a time, to see that other tests find them.
 //!
 //! The cores ask `is`, which is the constant `false` in a normal build. With the feature `mutants`,
 //! it returns what `switch_on` set for this thread. So a simulator on one thread switches a bug on
@@ -6,7 +6,7 @@
 //! [`crate::LockClient`] are not affected either.
 
 bug_switch::known_bugs! {
-    /// A known bug. Its description begins with the number of the rule that it breaks, if there is one.
+    /// An injected bug. Its description begins with the number of the rule that it breaks, if there is one.
     pub enum Mutant {
         /// L2: the lease counts from the arrival of the answer, not from the sending of the keep-alive.
         LeaseFromAnswer = "lease-from-answer",
@@ -61,7 +61,7 @@ bug_switch::known_bugs! {
     }
 }
 
-/// Whether a known bug is switched on. Assertions then leave it to the tests to find the bug.
+/// Whether an injected bug is switched on. Assertions then leave it to the tests to find the bug.
 pub(crate) fn is_any() -> bool {
     MUTANTS.iter().any(|(_, mutant)| is(*mutant))
 }
@@ -121,7 +121,7 @@ mod tests {
     ];
 
     #[test]
-    fn each_known_bug_fails_its_scenario() {
+    fn each_injected_bug_fails_its_scenario() {
         for (&(name, mutant), (of, scenario)) in MUTANTS.iter().zip(SCENARIOS) {
             assert_eq!(mutant, of);
             scenario();

@@ -1,7 +1,7 @@
-//! Known bugs that tests put back one at a time.
+//! Bugs that tests inject one at a time.
 
 bug_switch::known_bugs! {
-    /// A known bug.
+    /// An injected bug.
     pub enum Mutant {
         /// A logged change replaces the stored object, whatever their versions are (J3).
         IgnoresVersions = "ignores-versions",

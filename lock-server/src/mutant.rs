@@ -1,11 +1,11 @@
-//! Known bugs that tests put back, one at a time, to check that the tests notice them.
+//! Bugs that tests inject one at a time, to check that the tests notice them.
 //!
 //! The cores ask `is`, which is the constant `false` in a normal build. With the feature
 //! `mutants` it looks at what `switch_on` set for the current *thread*. A simulator runs all
 //! members on one thread, so they all have the bug; tests on other threads are not affected.
 
 bug_switch::known_bugs! {
-    /// A known bug, in most cases a rule that is left out. The L numbers are those of the rules in
+    /// An injected bug, in most cases a rule that is left out. The L numbers are those of the rules in
     /// `lock-protocol`.
     pub enum Mutant {
         /// L1: a tick takes its keep-alives after a pause that its elapsed time does not contain. The
@@ -131,7 +131,7 @@ bug_switch::known_bugs! {
     }
 }
 
-/// Whether a known bug is switched on. Assertions then leave it to the tests to find the bug.
+/// Whether an injected bug is switched on. Assertions then leave it to the tests to find the bug.
 pub(crate) fn is_any() -> bool {
     MUTANTS.iter().any(|(_, mutant)| is(*mutant))
 }

@@ -1,10 +1,10 @@
-//! Known bugs that tests put back one at a time, to prove that the tests catch them.
+//! Bugs that tests inject one at a time, to prove that the tests catch them.
 //!
 //! The code asks `is`, which is the constant `false` in a normal build. With the feature
 //! `mutants`, it compares the bug with the one that `switch_on` set for the current thread.
 
 bug_switch::known_bugs! {
-    /// A known bug. Those without a name need coincidences that only the tests of this crate create.
+    /// An injected bug. Those without a name need coincidences that only the tests of this crate create.
     pub enum Mutant {
         /// The reader ignores the opening number and the chain of checksums.
         NoChain,

@@ -1,4 +1,4 @@
-//! Known bugs that tests put back one at a time, to prove that the tests catch them.
+//! Bugs that tests inject one at a time, to prove that the tests catch them.
 //!
 //! The code asks `is`, which is the constant `false` in a normal build. With the feature
 //! `mutants`, it compares the bug with the one that `switch_on` set for the current thread.
@@ -6,7 +6,7 @@
 use crate::{Decree, Message};
 
 bug_switch::known_bugs! {
-    /// A known bug.
+    /// An injected bug.
     pub enum Mutant {
         /// An acceptor answers before its promise or vote is durable.
         AnswersBeforePersist,

@@ -112,7 +112,7 @@ impl<V: Decree> Node<V> {
             return Err(ProposeError::NotEligible);
         }
         // A node that has lost its store can repeat a round, so the incarnation keeps its ballots distinct. A mutant is
-        // a known bug that a test can switch on.
+        // an injected bug that a test can switch on.
         let incarnation = if mutant::is(Mutant::ReusesBallotAfterRebirth) { 0 } else { self.incarnation };
         let ballot = Ballot { round, proposer: self.node, incarnation };
 

@@ -72,7 +72,7 @@ impl<V: Decree> Attempt<V> {
         }
     }
 
-    /// The value for this ballot, as soon as a quorum has promised. `free_choice` is a known bug that ignores votes.
+    /// The value for this ballot, once a quorum has promised. `free_choice` is an injected bug that ignores votes.
     pub(crate) fn value_to_put_forward(&self, quorum: usize, free_choice: bool) -> Option<V> {
         let Phase::Prepare { own, highest } = &self.phase else { return None };
         if self.granted.len() < quorum {

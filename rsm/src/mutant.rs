@@ -1,11 +1,11 @@
-//! Known bugs. Tests switch one of them on to prove that they would notice it.
+//! Injected bugs. Tests switch one of them on to prove that they would notice it.
 //!
 //! The cores ask `is`, which is the constant `false` in a normal build. With the feature
 //! `mutants` it looks at a switch of the current thread, so tests on other threads are not
 //! affected.
 
 bug_switch::known_bugs! {
-    /// A known bug. The rules are those in the crate's documentation. Only the durability mode
+    /// An injected bug. The rules are those in the crate's documentation. Only the durability mode
     /// `ring` can show those whose names begin with `ring-`.
     pub enum Mutant {
         /// S3: entries of older views are committed without a barrier.
@@ -98,20 +98,20 @@ fn switch_paxos(mutant: Option<Mutant>) {
 
 #[cfg(any(test, feature = "mutants"))]
 thread_local! {
-    static ASSERTS_KNOWN_BUGS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    static ASSERTS_INJECTED_BUGS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Lets a known bug of this thread fail the replica's assertions. Otherwise they ignore it, so that the
+/// Lets an injected bug of this thread fail the replica's assertions. Otherwise they ignore it, so that the
 /// tests show whether their own checks notice its effects.
 #[cfg(any(test, feature = "mutants"))]
-pub fn assert_known_bugs() {
-    ASSERTS_KNOWN_BUGS.set(true);
+pub fn assert_injected_bugs() {
+    ASSERTS_INJECTED_BUGS.set(true);
 }
 
 /// Whether the replica's assertions ignore a broken rule: never in a normal build.
 pub(crate) fn hides_assertions() -> bool {
     #[cfg(any(test, feature = "mutants"))]
-    return ALL.iter().any(|bug| is(*bug)) && !ASSERTS_KNOWN_BUGS.get();
+    return ALL.iter().any(|bug| is(*bug)) && !ASSERTS_INJECTED_BUGS.get();
     #[cfg(not(any(test, feature = "mutants")))]
     false
 }

@@ -71,7 +71,7 @@ def test_c13_a_parked_lock_stays_taken_until_its_only_claim(stage: Stage) -> Non
 
 
 def check_catches(stage: Stage, request: bytes, failure: str) -> None:
-    """The relay adds a known bug: the client sends this request without its secret."""
+    """The relay injects a bug: the client sends this request without its secret."""
     relay = stage.relay()
     relay.change_call = lambda body: re.sub(request, lambda it: it[1] + b"\0", body)
     try:

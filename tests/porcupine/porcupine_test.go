@@ -194,15 +194,15 @@ func TestRecordedRounds(t *testing.T) {
 }
 
 // tests/suites/linearizability/transfers.rs records these histories of the lock table.
-func TestTheKnownBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
+func TestTheInjectedBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
 	expect(t, linearizable, "linearizable", "testdata/transfers.jsonl")
 	for _, bug := range []string{"transfer-frees", "claims-twice", "claim-ignores-secret"} {
 		expect(t, violation, "not linearizable", "testdata/"+bug+".jsonl")
 	}
 }
 
-// The Go client gets the known bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.
-func TestACampaignWithAKnownBugIsRefused(t *testing.T) {
+// The Go client gets the injected bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.
+func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
 	folder := os.Getenv("LOCK_BIN")
 	if folder == "" {
 		fmt.Printf("SKIPPED: %s (LOCK_BIN does not name the folder of the program campaign)\n", t.Name())

@@ -16,10 +16,10 @@ const UNDECIDED_ONE_IN: u64 = 100;
 const VOLATILE_SEEDS: std::ops::RangeInclusive<u64> = 1..=60;
 /// Seeds in which most media are damaged at once.
 const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
-/// For each known bug, the seed that caught it when the list was written. The search starts with
+/// For each injected bug, the seed that caught it when the list was written. The search starts with
 /// it.
 #[cfg(feature = "mutants")]
-const KNOWN_BUG_SEEDS: &str = include_str!("known-bug-seeds.txt");
+const INJECTED_BUG_SEEDS: &str = include_str!("injected-bug-seeds.txt");
 
 fn expect_whole(seed: u64) -> Outcome {
     expect_whole_with(seed, Options::default())
@@ -126,7 +126,7 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     expect_branches(DAMAGED_SEEDS, &options, &names);
 }
 
-/// The cluster recovers from the scenario through this branch. With the known bug, it violates the rule.
+/// The cluster recovers from the scenario through this branch. With the injected bug, it violates the rule.
 fn expect_scenario(scenario: Scenario, branch: &str, bug: &str, rule: &str) {
     let options = Options { scenario: Some(scenario), ..Options::default() };
     let counters = expect_whole_with(1, options.clone()).counters;
@@ -238,7 +238,7 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
 /// Each of these bugs can stop a member before an invariant of the simulator is violated.
 #[cfg(feature = "mutants")]
 #[test]
-fn assertions_of_the_replica_catch_known_bugs() {
+fn assertions_of_the_replica_catch_injected_bugs() {
     const CAUGHT: [&str; 12] = [
         "no-barrier",
         "syncing-counts",
@@ -253,38 +253,38 @@ fn assertions_of_the_replica_catch_known_bugs() {
         "witness-drops-early",
         "ring-unguarded",
     ];
-    rsm::mutant::assert_known_bugs();
+    rsm::mutant::assert_injected_bugs();
     let mutants = plumeria_tests::simulator::mutants();
     for name in CAUGHT.into_iter().step_by(short_or_long(4, 1)) {
-        let known = mutants.iter().find(|known| known.name == name).expect("a known bug");
-        let (workload, durability) = (known.workload, known.durability);
+        let bug = mutants.iter().find(|bug| bug.name == name).expect("an injected bug");
+        let (workload, durability) = (bug.workload, bug.durability);
         let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
-        let listed = KNOWN_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let listed = INJECTED_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         let mut violations = listed.chain(1..=3_000).filter_map(|seed| run(seed, &options).failure);
         assert!(violations.any(|violation| violation.detail.contains("replica/assertions.rs")), "{name}");
     }
 }
 
-/// Puts back each known bug. Some seed must catch it. The short run takes every 16th bug.
+/// Injects each bug. Some seed must catch it. The short run takes every 16th bug.
 #[cfg(feature = "mutants")]
 #[test]
-fn known_bugs_are_caught() {
+fn injected_bugs_are_caught() {
     use std::sync::Mutex;
 
-    use plumeria_tests::simulator::{Known, mutants};
+    use plumeria_tests::simulator::{InjectedBug, mutants};
 
     const SEEDS_MAX: u64 = 3_000;
-    let known = Mutex::new(mutants().into_iter().step_by(short_or_long(16, 1)));
+    let remaining = Mutex::new(mutants().into_iter().step_by(short_or_long(16, 1)));
     let escaped = Mutex::new(Vec::new());
-    // A known bug affects only the cores of one thread.
+    // An injected bug affects only the cores of one thread.
     std::thread::scope(|threads| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             threads.spawn(|| {
-                let next = || known.lock().expect("a thread that panics fails the test").next();
-                while let Some(Known { name, workload, durability, .. }) = next() {
+                let next = || remaining.lock().expect("a thread that panics fails the test").next();
+                while let Some(InjectedBug { name, workload, durability, .. }) = next() {
                     let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
                     let listed =
-                        KNOWN_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+                        INJECTED_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
                     let mut seeds = listed.chain(1..=SEEDS_MAX);
                     match seeds.find_map(|seed| Some((seed, run(seed, &options).failure?))) {
                         Some((seed, violation)) => println!("{name} {seed} ({})", violation.rule),
@@ -295,5 +295,5 @@ fn known_bugs_are_caught() {
         }
     });
     let escaped = escaped.into_inner().expect("a thread that panics fails the test");
-    assert_eq!(escaped, Vec::<&str>::new(), "known bugs that no seed has caught");
+    assert_eq!(escaped, Vec::<&str>::new(), "injected bugs that no seed has caught");
 }

@@ -1,4 +1,4 @@
-//! Known bugs that tests put back, one at a time, to check that the tests notice them.
+//! Bugs that tests inject one at a time, to check that the tests notice them.
 //!
 //! The store asks `is`, which is the constant `false` outside of this crate's tests.
 

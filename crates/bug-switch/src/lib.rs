@@ -1,4 +1,4 @@
-//! The list of a crate's known bugs, which tests put back one at a time.
+//! The list of a crate's injected bugs, which tests switch on one at a time.
 //!
 //! Each crate with cores has a module `mutant` with such a list. A switch exists only in tests and
 //! with that crate's feature `mutants`. It has an effect on one thread, so a simulator on one thread
@@ -12,7 +12,7 @@
 ///
 /// ```
 /// bug_switch::known_bugs! {
-///     /// A known bug.
+///     /// An injected bug.
 ///     pub enum Mutant {
 ///         /// The log is not flushed.
 ///         ForgetsToFlush = "forgets-to-flush",
@@ -35,11 +35,11 @@ macro_rules! known_bugs {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         $visibility enum Mutant { $($(#[$description])* $bug,)* }
 
-        /// All known bugs.
+        /// All injected bugs.
         #[allow(dead_code, reason = "not every crate's tests use the list")]
         $visibility const ALL: &[Mutant] = &[$(Mutant::$bug,)*];
 
-        /// The known bugs that have a name on the command line.
+        /// The injected bugs that have a name on the command line.
         #[allow(dead_code, reason = "not every crate has such bugs")]
         $visibility const MUTANTS: &[(&str, Mutant)] = &[$($(($name, Mutant::$bug),)?)*];
 
@@ -56,7 +56,7 @@ macro_rules! known_bugs {
         #[cfg(any(test, feature = "mutants"))]
         #[allow(dead_code, reason = "not every crate's bugs are tested in real processes")]
         $visibility fn switch_on_in_process(bug: Mutant) {
-            assert!(BUG_OF_PROCESS.set(bug).is_ok(), "a process has at most one known bug");
+            assert!(BUG_OF_PROCESS.set(bug).is_ok(), "a process has at most one injected bug");
         }
 
         /// Switches the bug on for this thread. `None` switches it off.

@@ -147,7 +147,7 @@ impl Session {
         // A deadline that has passed unnoticed must end the guards before the lease is extended (L10).
         let mut change = self.on_time(now);
 
-        // The stamp stays as it is, unless a test has switched on this known bug.
+        // The stamp stays as it is, unless a test has switched on this injected bug.
         let stamp = match self.sent.last_key_value() {
             Some((&newest, _)) if mutant::is(Mutant::AnyStamp) => newest,
             _ => stamp,
@@ -157,7 +157,7 @@ impl Session {
         // Only later keep-alives can extend the lease further.
         self.sent = self.sent.split_off(&(stamp + 1));
 
-        // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two known bugs,
+        // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two injected bugs,
         // which only tests switch on, count from the answer instead.
         let has_bug = mutant::is(Mutant::LeaseFromAnswer) || (!self.live && mutant::is(Mutant::GraceIgnoresExpiry));
         let sent = if has_bug { now } else { sent };

@@ -245,7 +245,7 @@ impl LogBuffer {
     #[inline]
     fn add_to_index(&mut self, entry: Entry) {
         let merged_max_bytes = if mutant::is(Mutant::RewindingTruncate) {
-            // The known bug needs an entry for each frame.
+            // The injected bug needs an entry for each frame.
             0
         } else {
             (self.geometry.log_bytes / STRETCH_PART).min(STRETCH_MAX_BYTES)
@@ -353,7 +353,7 @@ impl LogBuffer {
         self.stage(medium, header, &[])
     }
 
-    /// A known bug: truncates by moving the tail back.
+    /// An injected bug: truncates by moving the tail back.
     fn rewind(&mut self, medium: &mut impl Medium, op: u64) -> Result<(), Error> {
         self.write_rest(medium)?;
         while self.entries.back().is_some_and(|entry| entry.last_op > op) {

@@ -190,7 +190,7 @@ fn a_store_for_small_pages_opens_with_large_ones_and_is_refused_without_its_firs
 
 /// These bugs ignore checksums, positions or the durable end. The previous tests must catch them.
 #[test]
-fn known_bugs_are_caught_with_damaged_pages() {
+fn injected_bugs_are_caught_with_damaged_pages() {
     for bug in [Mutant::NoBodyChecksum, Mutant::NoLap, Mutant::NoFlushMark] {
         let caught = mutant::with(bug, || {
             std::panic::catch_unwind(|| {

@@ -1,5 +1,5 @@
 //! Simulated crashes at every event of a workload, with every part of the unflushed data, compared
-//! with a model. The tests also put back each known bug and check that it is caught.
+//! with a model. The tests also inject bugs, one at a time, and check that each is caught.
 
 mod choices;
 mod damage;
@@ -49,7 +49,7 @@ fn few(tearing: Tearing) -> Search {
     Search { tearing, choices: Choices::FEW, deep_every: 16 }
 }
 
-/// All checks. At least one of them must catch each known bug.
+/// All checks. At least one of them must catch each injected bug.
 fn all_checks() -> Result<Count, String> {
     let (lines, sectors) = (few(Tearing::Lines), few(Tearing::Sectors(512)));
     let mut count = crash_everywhere(lines, &workloads::equal_frames(), &again())?;
@@ -73,7 +73,7 @@ fn all_checks() -> Result<Count, String> {
 
 /// The short run takes every fourth bug.
 #[test]
-fn known_bugs_are_caught() {
+fn injected_bugs_are_caught() {
     let mut missed = Vec::new();
     for bug in mutant::ALL.iter().copied().step_by(short_or_long(4, 1)) {
         let result = mutant::with(bug, || catch_unwind(AssertUnwindSafe(all_checks)));

@@ -1,6 +1,6 @@
 //! The lock server with break points, for the lab; see [`lock_server::command_line`].
 //!
-//! With `PLUMERIA_TEST_IGNORES_PAUSES=1`, it has the known bug of an election timeout that never rises.
+//! With `PLUMERIA_TEST_IGNORES_PAUSES=1`, it has an injected bug: its election timeout never rises.
 
 use std::process::ExitCode;
 

@@ -9,8 +9,8 @@ use std::time::Instant;
 use clap::Parser;
 use plumeria_tests::program::ended;
 use plumeria_tests::simulator::{
-    Counters, Durability, Known, Options, Outcome, Scenario, Violation, Workload, branch_seeds, known_bug_seeds,
-    mutants, report, run,
+    Counters, Durability, InjectedBug, Options, Outcome, Scenario, Violation, Workload, branch_seeds,
+    injected_bug_seeds, mutants, report, run,
 };
 
 /// Simulates whole clusters, one for each seed.
@@ -72,7 +72,7 @@ struct Arguments {
     failures: u64,
 }
 
-/// Distance between the first seeds of the searches for a known bug.
+/// Distance between the first seeds of the searches for an injected bug.
 const START_STEP: u64 = 1_000_000;
 
 /// Seeds among which those for the rare branches are chosen.
@@ -91,20 +91,20 @@ fn main() -> ExitCode {
         let written = write_test_seeds(dir, arguments.max_seeds);
         return ended("simulate", written.map_err(|error| format!("{}: {error}", dir.display())));
     }
-    let known = arguments.mutant.as_ref().map(|name| (name, mutants().into_iter().find(|known| known.name == name)));
-    if let Some((name, None)) = known {
-        let names: Vec<&str> = mutants().iter().map(|known| known.name).collect();
+    let bug = arguments.mutant.as_ref().map(|name| (name, mutants().into_iter().find(|bug| bug.name == name)));
+    if let Some((name, None)) = bug {
+        let names: Vec<&str> = mutants().iter().map(|bug| bug.name).collect();
         match names.is_empty() {
             true => eprintln!("this build has no known bugs: omit --no-default-features"),
             false => eprintln!("{name} is not a known bug; choose one of: {}", names.join(", ")),
         }
         return ExitCode::from(2);
     }
-    let known = known.and_then(|(_, known)| known);
+    let bug = bug.and_then(|(_, bug)| bug);
     let options = Options {
         members: arguments.members,
-        workload: arguments.workload.or(known.and_then(|known| known.workload)),
-        durability: arguments.durability.or(known.and_then(|known| known.durability)),
+        workload: arguments.workload.or(bug.and_then(|bug| bug.workload)),
+        durability: arguments.durability.or(bug.and_then(|bug| bug.durability)),
         damage_many: arguments.damage_many,
         scenario: arguments.scenario,
         storm: arguments.storm,
@@ -114,7 +114,7 @@ fn main() -> ExitCode {
     };
     match arguments.trace {
         Some(seed) => print_trace(seed, &options),
-        None if known.is_some() => catch(arguments.first, arguments.max_seeds, &options),
+        None if bug.is_some() => catch(arguments.first, arguments.max_seeds, &options),
         None => run_all(&arguments, &options),
     }
 }
@@ -127,26 +127,26 @@ fn new_seed() -> u64 {
 fn write_test_seeds(dir: &Path, max_seeds: u64) -> std::io::Result<()> {
     let lines = |lines: Vec<String>| lines.join("\n") + "\n";
     let former = |file| fs::read_to_string(dir.join(file)).unwrap_or_default();
-    let bugs = known_bug_seeds(&former("known-bug-seeds.txt"), max_seeds);
+    let bugs = injected_bug_seeds(&former("injected-bug-seeds.txt"), max_seeds);
     let bugs = bugs.into_iter().map(|(name, seed)| format!("{name} {seed}")).collect();
-    fs::write(dir.join("known-bug-seeds.txt"), lines(bugs))?;
+    fs::write(dir.join("injected-bug-seeds.txt"), lines(bugs))?;
     let listed = former("branch-seeds.txt");
     let seeds = listed.lines().filter_map(|seed| seed.parse().ok()).chain(BRANCH_RANGE);
     let branches = branch_seeds(seeds).into_iter().map(|seed| seed.to_string()).collect();
     fs::write(dir.join("branch-seeds.txt"), lines(branches))
 }
 
-/// Prints how fast each known bug is caught.
+/// Prints how fast each injected bug is caught.
 fn table(starts: u64, max_seeds: u64) -> ExitCode {
     println!("| known bug | of | seeds | seconds | caught as |\n|---|---|---|---|---|");
     let mut escaped = 0;
-    for known in mutants() {
-        let Known { name, workload, durability, .. } = known;
+    for bug in mutants() {
+        let InjectedBug { name, workload, durability, .. } = bug;
         let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
         let mut hunts: Vec<_> = (0..starts).map(|start| hunt(1 + start * START_STEP, max_seeds, &options)).collect();
         hunts.sort_by(|one, other| one.seconds.total_cmp(&other.seconds));
         let median = &hunts[hunts.len() / 2];
-        let of = known.of;
+        let of = bug.of;
         match median.caught.as_ref().and_then(|outcome| outcome.failure.as_ref()) {
             Some(Violation { rule, .. }) => {
                 println!("| `{name}` | {of} | {} | {:.1} | {rule} |", median.seeds, median.seconds);
@@ -177,7 +177,7 @@ fn hunt(start: u64, max_seeds: u64, options: &Options) -> Hunt {
     Hunt { seeds, seconds: started.elapsed().as_secs_f64(), caught }
 }
 
-/// Runs seeds until the known bug is caught.
+/// Runs seeds until the injected bug is caught.
 fn catch(start: u64, max_seeds: u64, options: &Options) -> ExitCode {
     let Hunt { seeds, seconds, caught } = hunt(start, max_seeds, options);
     match caught {

@@ -56,7 +56,7 @@ struct Table {
 
 /// Members and messages in flight of a start state.
 pub(super) fn begin(scene: Scene, settings: &Settings, rules: Rules) -> (Vec<Member>, Vec<Item<Said, Fact>>) {
-    // The start state is produced without the known bug.
+    // The start state is produced without the injected bug.
     let sound = Rules::strict();
     let count = scene.kinds().len() as u64;
     let members = (1..=count).map(|id| Member::new(incarnation(MemberId(id), 0), settings, sound)).collect();

@@ -69,10 +69,10 @@ use std::sync::Once;
 pub use counters::Counters;
 pub use invariants::Violation;
 pub use medium_plan::Durability;
-pub use mutation::{Known, mutants};
+pub use mutation::{InjectedBug, mutants};
 pub use plan::Workload;
 pub use scenarios::Scenario;
-pub use test_seeds::{branch_seeds, known_bug_seeds};
+pub use test_seeds::{branch_seeds, injected_bug_seeds};
 use world::World;
 
 /// Options of a run.
@@ -93,7 +93,7 @@ pub struct Options {
     pub storm: bool,
     /// A fixed sequence of faults instead of random ones.
     pub scenario: Option<Scenario>,
-    /// Name of a known bug to put back. See [`mutants`].
+    /// Name of a bug to inject. See [`mutants`].
     pub mutant: Option<String>,
     /// Number of trace lines to keep.
     pub trace_lines: usize,

@@ -1,4 +1,4 @@
-//! Known bugs that are put back one at a time, to check that the invariants catch them.
+//! Bugs that are injected one at a time, to check that the invariants catch them.
 //!
 //! The bugs are in the crates whose rules they break. The reference machine has the same bug, so a
 //! comparison with it shows nothing. The other invariants must catch the bug.
@@ -11,9 +11,9 @@ pub(crate) use absent::Mutation;
 #[cfg(feature = "mutants")]
 pub(crate) use present::Mutation;
 
-/// A known bug.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct InjectedBug {
     /// Name on the command line.
     pub name: &'static str,
     /// Crate that contains the bug.
@@ -24,8 +24,8 @@ pub struct Known {
     pub durability: Option<Durability>,
 }
 
-/// All known bugs that this build can put back.
-pub fn mutants() -> Vec<Known> {
+/// All bugs that this build can inject.
+pub fn mutants() -> Vec<InjectedBug> {
     #[cfg(feature = "mutants")]
     return present::all();
     #[cfg(not(feature = "mutants"))]
@@ -34,7 +34,7 @@ pub fn mutants() -> Vec<Known> {
 
 #[cfg(feature = "mutants")]
 mod present {
-    use super::{Durability, Known, Workload};
+    use super::{Durability, InjectedBug, Workload};
 
     /// Bugs that this simulator does not show, with the file and the test that catches each.
     const ELSEWHERE: [(&str, &str, &str); 6] = [
@@ -52,7 +52,7 @@ mod present {
         ),
         // Needs a coincidence. The tests of `nvm-log` produce it directly, but the simulator needs hundreds
         // of seeds.
-        ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "known_bugs_are_caught"),
+        ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "injected_bugs_are_caught"),
         // Needs many clients. The simulator shows it in a run with `--storm`.
         (
             "stampedes",
@@ -60,7 +60,7 @@ mod present {
             "l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient",
         ),
         // Needs a restore.
-        ("reserves-during-wait", "lock-server/src/core/tests/bugs.rs", "each_known_bug_makes_its_scenario_fail"),
+        ("reserves-during-wait", "lock-server/src/core/tests/bugs.rs", "each_injected_bug_makes_its_scenario_fail"),
         // In the simulator, watchers publish values instead of the holders.
         (
             "caches-value",
@@ -72,7 +72,7 @@ mod present {
     /// A damaged store is used without repair.
     const ACCEPTS_DAMAGE: &str = "accepts-damage";
 
-    /// The bug that is put back.
+    /// The bug that is injected.
     #[derive(Clone, Copy, Debug, Default)]
     pub(crate) struct Mutation {
         replica: Option<rsm::mutant::Mutant>,
@@ -83,15 +83,15 @@ mod present {
     }
 
     /// Bugs that this simulator shows.
-    pub(super) fn all() -> Vec<Known> {
-        known().filter(|known| !ELSEWHERE.iter().any(|(name, ..)| *name == known.name)).collect()
+    pub(super) fn all() -> Vec<InjectedBug> {
+        injected_bugs().filter(|bug| !ELSEWHERE.iter().any(|(name, ..)| *name == bug.name)).collect()
     }
 
-    fn known() -> impl Iterator<Item = Known> {
-        let any = |name, of| Known { name, of, workload: None, durability: None };
-        let locks = move |name, of| Known { workload: Some(Workload::Locks), ..any(name, of) };
+    fn injected_bugs() -> impl Iterator<Item = InjectedBug> {
+        let any = |name, of| InjectedBug { name, of, workload: None, durability: None };
+        let locks = move |name, of| InjectedBug { workload: Some(Workload::Locks), ..any(name, of) };
         let durability = |name: &str| name.starts_with("ring-").then_some(Durability::Ring);
-        let of_rsm = move |name| Known { durability: durability(name), ..any(name, "rsm") };
+        let of_rsm = move |name| InjectedBug { durability: durability(name), ..any(name, "rsm") };
         let replica = rsm::mutant::MUTANTS.iter().map(|(name, _)| *name).chain([ACCEPTS_DAMAGE]).map(of_rsm);
         let log = nvm_log::mutant::MUTANTS.iter().map(move |(name, _)| any(name, "nvm-log"));
         let server = lock_server::mutant::MUTANTS.iter().map(move |(name, _)| locks(name, "lock-server"));
@@ -100,20 +100,20 @@ mod present {
     }
 
     impl Mutation {
-        /// The bug with this name, or none. Bugs of `nvm-log` are put back at once, because the stores are
+        /// The bug with this name, or none. Bugs of `nvm-log` are injected at once, because the stores are
         /// formatted next.
         pub(crate) fn named(name: Option<&str>) -> Mutation {
             let mut replica = rsm::mutant::MUTANTS.iter();
             let mut server = lock_server::mutant::MUTANTS.iter();
             let mut client = lock_client::mutant::MUTANTS.iter();
             let mut log = nvm_log::mutant::MUTANTS.iter();
-            let log = log.find(|(known, _)| Some(*known) == name).map(|(_, mutant)| *mutant);
+            let log = log.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant);
             nvm_log::mutant::switch_on(log);
             Mutation {
                 log,
-                replica: replica.find(|(known, _)| Some(*known) == name).map(|(_, mutant)| *mutant),
-                server: server.find(|(known, _)| Some(*known) == name).map(|(_, mutant)| *mutant),
-                client: client.find(|(known, _)| Some(*known) == name).map(|(_, mutant)| *mutant),
+                replica: replica.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
+                server: server.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
+                client: client.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
                 accepts_damage: name == Some(ACCEPTS_DAMAGE),
             }
         }
@@ -141,11 +141,11 @@ mod present {
         use super::*;
 
         #[test]
-        fn each_known_bug_that_the_simulator_misses_has_a_test_in_its_crate() {
+        fn each_injected_bug_that_the_simulator_misses_has_a_test_in_its_crate() {
             for (name, file, test) in ELSEWHERE {
                 assert!(
-                    known().any(|known| known.name == name && file.starts_with(known.of)),
-                    "{name} is not a known bug"
+                    injected_bugs().any(|bug| bug.name == name && file.starts_with(bug.of)),
+                    "{name} is not an injected bug"
                 );
                 let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
                 let text = std::fs::read_to_string(&path).expect("the file of the test that is named");
@@ -159,7 +159,7 @@ mod present {
 
 #[cfg(not(feature = "mutants"))]
 mod absent {
-    /// Empty in a build without known bugs.
+    /// Empty in a build without injected bugs.
     #[derive(Clone, Copy, Debug, Default)]
     pub(crate) struct Mutation {}
 

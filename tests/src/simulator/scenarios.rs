@@ -29,7 +29,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// The scenario that this known bug needs.
+    /// The scenario that this injected bug needs.
     pub(crate) fn for_bug(name: &str) -> Option<Scenario> {
         match name {
             "ignores-flush-note" => Some(Scenario::DamagedTail),

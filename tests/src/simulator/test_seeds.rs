@@ -1,9 +1,9 @@
 //! Finds the seeds that `cargo test` uses: few seeds that reach every rare branch, and one seed for
-//! each known bug.
+//! each injected bug.
 
 use std::collections::BTreeSet;
 
-use super::{Counters, Known, Options, mutants, run};
+use super::{Counters, InjectedBug, Options, mutants, run};
 
 /// A small set of these seeds that together reach every rare branch and op, if all of them do. It tries
 /// only as many as it needs.
@@ -33,14 +33,14 @@ pub fn branch_seeds(seeds: impl Iterator<Item = u64>) -> Vec<u64> {
     chosen
 }
 
-/// A seed that catches each known bug, with the name of the bug. It tries the seed in the `former` list
+/// A seed that catches each injected bug, with the name of the bug. It tries the seed in the `former` list
 /// first. Omits bugs that the first `max_seeds` seeds miss, too.
-pub fn known_bug_seeds(former: &str, max_seeds: u64) -> Vec<(&'static str, u64)> {
-    let first = |known: &Known| {
-        let Known { name, workload, durability, .. } = *known;
+pub fn injected_bug_seeds(former: &str, max_seeds: u64) -> Vec<(&'static str, u64)> {
+    let first = |bug: &InjectedBug| {
+        let InjectedBug { name, workload, durability, .. } = *bug;
         let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
         let listed = former.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         listed.chain(1..=max_seeds).find(|seed| run(*seed, &options).failure.is_some())
     };
-    mutants().iter().filter_map(|known| Some((known.name, first(known)?))).collect()
+    mutants().iter().filter_map(|bug| Some((bug.name, first(bug)?))).collect()
 }

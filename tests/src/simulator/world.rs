@@ -129,7 +129,7 @@ pub(crate) struct World {
     pub(crate) invariants: Invariants,
     pub(crate) trace: Trace,
     bootstrap: Bootstrap,
-    /// The known bug that was put back.
+    /// The bug that was injected.
     pub(crate) mutation: Mutation,
     /// Faults may happen.
     pub(crate) unsafe_now: bool,

@@ -1,4 +1,4 @@
-//! Histories of a lock table with and without the known bugs of transfers and claims.
+//! Histories of a lock table with and without the injected bugs of transfers and claims.
 //!
 //! The tests of tests/porcupine read the same histories. `PLUMERIA_WRITE_VECTORS=1` writes them anew.
 
@@ -77,7 +77,7 @@ fn history() -> History {
 }
 
 #[test]
-fn each_known_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
+fn each_injected_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
     for (file, history, fault) in [
         ("transfers", history(), None),
         ("transfer-frees", mutant::with(Mutant::TransferFrees, history), Some("did not keep other clients out")),

@@ -1,4 +1,4 @@
-//! Puts back each known bug of views and of Paxos and checks that the model checker finds it.
+//! Injects each bug of views and of Paxos and checks that the model checker finds it.
 
 use plumeria_tests::model::search::{Bounds, Report, explore};
 use plumeria_tests::model::{

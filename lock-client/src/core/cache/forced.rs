@@ -22,7 +22,7 @@ impl<W> CachedLock<W> {
         if token <= self.forced {
             return self.on_forced_again(token, valid_until_ns, step);
         }
-        if self.known_bug_ignores_force(step.live) {
+        if self.injected_bug_ignores_force(step.live) {
             return self.confirm(token, step);
         }
 
@@ -58,7 +58,7 @@ impl<W> CachedLock<W> {
     }
 
     /// Whether a test has switched on a bug that keeps the guards valid. `is_live` says whether the lease is in force.
-    fn known_bug_ignores_force(&self, is_live: bool) -> bool {
+    fn injected_bug_ignores_force(&self, is_live: bool) -> bool {
         let is_suspended = !is_live && self.has_graces();
         mutant::is(Mutant::IgnoresForce) || (is_suspended && mutant::is(Mutant::GraceIgnoresForce))
     }

@@ -65,7 +65,7 @@ impl<W> CachedLock<W> {
                 self.confirm(token, step);
                 true
             }
-            // A mutant is a known bug that only a test switches on.
+            // A mutant is an injected bug that only a test switches on.
             State::Unknown if !mutant::is(Mutant::IgnoresUnknownGrant) => {
                 // With `None`, the release does not ask for the lock again.
                 self.release(token, None, step);
@@ -114,7 +114,7 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Returns `token`, unless a test has switched on the known bug.
+    /// Returns `token`, unless a test has switched on the injected bug.
     fn revoked_token(&self, token: FencingToken) -> FencingToken {
         match &self.state {
             State::Held { grant, .. } if mutant::is(Mutant::RevokeAnyToken) => grant.token,

@@ -334,7 +334,7 @@ impl<L: SharedSession> Clerk<L> {
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
-            let counts_as_live = is_live || Self::known_bug_ignores_eviction(locks);
+            let counts_as_live = is_live || Self::injected_bug_ignores_eviction(locks);
             if !counts_as_live {
                 locks.end(Stage::Lost);
                 continue;
@@ -352,7 +352,7 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     /// Whether a test has switched on the bug that lets a suspended session ignore its eviction.
-    fn known_bug_ignores_eviction(locks: &L) -> bool {
+    fn injected_bug_ignores_eviction(locks: &L) -> bool {
         mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live()
     }
 
@@ -418,7 +418,7 @@ impl<L: SharedSession> Clerk<L> {
         result
     }
 
-    /// The known bug against L31: the first successful renewal counts for all sessions.
+    /// The injected bug against L31: the first successful renewal counts for all sessions.
     fn share_first_renewal(&self, answers: &mut Vec<(SessionId, Result<Renewed, Refusal>)>) {
         if let Some((_, first)) = answers.iter().find(|(_, answer)| answer.is_ok()).cloned() {
             *answers = self.sessions.ids().map(|session| (session, first.clone())).collect();
@@ -427,7 +427,7 @@ impl<L: SharedSession> Clerk<L> {
 
     /// The server has refused the keep-alive of one session. Returns an error if the client must leave the server.
     fn on_renewal_refused(exchange: &mut Exchange, locks: &L, now: Clocks, refusal: Refusal) -> Result<(), Departure> {
-        if refusal == Refusal::SessionGone && Self::known_bug_ignores_eviction(locks) {
+        if refusal == Refusal::SessionGone && Self::injected_bug_ignores_eviction(locks) {
             let stamp = locks.session().keep_alive(now, RequestNumber(0)).stamp;
             exchange.on_renewed(locks, now, Renewed { stamp, notices: Vec::new(), more: false });
             return Ok(());

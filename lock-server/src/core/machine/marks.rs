@@ -12,7 +12,7 @@
 //! A late removal is harmless. The mark of a job with a schedule stays, so that the job can be overdue.
 //!
 //! `owner` is the client identity for whose quota a mark counts, or empty if the op names none. `quota` is the most
-//! marks that this identity may have. A mutant is a known bug that only a test switches on.
+//! marks that this identity may have. A mutant is an injected bug that only a test switches on.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -161,7 +161,7 @@ impl Machine {
         // The operator learns of a changed schedule, whether the attempt is refused here or replaces the mark below.
         let is_schedule_changed = stored.done().is_some_and(|done| has_other_timetable(&run, stored, done.period));
 
-        // Refuse a period that is done or lies before it. Only a known bug of the tests skips these checks.
+        // Refuse a period that is done or lies before it. Only an injected bug skips these checks.
         let skips_checks = mutant::is(Mutant::MarkGoesBack) && stored.done().is_some_and(|done| done.period != period);
         if !skips_checks {
             if let Some(done) = stored.done()

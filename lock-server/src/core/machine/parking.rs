@@ -169,8 +169,8 @@ impl Machine {
         }
 
         let granted = self.replace_holder(name, parking, session, request.number);
-        // Ending the parking session uses the ticket up. Only with the known bug `ClaimsTwice` can the old holder be a
-        // client.
+        // Ending the parking session uses the ticket up. Only with the injected bug `ClaimsTwice` can the old holder be
+        // a client.
         if self.sessions.is_parking(parking) {
             self.end_now(parking, Ending::Closed);
         }

@@ -1,4 +1,4 @@
-//! One scenario per known bug. It goes wrong with the bug, and only then.
+//! One scenario per injected bug. It goes wrong with the bug, and only then.
 
 use lock_protocol::{Command, FencingToken, LockSet, Notice, Outcome, RecoveryStep, RequestNumber, SessionId};
 use rsm::StateMachine;
@@ -10,7 +10,7 @@ use crate::mutant::{self, MUTANTS, Mutant};
 /// Returns whether it goes wrong.
 type Scenario = fn() -> bool;
 
-/// The scenario of each known bug. `None` if only the simulator has a test for it.
+/// The scenario of each injected bug. `None` if only the simulator has a test for it.
 fn scenario(mutant: Mutant) -> Option<Scenario> {
     let scenario: Scenario = match mutant {
         Mutant::ClockFirst => keep_alive_in_a_pause_is_cut_short,
@@ -76,7 +76,7 @@ fn scenario(mutant: Mutant) -> Option<Scenario> {
 }
 
 #[test]
-fn each_known_bug_makes_its_scenario_fail() {
+fn each_injected_bug_makes_its_scenario_fail() {
     for &(name, mutant) in MUTANTS {
         let Some(goes_wrong) = scenario(mutant) else { continue };
         assert!(!goes_wrong(), "{name}: the scenario goes wrong without the bug");

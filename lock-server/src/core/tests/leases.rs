@@ -99,7 +99,7 @@ fn no_lease_ends_before_its_client_expects_it_over_pauses_outages_and_fail_overs
 }
 
 #[test]
-fn each_known_bug_of_service_time_ends_a_lease_too_early_in_some_run() {
+fn each_injected_bug_of_service_time_ends_a_lease_too_early_in_some_run() {
     let bugs =
         [Mutant::ClockFirst, Mutant::ElapsedTwice, Mutant::FormerTerm, Mutant::AnswersLater, Mutant::ExpiresEarly];
     for mutant in bugs {

@@ -2,21 +2,21 @@
 //! [`bugs`] checks that the tests notice if a rule is missing. L numbers are those of the rules in
 //! `lock-protocol`:
 //!
-//! - L1, L4, L5: [`leases`], [`duties`]; known bugs: clock-first, elapsed-twice, former-term,
+//! - L1, L4, L5: [`leases`], [`duties`]; injected bugs: clock-first, elapsed-twice, former-term,
 //!   no-cap, answers-later.
-//! - L3, L7: `sessions`; known bugs: ignores-nonce, revives, grants-dead.
+//! - L3, L7: `sessions`; injected bugs: ignores-nonce, revives, grants-dead.
 //! - L6, L8: [`duties`].
-//! - L11, L12, L20: `requests`; known bugs: stale-queued, cancel-keeps, cancel-forgotten,
+//! - L11, L12, L20: `requests`; injected bugs: stale-queued, cancel-keeps, cancel-forgotten,
 //!   executes-twice, ignores-floor.
-//! - L15: `locks`; known bugs: upgrades-beside-others.
-//! - L16: [`duties`]; known bugs: lost-revoke, revokes-once.
-//! - L19: `sets`; known bugs: sets-overtake.
-//! - L23: [`force`]; known bugs: forces-at-once, forces-silently.
+//! - L15: `locks`; injected bugs: upgrades-beside-others.
+//! - L16: [`duties`]; injected bugs: lost-revoke, revokes-once.
+//! - L19: `sets`; injected bugs: sets-overtake.
+//! - L23: [`force`]; injected bugs: forces-at-once, forces-silently.
 //! - L24: `restored`.
-//! - L25: [`recovery`]; known bugs: frees-unrecovered, any-recoverer.
-//! - L26, L27: [`watches`]; known bugs: watch-skips-lost, watch-repeats, watch-tells-early,
+//! - L25: [`recovery`]; injected bugs: frees-unrecovered, any-recoverer.
+//! - L26, L27: [`watches`]; injected bugs: watch-skips-lost, watch-repeats, watch-tells-early,
 //!   keeps-value.
-//! - L33, L35: [`permits`]; known bugs: permit-overtakes, permit-ignores-weights,
+//! - L33, L35: [`permits`]; injected bugs: permit-overtakes, permit-ignores-weights,
 //!   forces-permit-at-once, mark-goes-back.
 //!
 //! Names without a link are test scripts of the machine.

@@ -1,4 +1,4 @@
-//! Scenarios of permits and marks for the known bugs. Each returns whether it goes wrong.
+//! Scenarios of permits and marks for the injected bugs. Each returns whether it goes wrong.
 
 use lock_protocol::{Command, ForceRelease, Marked, Outcome, Period, PermitSize, SetMark};
 

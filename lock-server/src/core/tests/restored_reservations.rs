@@ -1,4 +1,4 @@
-//! The scenario of the known bug that needs a restore, which the simulator does not have.
+//! The scenario of the injected bug that needs a restore, which the simulator does not have.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, Term};
 use rsm::StateMachine;

@@ -1,4 +1,4 @@
-//! The functions of `rules.rs` with known bugs that a test can switch on. Without a bug each calls
+//! The functions of `rules.rs` with injected bugs that a test can switch on. Without a bug each calls
 //! the real rule.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use crate::mutant::{self, Mutant};
 use crate::{MemberId, SlotState, View, Viewstamp};
 
 /// The last committed viewstamp. By the real rule (S3), in-sync members that are a majority have acknowledged it. It is
-/// also not below the `barrier`, the view's first entry. Each known bug drops one of these conditions.
+/// also not below the `barrier`, the view's first entry. Each injected bug drops one of these conditions.
 pub(super) fn committed(
     view: &View,
     barrier: Viewstamp,

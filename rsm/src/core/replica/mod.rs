@@ -73,7 +73,7 @@ use crate::{
 };
 #[cfg(any(test, feature = "model"))]
 pub use abstraction::timeless;
-// In tests, a rule can have a known bug that the test switches on.
+// In tests, a rule can have an injected bug that the test switches on.
 #[cfg(any(test, feature = "mutants"))]
 use broken_rules as rule;
 use catch_up::Transfer;

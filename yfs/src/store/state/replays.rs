@@ -59,7 +59,7 @@ pub(super) fn check(image: &Image, record: &mut Record) -> Result<(), Denial> {
     Ok(())
 }
 
-/// Implements two known bugs, which only tests enable. It raises the tokens of a record to the newest that the store
+/// Implements two injected bugs, which only tests enable. It raises the tokens of a record to the newest that the store
 /// has seen, so that the record passes Y2.
 ///
 /// `ReplaysAfterChange` does this for each inode. `ReplaysAfterRead` does it only if the record's update is newer than

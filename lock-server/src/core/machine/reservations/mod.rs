@@ -197,7 +197,7 @@ impl Sessions {
     fn has_its_resource(&self, id: SessionId, resource: &Resource, table: &Table, semaphores: &Semaphores) -> bool {
         match resource {
             Resource::Semaphore(_) => semaphores.of_session(id).is_some_and(|owned| owned.counts.held == 1),
-            // A known bug can lose the lock. Its test must reach the consequences, instead of a refused snapshot.
+            // An injected bug can lose the lock. Its test must reach the consequences, instead of a refused snapshot.
             Resource::Lock(_) if mutant::is_any() => true,
             Resource::Lock(name) => {
                 let Some(grant) = table.get(name).and_then(|lock| lock.holders().next()) else { return false };

@@ -56,13 +56,13 @@ fn newcomer_counts(mutant: Option<Mutant>) -> bool {
 #[test]
 fn s3_s7_a_syncing_members_acknowledgement_does_not_commit() {
     assert!(!newcomer_counts(None));
-    assert!(newcomer_counts(Some(Mutant::SyncingCounts)), "the scenario notices the known bug");
+    assert!(newcomer_counts(Some(Mutant::SyncingCounts)), "the scenario notices the injected bug");
 }
 
 #[test]
 #[should_panic(expected = "S3: in-sync members that are a majority hold a committed entry")]
 fn s3_a_primary_that_would_commit_without_a_majority_stops() {
-    crate::mutant::assert_known_bugs();
+    crate::mutant::assert_injected_bugs();
     newcomer_counts(Some(Mutant::SyncingCounts));
 }
 

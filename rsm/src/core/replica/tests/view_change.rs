@@ -51,7 +51,7 @@ fn trusting_primary_forgets(mutant: Option<Mutant>) -> bool {
 #[test]
 fn s4_a_backup_that_lacks_a_committed_entry_fetches_it_before_it_serves() {
     assert!(!trusting_primary_forgets(None));
-    assert!(trusting_primary_forgets(Some(Mutant::OwnLogOnly)), "the scenario notices the known bug");
+    assert!(trusting_primary_forgets(Some(Mutant::OwnLogOnly)), "the scenario notices the injected bug");
 }
 
 #[test]

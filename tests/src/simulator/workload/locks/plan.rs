@@ -165,7 +165,7 @@ impl LockPlan {
             away_us: (1_000, dice.spread((20_000, 4_000_000))),
             pause_us: (1_000, dice.spread((20_000, lease_ms * 3_000))),
             has_storm: false,
-            // The list of known bugs relies on the runs of the first seeds.
+            // The list of injected bugs relies on the runs of the first seeds.
             has_transfers: seed > 20 && seed % 5 == 4,
             has_graces,
             others,

@@ -102,7 +102,7 @@ fn y10_answers_hashes_and_state_do_not_depend_on_checkpoints_and_crashes() {
 }
 
 #[test]
-fn y8_y9_known_bugs_are_noticed() {
+fn y8_y9_injected_bugs_are_noticed() {
     for bug in [Mutant::MarksEarly, Mutant::RepeatsOps] {
         assert!((0..200).any(|seed| mutant::with(bug, || run(seed)).is_err()), "{bug:?}");
     }

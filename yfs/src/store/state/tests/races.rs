@@ -290,7 +290,7 @@ fn no_line_is_lost_or_overwritten() {
 }
 
 #[test]
-fn known_bugs_are_noticed() {
+fn injected_bugs_are_noticed() {
     let commits = [Mutant::ExecutesTwice, Mutant::AcceptsOldLocks, Mutant::ForgetsReaders, Mutant::AcceptsRemoved];
     for bug in commits.into_iter().chain([Mutant::ReplaysTwice, Mutant::ReplaysAfterRead, Mutant::ReplaysAfterChange]) {
         let is_noticed = (0..2000).any(|seed| mutant::with(bug, || run(seed)).is_err());

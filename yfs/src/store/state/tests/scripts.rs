@@ -55,7 +55,7 @@ fn y2_a_change_under_an_old_lock_is_refused_after_another_mount_has_read_the_fil
         script.commit(slow, 2, vec![record(&[(FILE, 5)], vec![write(FILE, b"late")])])
     };
     assert_eq!(refused(), Err(Denial::StaleLock(FILE)));
-    assert!(mutant::with(Mutant::ForgetsReaders, refused).is_ok(), "the test notices the known bug");
+    assert!(mutant::with(Mutant::ForgetsReaders, refused).is_ok(), "the test notices the injected bug");
 }
 
 #[test]
