@@ -1,4 +1,4 @@
-"""What all suites in this folder share."""
+"""What all suites in this directory share."""
 
 import os
 import signal

@@ -65,8 +65,8 @@ class Cluster:
     system: str
 
     def __init__(self, data: Path, size: int = MEMBERS) -> None:
-        self.folder = tempfile.TemporaryDirectory(prefix="cluster-", dir=data)
-        self.dir = Path(self.folder.name)
+        self.directory = tempfile.TemporaryDirectory(prefix="cluster-", dir=data)
+        self.dir = Path(self.directory.name)
         self.endpoints = addresses(size)
         self.members: list[subprocess.Popen[bytes]] = []
         self.primary = 0
@@ -106,7 +106,7 @@ class Cluster:
         for member in self.members:
             member.kill()
             member.wait()
-        self.folder.cleanup()
+        self.directory.cleanup()
 
     def wait(self) -> None:
         """Waits until all members serve, and notes the primary."""

@@ -99,20 +99,20 @@ def main() -> None:
     add("--waiters", action="store_true", help="at the end, all wait for one lock")
     options = parser.parse_args()
     settle_s = 15 + options.clients * SETTLE_S
-    for folder in options.folders:
+    for directory in options.folders:
         with ExitStack() as stack:
-            crowd = Crowd(stack, folder.resolve(), options.clients)
+            crowd = Crowd(stack, directory.resolve(), options.clients)
             time.sleep(settle_s / 2)
-            print(f"{folder}: idle primary {crowd.primary_percent(15):.2f} %")
+            print(f"{directory}: idle primary {crowd.primary_percent(15):.2f} %")
             if options.busy:
                 spawn(stack, [sys.executable, "-c", BUSY_LOOP, str(options.busy)], {})
             for _ in range(options.kills):
-                print(f"{folder}: {crowd.kill(settle_s)}")
+                print(f"{directory}: {crowd.kill(settle_s)}")
             if options.waiters:
                 crowd.cluster.wait()
                 crowd.execute("Wait")
                 time.sleep(3)
-                print(f"{folder}: with waiters {crowd.primary_percent(15):.2f} %")
+                print(f"{directory}: with waiters {crowd.primary_percent(15):.2f} %")
 
 
 if __name__ == "__main__":

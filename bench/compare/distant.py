@@ -104,12 +104,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9)
     arguments = parser.parse_args()
     for how in signal.SIGKILL, signal.SIGSTOP:
-        times: dict[Path, list[float]] = {folder: [] for folder in arguments.programs}
-        for folder in arguments.programs * arguments.rounds:
-            times[folder].append(asyncio.run(failover_ms(folder.resolve(), how)))
-        for folder, own in times.items():
+        times: dict[Path, list[float]] = {
+            directory: [] for directory in arguments.programs
+        }
+        for directory in arguments.programs * arguments.rounds:
+            times[directory].append(asyncio.run(failover_ms(directory.resolve(), how)))
+        for directory, own in times.items():
             median, worst = statistics.median(own), max(own)
-            print(f"{how.name}, {folder}: median {median:.0f} ms, worst {worst:.0f} ms")
+            print(
+                f"{how.name}, {directory}: median {median:.0f} ms, worst {worst:.0f} ms"
+            )
 
 
 if __name__ == "__main__":

@@ -20,10 +20,10 @@ def version(text: str, before: str = "") -> str:
     return found[1] if found else "of an unknown version"
 
 
-def flush_ms(folder: Path) -> float:
+def flush_ms(directory: Path) -> float:
     """Median time to overwrite and flush a page."""
     times = []
-    with tempfile.TemporaryFile(dir=folder) as file:
+    with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(FLUSHES):
             began = time.monotonic()
             os.pwrite(file.fileno(), bytes(4096), 0)
@@ -32,8 +32,8 @@ def flush_ms(folder: Path) -> float:
     return statistics.median(times) * 1000
 
 
-def forget_cached(folder: Path) -> None:
-    for path in filter(Path.is_file, folder.rglob("*")):
+def forget_cached(directory: Path) -> None:
+    for path in filter(Path.is_file, directory.rglob("*")):
         with path.open("rb") as file:
             os.fsync(file)
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

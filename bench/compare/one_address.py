@@ -65,7 +65,7 @@ class Deployment:
         self, programs: Path, library: Path, stack: contextlib.ExitStack
     ) -> None:
         self.programs, self.stack = programs, stack
-        self.folder = Path(
+        self.directory = Path(
             stack.enter_context(tempfile.TemporaryDirectory(dir=programs))
         )
         setup = [
@@ -77,14 +77,14 @@ class Deployment:
         ]
         subprocess.run(
             [programs / "lock-server", *setup],
-            cwd=self.folder,
+            cwd=self.directory,
             check=True,
             capture_output=True,
         )
         self.members = {member: self.start(member) for member in (1, 2, 3)}
         self.lockctl("init", "locks/bootstrap-code")
         # Released libraries do not know LOCK_CREDENTIALS.
-        tls = self.folder / "locks/me/tls"
+        tls = self.directory / "locks/me/tls"
         files = {
             "LOCK_TLS_CERT": tls / "me.crt",
             "LOCK_TLS_KEY": tls / "me.key",
@@ -105,7 +105,7 @@ class Deployment:
             for front, back in [(7200 + member, 7101), (7220 + member, 7121)]:
                 config += f"listen to-{front}\n    bind {BALANCER}:{front}\n"
                 config += f"    server one 10.0.0.{member}:{back}\n"
-        (self.folder / "haproxy.cfg").write_text(config)
+        (self.directory / "haproxy.cfg").write_text(config)
         self.spawn(
             ["haproxy", "-f", "haproxy.cfg"],
             stdout=subprocess.DEVNULL,
@@ -113,13 +113,13 @@ class Deployment:
         )
 
     def spawn(self, command: list[str], **options: Any) -> subprocess.Popen[str]:  # noqa: ANN401
-        process = subprocess.Popen(command, cwd=self.folder, text=True, **options)
+        process = subprocess.Popen(command, cwd=self.directory, text=True, **options)
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
         return process
 
     def start(self, member: int) -> subprocess.Popen[str]:
-        own = self.folder / f"locks/member-{member}"
+        own = self.directory / f"locks/member-{member}"
         (own / "own.toml").write_text(
             (own / "plumeria.toml").read_text().replace("/etc/plumeria", str(own))
         )
@@ -135,7 +135,7 @@ class Deployment:
             *words,
         ]
         return subprocess.run(
-            command, cwd=self.folder, check=True, capture_output=True, text=True
+            command, cwd=self.directory, check=True, capture_output=True, text=True
         ).stdout
 
     def primary(self) -> int:

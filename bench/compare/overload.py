@@ -205,8 +205,8 @@ def crowd(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
 
 
 def our_clusters(options: Options) -> Iterator[SecurePlumeria]:
-    for folder in options.folders:
-        yield SecurePlumeria(Path(tempfile.gettempdir()), folder.resolve())
+    for directory in options.folders:
+        yield SecurePlumeria(Path(tempfile.gettempdir()), directory.resolve())
 
 
 def compare_arrivals(options: Options) -> None:
@@ -264,7 +264,7 @@ def parse_options() -> Options:
     needed = ["lock-server", "lockctl", "holders-go"]
     if options.case == "dials":
         needed[2:] = [f"drivers/{it}" for it in options.libraries.split(",")]
-    for path in (folder / name for folder in options.folders for name in needed):
+    for path in (directory / name for directory in options.folders for name in needed):
         if not path.exists():
             parser.error(f"{path} is missing: see bench/README.md")
     has_etcd = options.no_etcd or (options.peers / "etcd37").exists()

@@ -290,8 +290,8 @@ CASES: dict[str, Disturbance | Failover] = {
 
 
 def our_clusters(options: Options) -> Iterator[SecurePlumeria]:
-    for folder in options.folders:
-        yield SecurePlumeria(Path(tempfile.gettempdir()), folder.resolve())
+    for directory in options.folders:
+        yield SecurePlumeria(Path(tempfile.gettempdir()), directory.resolve())
 
 
 def start(
@@ -303,10 +303,10 @@ def start(
         stack.callback(keep_logs, cluster, options.logs / f"{case}-{cluster.name}")
 
 
-def keep_logs(cluster: SecureCluster, folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
+def keep_logs(cluster: SecureCluster, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
     for log in cluster.dir.glob("*.log"):
-        shutil.copy(log, folder)
+        shutil.copy(log, directory)
 
 
 def progress(case: str, system: str, text: str) -> None:
@@ -336,10 +336,10 @@ def parse_options() -> Options:
             parser.error(f"there is no case '{name}'")
         if isinstance(case, Disturbance) and case.with_etcd and lacks_etcd:
             parser.error("etcd is missing: run bench/scripts/fetch-peers, or --no-etcd")
-    for folder in options.folders:
+    for directory in options.folders:
         for program in ("lock-server", "lockctl", "holders-go"):
-            if not (folder / program).exists():
-                parser.error(f"{folder / program} is missing: see bench/README.md")
+            if not (directory / program).exists():
+                parser.error(f"{directory / program} is missing: see bench/README.md")
     return options
 
 

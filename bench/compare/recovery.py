@@ -291,8 +291,8 @@ def main() -> None:
     etcd = machine.version(machine.printed(peers / "etcd37/etcd", "--version"))
     disk = slow_disk.describe(programs) if arguments.slow_disk else None
     about = f"{machine.describe(programs, disk)} etcd has version {etcd}."
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
-        memory = Path(folder)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        memory = Path(directory)
         clusters: dict[str, Callable[[], Members]] = {
             name: partial(
                 OurMembers, memory if name == IN_MEMORY else out, programs, mode, memory

@@ -21,10 +21,10 @@ def run(*command: str | Path) -> None:
 
 @contextmanager
 def mounted(programs: Path) -> Iterator[Path]:
-    """Yields an empty folder on a new disk."""
+    """Yields an empty directory on a new disk."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        image, root = folder / "image", folder / "root"
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        image, root = directory / "image", directory / "root"
         image.touch()
         root.mkdir()
         script = Path(__file__).with_name("slow_image.py")
@@ -50,16 +50,16 @@ def mounted(programs: Path) -> Iterator[Path]:
 
 def describe(programs: Path) -> str:
     """What a program measures on such a disk."""
-    with mounted(programs) as folder:
-        probe, size = folder / "probe", ["bs=1M", "status=none"]
+    with mounted(programs) as directory:
+        probe, size = directory / "probe", ["bs=1M", "status=none"]
         began = time.monotonic()
         run("dd", "if=/dev/zero", f"of={probe}", f"count={PROBE_MIB}", *size)
-        machine.forget_cached(folder)
+        machine.forget_cached(directory)
         written = time.monotonic()
         run("dd", f"if={probe}", "of=/dev/null", *size)
         times = (written - began, time.monotonic() - written)
         writes, reads = (round((PROBE_MIB << 20) / 1e6 / seconds) for seconds in times)
         return (
             f"Each member's disk writes {writes} MB/s, reads {reads} MB/s, and flushes "
-            f"a page in {machine.flush_ms(folder):.1f} ms."
+            f"a page in {machine.flush_ms(directory):.1f} ms."
         )

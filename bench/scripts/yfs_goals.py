@@ -18,17 +18,17 @@ from typing import Any, Self
 
 MIB = 1 << 20
 # Files in one directory.
-FOLDER_FILES = 1000
+DIRECTORY_FILES = 1000
 ROOT = Path(__file__).resolve().parents[2]
 
 
 class Cluster:
     """A running `yfs dev` with two mounts, and with the default size of a member's log."""
 
-    def __init__(self, program: Path, folder: Path, replicas: int = 3, flags: Sequence[str] = ()) -> None:
-        self.program, self.folder, self.one, self.other = program, folder, folder / "1", folder / "2"
+    def __init__(self, program: Path, directory: Path, replicas: int = 3, flags: Sequence[str] = ()) -> None:
+        self.program, self.directory, self.one, self.other = program, directory, directory / "1", directory / "2"
         self.restarted: list[subprocess.Popen[str]] = []
-        command = [str(program), "dev", f"--dir={folder}", f"--replicas={replicas}", "--lease=15", *flags]
+        command = [str(program), "dev", f"--dir={directory}", f"--replicas={replicas}", "--lease=15", *flags]
         variables = {"YFS_STORE_LOG_MIB": "512", "LOCK_SERVER_LOG_MIB": "64", **os.environ}
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=variables)
         text = ""
@@ -93,13 +93,13 @@ def timed(work: Callable[[], object]) -> float:
     return time.monotonic() - began
 
 
-def shell(command: str, folder: Path) -> str:
-    return subprocess.run(command, shell=True, cwd=folder, check=True, stdout=subprocess.PIPE, text=True).stdout
+def shell(command: str, directory: Path) -> str:
+    return subprocess.run(command, shell=True, cwd=directory, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def fill(folder: Path, count: int, data: bytes = b"") -> None:
-    folder.mkdir()
-    descriptor = os.open(folder, os.O_RDONLY)
+def fill(directory: Path, count: int, data: bytes = b"") -> None:
+    directory.mkdir()
+    descriptor = os.open(directory, os.O_RDONLY)
     for number in range(count):
         file = os.open(f"file-{number}", os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644, dir_fd=descriptor)
         os.write(file, data)
@@ -110,14 +110,14 @@ def fill(folder: Path, count: int, data: bytes = b"") -> None:
 def grow(cluster: Cluster, first: int, end: int, data: bytes = b"") -> None:
     """Creates the files with these numbers, on both mounts at the same time."""
     mounts = [cluster.one, cluster.other]
-    folders = range(first // FOLDER_FILES, end // FOLDER_FILES)
+    numbers = range(first // DIRECTORY_FILES, end // DIRECTORY_FILES)
     with multiprocessing.Pool(2) as pool:
-        pool.starmap(fill, [(mounts[number % 2] / f"folder-{number}", FOLDER_FILES, data) for number in folders], 1)
-    shell("sync 1 2", cluster.folder)
+        pool.starmap(fill, [(mounts[number % 2] / f"folder-{number}", DIRECTORY_FILES, data) for number in numbers], 1)
+    shell("sync 1 2", cluster.directory)
 
 
-def many_files(program: Path, folder: Path, count: int, size: int) -> None:
-    with Cluster(program, folder) as cluster:
+def many_files(program: Path, directory: Path, count: int, size: int) -> None:
+    with Cluster(program, directory) as cluster:
         seconds = timed(lambda: grow(cluster, 0, count, os.urandom(size)))
         status, peak = cluster.status(), cluster.peak_mib()
         primary = max(status["members"], key=lambda member: member["primary"])
@@ -128,44 +128,44 @@ def many_files(program: Path, folder: Path, count: int, size: int) -> None:
         )
 
 
-def empty_files(program: Path, folder: Path, scale: float) -> None:
-    many_files(program, folder, int(10_000_000 * scale), 0)
+def empty_files(program: Path, directory: Path, scale: float) -> None:
+    many_files(program, directory, int(10_000_000 * scale), 0)
 
 
-def small_files(program: Path, folder: Path, scale: float) -> None:
-    many_files(program, folder, int(1_000_000 * scale), 4096)
+def small_files(program: Path, directory: Path, scale: float) -> None:
+    many_files(program, directory, int(1_000_000 * scale), 4096)
 
 
 def costs(cluster: Cluster, name: str, files: int) -> dict[str, float]:
     """Microseconds for each file. Except for `create`, the files are old ones of the other mount."""
-    count = max(min(5, files // FOLDER_FILES // 10), 1)
+    count = max(min(5, files // DIRECTORY_FILES // 10), 1)
     present = sorted(path.name for path in cluster.one.glob("folder-*") if int(path.name[7:]) % 2 == 0)
     chosen = [cluster.other / it for it in random.Random(1).sample(present[: max(len(present) // 2, 3)], 3 * count)]
 
-    def each(folders: list[Path], call: Callable[[Path], object]) -> None:
-        for folder in folders:
-            for number in range(FOLDER_FILES):
-                call(folder / f"file-{number}")
+    def each(directories: list[Path], call: Callable[[Path], object]) -> None:
+        for directory in directories:
+            for number in range(DIRECTORY_FILES):
+                call(directory / f"file-{number}")
 
     def create() -> None:
         for number in range(count):
-            fill(cluster.other / f"{name}-{number}", FOLDER_FILES)
+            fill(cluster.other / f"{name}-{number}", DIRECTORY_FILES)
 
     works: dict[str, Callable[[], object]] = {
         "create": create,
         "stat": lambda: each(chosen[:count], os.stat),
         "delete": lambda: each(chosen[count : 2 * count], os.unlink),
-        "list": lambda: [os.listdir(folder) for folder in chosen[2 * count :]],
+        "list": lambda: [os.listdir(directory) for directory in chosen[2 * count :]],
     }
     seconds = {key: timed(work) + timed(lambda: shell("sync .", cluster.other)) for key, work in works.items()}
-    for folder in chosen[count : 2 * count]:
-        folder.rmdir()
-    return {key: value / (count * FOLDER_FILES) * 1e6 for key, value in seconds.items()}
+    for directory in chosen[count : 2 * count]:
+        directory.rmdir()
+    return {key: value / (count * DIRECTORY_FILES) * 1e6 for key, value in seconds.items()}
 
 
-def growth(program: Path, folder: Path, scale: float) -> None:
-    few = max(int(100_000 * scale), 6 * FOLDER_FILES)
-    with Cluster(program, folder) as cluster:
+def growth(program: Path, directory: Path, scale: float) -> None:
+    few = max(int(100_000 * scale), 6 * DIRECTORY_FILES)
+    with Cluster(program, directory) as cluster:
         grow(cluster, 0, few)
         before = costs(cluster, "before", few)
         grow(cluster, few, 10 * few)
@@ -177,26 +177,26 @@ def growth(program: Path, folder: Path, scale: float) -> None:
         )
 
 
-def tree(program: Path, folder: Path, scale: float) -> None:
+def tree(program: Path, directory: Path, scale: float) -> None:
     """A tree with sizes like those of source files: a median of 4 KiB and a mean of 15 KiB."""
-    dice, local = random.Random(1), folder / "local"
+    dice, local = random.Random(1), directory / "local"
     for number in range(int(80_000 * scale)):
-        path = folder / "source" / f"part-{number // 1000}" / f"folder-{number // 16}" / f"file-{number}.c"
+        path = directory / "source" / f"part-{number // 1000}" / f"folder-{number // 16}" / f"file-{number}.c"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(dice.randbytes(min(int(dice.lognormvariate(7.6, 1.6)), 2 * MIB)).hex())
     git = "git -c user.name=bench -c user.email=bench@example.org -c gc.auto=0 -c core.compression=1"
-    shell(f"tar cf ../tree.tar . && git init -q && {git} add . && {git} commit -qm tree", folder / "source")
-    shell(f"{git} repack -adq --window=0", folder / "source")
+    shell(f"tar cf ../tree.tar . && git init -q && {git} add . && {git} commit -qm tree", directory / "source")
+    shell(f"{git} repack -adq --window=0", directory / "source")
     steps = {
-        "tar x": f"mkdir tar && tar xf {folder}/tree.tar -C tar",
-        "git clone": f"git clone -q --no-hardlinks {folder}/source git",
+        "tar x": f"mkdir tar && tar xf {directory}/tree.tar -C tar",
+        "git clone": f"git clone -q --no-hardlinks {directory}/source git",
         "rm -rf": "rm -rf tar",
     }
     local.mkdir()
-    with Cluster(program, folder / "yfs") as cluster:
+    with Cluster(program, directory / "yfs") as cluster:
         for name, command in steps.items():
             if name == "rm -rf":
-                shell(f"diff -r -x .git {folder}/source git && diff -r -x .git {folder}/source tar", cluster.other)
+                shell(f"diff -r -x .git {directory}/source git && diff -r -x .git {directory}/source tar", cluster.other)
                 # The other mount has the locks of the compared tree, so a new one is removed.
                 shell(f"mv tar compared && {steps['tar x']} && sync .", cluster.one)
             os.sync()
@@ -211,9 +211,9 @@ def tree(program: Path, folder: Path, scale: float) -> None:
     print("the other mount has seen the same trees")
 
 
-def random_writes(program: Path, folder: Path, scale: float) -> None:
+def random_writes(program: Path, directory: Path, scale: float) -> None:
     size, dice = max(int(1024 * scale), 1) * MIB, random.Random(1)
-    with Cluster(program, folder) as cluster, open(folder / "expected", "wb", buffering=0) as expected:
+    with Cluster(program, directory) as cluster, open(directory / "expected", "wb", buffering=0) as expected:
         with open(cluster.one / "file", "wb", buffering=0) as file:
             for _ in range(size // MIB):
                 block = os.urandom(MIB)
@@ -234,10 +234,10 @@ def random_writes(program: Path, folder: Path, scale: float) -> None:
             time.sleep(1)
             # du fails if the member deletes an extent at this moment.
             with contextlib.suppress(subprocess.CalledProcessError):
-                now = int(shell("du -scB1 state.redb extents", folder / "store-1").split()[-2])
+                now = int(shell("du -scB1 state.redb extents", directory / "store-1").split()[-2])
                 if abs(now - used) > MIB:
                     used, changed = now, time.monotonic()
-        shell("cmp expected 2/file", folder)
+        shell("cmp expected 2/file", directory)
     print(
         f"{size // MIB} MiB of random writes in {written - began:.0f} s, tidy after {tidy - began:.0f} s and "
         f"{cpu:.0f} s of CPU; {changed - written:.0f} s after the last write, database and extents of a member "
@@ -245,10 +245,10 @@ def random_writes(program: Path, folder: Path, scale: float) -> None:
     )
 
 
-def bucket_writes(program: Path, folder: Path, scale: float) -> None:
+def bucket_writes(program: Path, directory: Path, scale: float) -> None:
     """Random writes of 4 KiB and their tidying, on a bucket with 30 ms for each request. It needs `weed` in PATH."""
     size, dice, keys = max(int(1024 * scale), 1) * MIB, random.Random(1), ROOT / "yfs/tests/fixtures/bucket-credentials"
-    command = ["cargo", "run", "-q", "-p", "plumeria-bench", "--bin", "slow-bucket", "--", str(folder), "30"]
+    command = ["cargo", "run", "-q", "-p", "plumeria-bench", "--bin", "slow-bucket", "--", str(directory), "30"]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as bucket:
 
         def traffic() -> list[int]:
@@ -260,7 +260,7 @@ def bucket_writes(program: Path, folder: Path, scale: float) -> None:
 
         assert bucket.stdout
         flags = ["--bucket=s3://test", f"--endpoint={bucket.stdout.readline().strip()}", f"--bucket-credentials={keys}"]
-        with Cluster(program, folder / "yfs", flags=flags) as cluster:
+        with Cluster(program, directory / "yfs", flags=flags) as cluster:
             with open(cluster.one / "file", "wb", buffering=0) as file:
                 file.writelines(os.urandom(MIB) for _ in range(size // MIB))
                 os.fsync(file.fileno())
@@ -280,20 +280,20 @@ def bucket_writes(program: Path, folder: Path, scale: float) -> None:
     )
 
 
-def unaligned_writes(program: Path, folder: Path, scale: float) -> None:
+def unaligned_writes(program: Path, directory: Path, scale: float) -> None:
     count, block = max(int(512 * scale), 1), os.urandom(MIB)
-    with Cluster(program, folder, replicas=1) as cluster:
+    with Cluster(program, directory, replicas=1) as cluster:
         for name, start in [("buffer", b""), ("buffer and offset", b"head")]:
-            before = set(os.listdir(folder / "store-1/extents"))
+            before = set(os.listdir(directory / "store-1/extents"))
             with open(cluster.one / name, "wb", buffering=0) as file:
                 file.writelines([start, *[block] * count])
                 os.fsync(file.fileno())
-            made = set(os.listdir(folder / "store-1/extents")) - before
+            made = set(os.listdir(directory / "store-1/extents")) - before
             print(f"{count} writes of 1 MiB with an unaligned {name}: {len(made)} extents")
 
 
-def listing(program: Path, folder: Path, scale: float) -> None:
-    with Cluster(program, folder) as cluster:
+def listing(program: Path, directory: Path, scale: float) -> None:
+    with Cluster(program, directory) as cluster:
         seconds = []
         for name, is_busy in [("quiet", False), ("busy", True)]:
             fill(cluster.one / name, int(50_000 * scale))
@@ -308,9 +308,9 @@ def listing(program: Path, folder: Path, scale: float) -> None:
     print(f"listing: {quiet:.2f} s when quiet, {busy:.2f} s during changes: {busy / quiet:.1f} times (goal: 3)")
 
 
-def removal(program: Path, folder: Path, scale: float) -> None:
+def removal(program: Path, directory: Path, scale: float) -> None:
     costs = []
-    with Cluster(program, folder) as cluster:
+    with Cluster(program, directory) as cluster:
         for count in [int(11_000 * scale), int(110_000 * scale)]:
             fill(cluster.one / "folder", count)
             shell("sync .", cluster.one)

@@ -20,15 +20,15 @@ func TestAPrintedHandleShowsOnlyItsName(t *testing.T) {
 }
 
 func TestNoPrintedValueShowsASecret(t *testing.T) {
-	folder := t.TempDir() + "/locks"
-	check(t, exec.Command(serverProgram(), "setup", folder, "--cluster=1=127.0.0.1:7101", "--client=me").Run())
-	files := folder + "/member-1/tls/"
+	dir := t.TempDir() + "/locks"
+	check(t, exec.Command(serverProgram(), "setup", dir, "--cluster=1=127.0.0.1:7101", "--client=me").Run())
+	files := dir + "/member-1/tls/"
 	c := must(newCluster(1, func(int) []string {
 		return []string{"--tls-cert=" + files + "member-1.crt", "--tls-key=" + files + "member-1.key",
 			"--tls-ca=" + files + "ca.crt"}
 	}))(t)
 	defer c.stop()
-	line := string(must(os.ReadFile(folder + "/me/credentials"))(t))
+	line := string(must(os.ReadFile(dir + "/me/credentials"))(t))
 	client := c.connect(t, Config{Credentials: line})
 	defer client.Close()
 	guard := must(client.Acquire(limited(t), "a"))(t)

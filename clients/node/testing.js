@@ -15,9 +15,9 @@ function findServer() {
   // The package has programs only for Linux.
   if (process.platform !== 'linux') return 'lock-server';
   // Not every package manager lets this package see the other packages of the program.
-  for (const folder of [__dirname, process.cwd()]) {
+  for (const directory of [__dirname, process.cwd()]) {
     try {
-      return createRequire(join(folder, 'index.js')).resolve('plumeria-server/bin/lock-server');
+      return createRequire(join(directory, 'index.js')).resolve('plumeria-server/bin/lock-server');
     } catch (error) {
       if (/** @type {NodeJS.ErrnoException} */ (error).code !== 'MODULE_NOT_FOUND') throw error;
     }

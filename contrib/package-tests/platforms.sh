@@ -7,7 +7,7 @@ command -v qemu-aarch64 > /dev/null || skip "qemu-aarch64 is missing; install qe
 # This processor has only the instructions that every aarch64 processor has.
 export QEMU_CPU=cortex-a53
 
-# Prints the path of a folder with the unpacked files of Debian 13's packages $2 for the architecture $1.
+# Prints the path of a directory with the unpacked files of Debian 13's packages $2 for the architecture $1.
 debian_files() {
     local base=$BUILD/release-roots/files-$1-$2
     if [[ ! -e $base/complete ]]; then

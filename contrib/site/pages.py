@@ -1,4 +1,4 @@
-"""Writes mdBook's sources to the folder that the argument names. Pages keep their paths in the repository.
+"""Writes mdBook's sources to the directory that the argument names. Pages keep their paths in the repository.
 
 docs/README.md is the only list of pages. Its headings and its links without an anchor become the navigation.
 """
@@ -92,19 +92,19 @@ def write_api_pages(out: Path) -> list[str]:
     """Writes a page with the modules of each library. Returns the lines for the navigation."""
     summary = []
     for language, modules in LIBRARIES.items():
-        folder = language.lower()
-        summary.append(f"- [{language} API](api/{folder}.md)")
-        text = f"# {language} API\n\n[The guide](../docs/clients/{folder}.md) shows how to use the library. "
-        if (out / "api" / folder).exists():
+        directory = language.lower()
+        summary.append(f"- [{language} API](api/{directory}.md)")
+        text = f"# {language} API\n\n[The guide](../docs/clients/{directory}.md) shows how to use the library. "
+        if (out / "api" / directory).exists():
             own_search = "" if language == "Go" else " They have their own search. The manual's search omits them."
             text += f"These pages describe each public item.{own_search}\n\n"
             for name, file in modules.items():
-                text += f"- [`{name}`]({folder}/{file})\n"
+                text += f"- [`{name}`]({directory}/{file})\n"
                 if file.endswith(".md"):
-                    summary.append(f"  - [{name}](api/{folder}/{file})")
+                    summary.append(f"  - [{name}](api/{directory}/{file})")
         else:
             text += "This copy of the site was built without its API.\n"
-        (out / f"api/{folder}.md").write_text(text)
+        (out / f"api/{directory}.md").write_text(text)
     return summary
 
 

@@ -1,4 +1,4 @@
-"""Runs pdoc for the Python library, and writes to the folder that the argument names."""
+"""Runs pdoc for the Python library, and writes to the directory that the argument names."""
 
 import re
 import sys

@@ -1,4 +1,4 @@
-//! Moves money between accounts in a shared folder. Start several tellers, kill or pause them at any
+//! Moves money between accounts in a shared directory. Start several tellers, kill or pause them at any
 //! moment, and the sum stays the same.
 //!
 //! ```text
@@ -22,9 +22,9 @@ type Failure = Box<dyn std::error::Error>;
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let usage = "usage: bank SERVERS FOLDER teller|audit";
-    let [servers, folder, role] = arguments.as_slice() else { return Err(usage.into()) };
+    let [servers, directory, role] = arguments.as_slice() else { return Err(usage.into()) };
     let locks = LockClient::builder(servers.split(',')).lease(Duration::from_secs(2));
-    let store = lock_journal::folder(folder)?;
+    let store = lock_journal::folder(directory)?;
     match role.as_str() {
         "teller" => teller(locks, store, "bank").await,
         "audit" => {

@@ -1,4 +1,4 @@
-//! A folder as a storage whose answers can be believed.
+//! A directory as a storage whose answers can be believed.
 //!
 //! [`LocalFileSystem`] does the work, with four corrections. Its listing leaves out a file whose
 //! metadata cannot be read. It reports a file as existing although its name may not be on the disk yet.
@@ -28,10 +28,10 @@ const REQUESTS_MAX: usize = 64;
 /// Files that one call deletes at the same time.
 const DELETES_AT_ONCE: usize = 10;
 
-/// Returns an existing folder as a storage whose writes are flushed to the disk.
+/// Returns an existing directory as a storage whose writes are flushed to the disk.
 ///
 /// Use it instead of a plain [`LocalFileSystem`], which loses writes in a power failure, and treats a
-/// file as absent after an I/O error. While an opened journal is missing from the folder, for example after an
+/// file as absent after an I/O error. While an opened journal is missing from the directory, for example after an
 /// unmount, its requests fail.
 pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
     let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true).with_automatic_cleanup(true);
@@ -39,7 +39,7 @@ pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>,
     Ok(Arc::new(Folder { files, root: Arc::new(Root::new(root)), threads: Arc::new(Semaphore::new(REQUESTS_MAX)) }))
 }
 
-/// A failed write to a folder. A second attempt proves nothing, because Linux reports a failed flush
+/// A failed write to a directory. A second attempt proves nothing, because Linux reports a failed flush
 /// only once.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
@@ -101,34 +101,34 @@ impl Entered<'_> {
         }
     }
 
-    /// Flushes the folders from that of a file up to the root. The file's writer has flushed its
+    /// Flushes the directories from that of a file up to the root. The file's writer has flushed its
     /// content before it gave it its name, but may have failed after that.
     fn flush_name(&self, location: &Path) -> Result<()> {
         let file = self.root.join(location.as_ref());
-        for folder in file.ancestors().skip(1).take_while(|folder| folder.starts_with(self.root)) {
-            unless_absent(folder, File::open(folder).and_then(|folder| folder.sync_all()))?;
+        for directory in file.ancestors().skip(1).take_while(|directory| directory.starts_with(self.root)) {
+            unless_absent(directory, File::open(directory).and_then(|directory| directory.sync_all()))?;
         }
         Ok(())
     }
 
-    /// Deletes a file, and the folders below the root that become empty.
+    /// Deletes a file, and the directories below the root that become empty.
     fn delete(&self, location: &Path) -> Result<Path> {
         finished(self.files.delete(location))?;
         let file = self.root.join(location.as_ref());
-        drop(file.ancestors().skip(1).take_while(|folder| *folder != self.root).try_for_each(fs::remove_dir));
+        drop(file.ancestors().skip(1).take_while(|directory| *directory != self.root).try_for_each(fs::remove_dir));
         Ok(location.clone())
     }
 
-    /// Adds all files below a folder to `found`, except those that are still being written.
+    /// Adds all files below a directory to `found`, except those that are still being written.
     ///
-    /// Other clients can delete files and folders at any step, so a path that has disappeared is skipped. Any other
+    /// Other clients can delete files and directories at any step, so a path that has disappeared is skipped. Any other
     /// error fails the listing, because only "not found" proves that a file is absent (J8).
     fn walk(&self, prefix: &Path, found: &mut Vec<ObjectMeta>) -> Result<()> {
-        let folder = self.root.join(prefix.as_ref());
-        let Some(entries) = unless_absent(&folder, fs::read_dir(&folder))? else { return Ok(()) };
+        let directory = self.root.join(prefix.as_ref());
+        let Some(entries) = unless_absent(&directory, fs::read_dir(&directory))? else { return Ok(()) };
         for entry in entries {
-            // "Not found" refers to the folder itself here, so no entries remain.
-            let Some(entry) = unless_absent(&folder, entry)? else { break };
+            // "Not found" refers to the directory itself here, so no entries remain.
+            let Some(entry) = unless_absent(&directory, entry)? else { break };
             let name = entry.file_name().to_string_lossy().into_owned();
             let location = Path::parse(format!("{prefix}/{name}"))?;
             let Some(metadata) = unless_absent(&entry.path(), fs::metadata(entry.path()))? else { continue };
@@ -229,7 +229,7 @@ impl ObjectStore for Folder {
     }
 }
 
-/// Whether a write failed only because another client has just made or removed its empty folder.
+/// Whether a write failed only because another client has just made or removed its empty directory.
 fn is_race_with_cleanup(error: &StoreError) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     causes.any(|cause| {

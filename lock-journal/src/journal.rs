@@ -38,7 +38,7 @@ pub struct Journal {
 impl Journal {
     /// Opens the journal with this name, or creates it. Replays the logs that dead clients have left.
     ///
-    /// The name is the journal's folder in the storage, and the start of the names of its locks and its
+    /// The name is the journal's directory in the storage, and the start of the names of its locks and its
     /// recovery group. `locks` has the settings of the session. A recovery group in them is replaced.
     pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
         Journal::start(locks, store, name, Versioning::Refuse).await

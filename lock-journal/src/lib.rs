@@ -1,4 +1,4 @@
-//! Cached reads and atomic changes of several objects in a bucket or a shared folder.
+//! Cached reads and atomic changes of several objects in a bucket or a shared directory.
 //!
 //! Start with [`Journal::open`]. The manual `docs/journal.md` has an example and the limits.
 //!
@@ -39,7 +39,7 @@
 //!   create that it has answered proves that a file is durable. A file with a wrong checksum is damaged,
 //!   never unfinished. An unexpected content counts only if two reads agree. A create whose answer has another
 //!   digest is read back. (`folder.rs`, `storage.rs`)
-//! - **J9, same storage.** An answer of a folder counts only if that folder has the file `format` of the opened
+//! - **J9, same storage.** An answer of a directory counts only if that directory has the file `format` of the opened
 //!   journal. In any storage, an object is absent only if that file is there. (`root.rs`, `objects.rs`)
 //!
 //! Several clients can replay one log at the same time. A replay deletes files only after it has

@@ -22,7 +22,7 @@ pub const TRANSACTION_MAX_BYTES: usize = 16 << 20;
 pub(crate) struct Log {
     pub(crate) storage: Storage,
     pub(crate) name: String,
-    pub(crate) folder: Path,
+    pub(crate) directory: Path,
 }
 
 impl Log {
@@ -31,8 +31,8 @@ impl Log {
     }
 
     fn named(storage: &Storage, name: String) -> Self {
-        let folder = storage.path(["logs", &name]);
-        Log { storage: storage.clone(), name, folder }
+        let directory = storage.path(["logs", &name]);
+        Log { storage: storage.clone(), name, directory }
     }
 
     /// Returns the logs that are neither closed nor replayed.
@@ -55,11 +55,11 @@ impl Log {
 
     /// The file that exists while a client replays the log (J5).
     pub(crate) fn closing(&self) -> Path {
-        self.folder.clone().join("closing")
+        self.directory.clone().join("closing")
     }
 
     pub(crate) fn entry(&self, number: u64) -> Path {
-        numbered(&self.folder, number)
+        numbered(&self.directory, number)
     }
 
     /// Creates the owner's next entry. After [`Error::Ended`], no replay has seen it or will see it.
@@ -74,7 +74,7 @@ impl Log {
         }
         // If this seal is not the last file, a slow replay has put it in the place of a replayed entry.
         // That entry came from an earlier attempt of this call.
-        let is_last = self.storage.numbers(&self.folder).await.map_err(uncertain)?.pop() == Some(number);
+        let is_last = self.storage.numbers(&self.directory).await.map_err(uncertain)?.pop() == Some(number);
         Err(if is_last { Error::Ended } else { uncertain(Error::Ended) })
     }
 

@@ -9,18 +9,18 @@ use crate::format::{Object, decode, encode, escape, is_intact};
 use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
-fn folder(storage: &Storage, name: &str) -> Result<Path, Error> {
+fn directory(storage: &Storage, name: &str) -> Result<Path, Error> {
     Ok(storage.path(["objects", &escape(name)?]))
 }
 
 /// Reads the greatest version. The caller must hold the object's lock, so that this version neither
 /// appears nor disappears during the listing.
 pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error> {
-    let folder = folder(storage, name)?;
-    let Some(version) = storage.numbers(&folder).await?.pop() else {
+    let directory = directory(storage, name)?;
+    let Some(version) = storage.numbers(&directory).await?.pop() else {
         return storage.check_id().await.map(|()| Object::default());
     };
-    let path = numbered(&folder, version);
+    let path = numbered(&directory, version);
     let object = storage.read_expecting(&path, is_intact).await?.and_then(|file| decode::<Object>(&file));
     object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
 }
@@ -29,8 +29,8 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
 /// versions. This needs no lock: if a greater version appears meanwhile, it hides the new file, and
 /// the next write deletes it.
 pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> Result<(), Error> {
-    let folder = folder(storage, name)?;
-    let mut versions = storage.numbers(&folder).await?;
+    let directory = directory(storage, name)?;
+    let mut versions = storage.numbers(&directory).await?;
     let stored = versions.last().copied().unwrap_or(0);
     if mutant::is(Mutant::IgnoresVersions) {
         object.version = object.version.max(stored + 1);
@@ -40,11 +40,11 @@ pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> 
     }
     // A listed file with this version may come from a write that failed, so it is created again (J8).
     if stored <= object.version {
-        let (path, file) = (numbered(&folder, object.version), encode(&object));
+        let (path, file) = (numbered(&directory, object.version), encode(&object));
         let found = storage.create(&path, file.clone()).await?;
         if found != file && decode::<Object>(&found).is_none() {
             return Err(Error::Damaged(path));
         }
     }
-    storage.delete(versions.into_iter().map(|version| numbered(&folder, version)).collect()).await
+    storage.delete(versions.into_iter().map(|version| numbered(&directory, version)).collect()).await
 }

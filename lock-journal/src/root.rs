@@ -18,7 +18,7 @@ use crate::format::{FORMAT, FORMAT_FILE};
 #[derive(Debug)]
 pub(crate) struct Root {
     pub(crate) path: PathBuf,
-    /// Content of the file `format` of each journal that was opened, by the journal's folder.
+    /// Content of the file `format` of each journal that was opened, by the journal's directory.
     journals: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
@@ -44,10 +44,11 @@ impl Root {
     }
 
     fn check(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
-        let opened = location.ancestors().find_map(|folder| Some((folder, self.journals.lock().get(folder)?.clone())));
-        let Some((folder, format)) = opened else { return Ok(()) };
-        let shown = self.path.join(folder);
-        if unless_absent(&shown, fs::read(root.join(folder).join(FORMAT_FILE)))? == Some(format) {
+        let opened =
+            location.ancestors().find_map(|journal| Some((journal, self.journals.lock().get(journal)?.clone())));
+        let Some((journal, format)) = opened else { return Ok(()) };
+        let shown = self.path.join(journal);
+        if unless_absent(&shown, fs::read(root.join(journal).join(FORMAT_FILE)))? == Some(format) {
             return Ok(());
         }
         let problem = "the journal that was opened is not there: mount its file system again, or call \
@@ -57,11 +58,11 @@ impl Root {
 
     fn remember(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
         let file = root.join(location);
-        if let Some(folder) = location.parent().filter(|_| location.ends_with(FORMAT_FILE) && !file.is_dir())
+        if let Some(journal) = location.parent().filter(|_| location.ends_with(FORMAT_FILE) && !file.is_dir())
             && let Some(format) = unless_absent(&self.path.join(location), fs::read(file))?
             && format.starts_with(FORMAT.as_bytes())
         {
-            self.journals.lock().entry(folder.into()).or_insert(format);
+            self.journals.lock().entry(journal.into()).or_insert(format);
         }
         Ok(())
     }

@@ -112,15 +112,15 @@ impl Storage {
         }
     }
 
-    /// Returns the names of all files below a folder.
-    pub(crate) async fn list(&self, folder: &Path) -> Result<Vec<String>, Error> {
-        let files: Vec<_> = self.store.list(Some(folder)).try_collect().await?;
+    /// Returns the names of all files below a directory.
+    pub(crate) async fn list(&self, directory: &Path) -> Result<Vec<String>, Error> {
+        let files: Vec<_> = self.store.list(Some(directory)).try_collect().await?;
         Ok(files.iter().filter_map(|file| file.location.filename()).map(str::to_owned).collect())
     }
 
-    /// Returns the numbers of the numbered files in a folder, in ascending order.
-    pub(crate) async fn numbers(&self, folder: &Path) -> Result<Vec<u64>, Error> {
-        let mut numbers: Vec<u64> = self.list(folder).await?.iter().filter_map(|name| name.parse().ok()).collect();
+    /// Returns the numbers of the numbered files in a directory, in ascending order.
+    pub(crate) async fn numbers(&self, directory: &Path) -> Result<Vec<u64>, Error> {
+        let mut numbers: Vec<u64> = self.list(directory).await?.iter().filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
@@ -145,9 +145,9 @@ fn is_other_digest(tag: Option<&str>, content: &[u8]) -> bool {
     digest.is_some_and(|digest| digest != u128::from_be_bytes(Md5::digest(content).into()))
 }
 
-/// Returns the path of an entry or a version in its folder.
-pub(crate) fn numbered(folder: &Path, number: u64) -> Path {
-    folder.clone().join(format!("{number:020}"))
+/// Returns the path of an entry or a version in its directory.
+pub(crate) fn numbered(directory: &Path, number: u64) -> Path {
+    directory.clone().join(format!("{number:020}"))
 }
 
 /// Runs several requests at a time, and returns their results in order.

@@ -8,10 +8,10 @@
 //! ends it. So the command finds its fencing token in `LOCK_TOKEN`. A resource that refuses smaller
 //! tokens is safe in every case.
 //!
-//! Each folder uses only those below it in this table. `dispatch` leads from the arguments to one
+//! Each directory uses only those below it in this table. `dispatch` leads from the arguments to one
 //! of the commands. The HTTP service is the crate `lock-http`.
 //!
-//! | folder | content |
+//! | directory | content |
 //! |---|---|
 //! | `run` | `lockctl run`: the command under its locks, when to end it, its watchdog and its terminal |
 //! | `acquire` | `lockctl acquire` and `release`: the background process, and the process for which it holds a lock |

@@ -31,8 +31,8 @@ def sample(language: str, old: str, new: str) -> str:
 
 
 def start_haproxy(deployment: Deployment, name: str, config: str) -> None:
-    head = f"global\n    stats socket {deployment.folder}/{name}.socket\n"
-    (deployment.folder / f"{name}.cfg").write_text(head + config)
+    head = f"global\n    stats socket {deployment.directory}/{name}.socket\n"
+    (deployment.directory / f"{name}.cfg").write_text(head + config)
     deployment.run("haproxy", "-c", "-f", f"{name}.cfg")
     deployment.start(name, "haproxy", "-db", "-f", f"{name}.cfg")
 
@@ -41,8 +41,8 @@ def start_nginx(deployment: Deployment) -> None:
     module = Path(shutil.which("nginx") or "").resolve().parents[1] / "lib/nginx/modules/ngx_stream_module.so"
     head = f"load_module {module};\n" if module.exists() else ""
     head += "daemon off; master_process off; pid nginx.pid; events { worker_connections 8000; }\n"
-    (deployment.folder / "nginx.conf").write_text(head + sample("nginx", "listen 7121", f"listen {PORTS['nginx']}"))
-    deployment.start("nginx", "nginx", "-e", "stderr", "-p", str(deployment.folder), "-c", "nginx.conf")
+    (deployment.directory / "nginx.conf").write_text(head + sample("nginx", "listen 7121", f"listen {PORTS['nginx']}"))
+    deployment.start("nginx", "nginx", "-e", "stderr", "-p", str(deployment.directory), "-c", "nginx.conf")
 
 
 def service(deployment: Deployment) -> str:
@@ -79,7 +79,7 @@ def service(deployment: Deployment) -> str:
 def states(deployment: Deployment, name: str) -> list[str]:
     """The state of each server in HAProxy, such as "UP". The list is empty until HAProxy runs."""
     with socket.socket(socket.AF_UNIX) as control:
-        if control.connect_ex(f"{deployment.folder}/{name}.socket"):
+        if control.connect_ex(f"{deployment.directory}/{name}.socket"):
             return []
         control.sendall(b"show stat\n")
         return [row.split(",")[17] for row in control.makefile() if ",member-" in row]

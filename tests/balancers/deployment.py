@@ -36,33 +36,35 @@ NETWORK = f"""
 
 
 class Deployment:
-    def __init__(self, folder: Path, stack: contextlib.ExitStack, file_limit: int | None) -> None:
-        self.folder, self.stack, self.file_limit = folder, stack, file_limit
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, file_limit: int | None) -> None:
+        self.directory, self.stack, self.file_limit = directory, stack, file_limit
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         cluster = ",".join(f"{member}=10.0.0.{member}:7101" for member in MEMBERS)
         self.run("lock-server", "setup", "locks", f"--cluster={cluster}", f"--address={FRONT}:7121", "--client=me")
         self.members = {member: self.start_member(member) for member in MEMBERS}
 
     def run(self, *command: str) -> str:
-        done = subprocess.run(command, cwd=self.folder, env=VARIABLES, capture_output=True, text=True, timeout=TIMEOUT)
+        done = subprocess.run(
+            command, cwd=self.directory, env=VARIABLES, capture_output=True, text=True, timeout=TIMEOUT
+        )
         assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout
 
     def start(self, name: str, *command: str) -> subprocess.Popen[bytes]:
-        process = self.stack.enter_context(spawn(list(command), self.folder / f"{name}.log", env=VARIABLES))
+        process = self.stack.enter_context(spawn(list(command), self.directory / f"{name}.log", env=VARIABLES))
         self.stack.callback(process.kill)
         self.servers[name] = process
         return process
 
     def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text()
+        return (self.directory / f"{name}.log").read_text()
 
     def print_logs(self) -> None:
         for name, process in self.servers.items():
             print(f"-- {name}, exit status {process.poll()}\n{self.log(name)[-1500:]}")
 
     def start_member(self, member: int) -> subprocess.Popen[bytes]:
-        own = self.folder / f"locks/member-{member}"
+        own = self.directory / f"locks/member-{member}"
         (own / "own.toml").write_text((own / "plumeria.toml").read_text().replace("/etc/plumeria", str(own)))
         flags = [f"--config={own}/own.toml", f"--data-dir={own}/data", "--allow-volatile", "--log-mib=16"]
         limit = ["prlimit", f"--nofile={self.file_limit}"] if self.file_limit else []
@@ -84,11 +86,11 @@ class Deployment:
 
     def variables(self, port: int) -> dict[str, str]:
         """The environment of a client of the balancer at this port."""
-        line = (self.folder / "locks/me/credentials").read_text()
+        line = (self.directory / "locks/me/credentials").read_text()
         return VARIABLES | {"LOCK_CREDENTIALS": line, "LOCK_ENDPOINTS": f"{FRONT}:{port}"}
 
     def client(self, name: str, variables: dict[str, str], *command: str) -> subprocess.Popen[str]:
-        with (self.folder / f"{name}.log").open("w") as log:
+        with (self.directory / f"{name}.log").open("w") as log:
             pipe = subprocess.PIPE
             process = subprocess.Popen(
                 [*AS_CLIENT, *command], env=variables, stdin=pipe, stdout=pipe, stderr=log, text=True
@@ -115,8 +117,8 @@ def ask(client: subprocess.Popen[str], line: str = "", seconds: float = TIMEOUT)
 @contextlib.contextmanager
 def deploy(file_limit: int | None = None) -> Iterator[Deployment]:
     """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot end a lease."""
-    with tempfile.TemporaryDirectory(dir="/run") as folder, contextlib.ExitStack() as stack:
-        deployment = Deployment(Path(folder), stack, file_limit)
+    with tempfile.TemporaryDirectory(dir="/run") as directory, contextlib.ExitStack() as stack:
+        deployment = Deployment(Path(directory), stack, file_limit)
         try:
             yield deployment
         except BaseException:

@@ -56,7 +56,7 @@ class Holders:
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
         self.holders = deployment.client(
-            name, self.variables, f"{deployment.folder}/holders", name, str(options.holders)
+            name, self.variables, f"{deployment.directory}/holders", name, str(options.holders)
         )
         assert ask(self.holders) == "0\n", f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
         self.runs = [self.run(str(number)) for number in range(options.runs)]
@@ -78,7 +78,7 @@ class Holders:
 def deployment(pytestconfig: pytest.Config) -> Iterator[Deployment]:
     need_programs("nginx", "helm", "go")
     with deploy() as deployment:
-        build = ["go", "build", "-o", f"{deployment.folder}/holders", str(Path(__file__).with_name("holders.go"))]
+        build = ["go", "build", "-o", f"{deployment.directory}/holders", str(Path(__file__).with_name("holders.go"))]
         subprocess.run(build, cwd=pytestconfig.option.go_client, check=True)
         for name in PORTS:
             balancers.start(deployment, name)

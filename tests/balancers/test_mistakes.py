@@ -124,7 +124,7 @@ def test_clients_and_members_name_the_balancer(deployment: Deployment, programs:
 
 
 def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deployment, backup: int) -> None:
-    files, host = deployment.folder / "locks/me/tls", f"10.0.0.{backup}"
+    files, host = deployment.directory / "locks/me/tls", f"10.0.0.{backup}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(files / "ca.crt")
     context.load_cert_chain(files / "me.crt", files / "me.key")
@@ -145,7 +145,7 @@ def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deploym
 
 def expiring_credentials(deployment: Deployment, end: float) -> str:
     """The key has the format SEC 1, which Java reads only after `lockctl credentials` has converted it."""
-    (deployment.folder / "ca.conf").write_text(AUTHORITY)
+    (deployment.directory / "ca.conf").write_text(AUTHORITY)
     script = f"""
         touch index; openssl ecparam -name prime256v1 -genkey -out short.key
         openssl req -new -key short.key -subj /CN=me -addext subjectAltName=DNS:me -out short.csr

@@ -12,8 +12,8 @@ import yaml
 
 from builds import CHECKOUT, cache
 
-FOLDER = CHECKOUT / "contrib/kubernetes"
-CHART = FOLDER / "plumeria"
+DIRECTORY = CHECKOUT / "contrib/kubernetes"
+CHART = DIRECTORY / "plumeria"
 CERT_MANAGER = {"enabled": True, "issuerRef": {"name": "locks-ca"}}
 
 
@@ -22,7 +22,7 @@ class Refused(Exception):
 
 
 def scratch():
-    """A temporary folder on a disk, because a member refuses a data directory in memory."""
+    """A temporary directory on a disk, because a member refuses a data directory in memory."""
     return tempfile.TemporaryDirectory(dir=cache("chart"))
 
 
@@ -66,8 +66,8 @@ def install(values=None, release="plumeria", installed=None):
     for it in (installed or {}).values():
         kind = cluster.setdefault(it["apiVersion"], {}).setdefault(it["kind"], {"team": {}})
         kind["team"][it["metadata"]["name"]] = it
-    with scratch() as folder:
-        copy = shutil.copytree(CHART, Path(folder) / "plumeria")
+    with scratch() as directory:
+        copy = shutil.copytree(CHART, Path(directory) / "plumeria")
         checks, notes = copy / "templates/_checks.tpl", copy / "templates/NOTES.txt"
         lookup = r"\(lookup (.*)\) -}}"
         checks.write_text(re.sub(lookup, r"(dig \1 (dict) $.Values.global.cluster) -}}", checks.read_text()))

@@ -1,6 +1,6 @@
 """Runs rendered pods as processes, with the commands, variables and files that Kubernetes would give them.
 
-Each pod has a loopback address and a folder for its volumes.
+Each pod has a loopback address and a directory for its volumes.
 The fixture `private_network` provides the network and /etc/hosts.
 """
 
@@ -36,8 +36,8 @@ def get(url, headers=None, context=None):
 class Namespace:
     """The secrets, host names and pods of the Kubernetes namespace "team"."""
 
-    def __init__(self, folder, hosts_file):
-        self.folder = Path(folder)
+    def __init__(self, directory, hosts_file):
+        self.directory = Path(directory)
         self.secrets, self.addresses, self.processes, self.probes = {}, {}, {}, {}
         self.hosts = hosts_file
         self.hosts.write_text("127.0.0.1 localhost\n")
@@ -50,7 +50,7 @@ class Namespace:
     def run(self, command, env=None, check=True):
         result = subprocess.run(
             shlex.split(command),
-            cwd=self.folder,
+            cwd=self.directory,
             env={"PATH": PATH, **(env or {})},
             capture_output=True,
             text=True,
@@ -70,12 +70,12 @@ class Namespace:
         return dict(re.findall(r"^  (LOCK_\w+)=(.*)", notes, re.MULTILINE))
 
     def read(self, path):
-        return (self.folder / path).read_text()
+        return (self.directory / path).read_text()
 
     def issue(self, spec):
-        """Creates the secret of a cert-manager Certificate, signed by the CA in the folder tls."""
+        """Creates the secret of a cert-manager Certificate, signed by the CA in the directory tls."""
         assert (spec["privateKey"]["algorithm"], spec["privateKey"]["encoding"]) == ("ECDSA", "PKCS8")
-        if not (self.folder / "tls").exists():
+        if not (self.directory / "tls").exists():
             self.run("lock-server certs tls --client unused")
         usages = {"server auth": "serverAuth", "client auth": "clientAuth"}
         extended = ",".join(usages[it] for it in spec["usages"] if it != "digital signature")
@@ -132,11 +132,11 @@ class Namespace:
         volumes = {it["name"]: self.files(it, objects) for it in pod_spec(workload)["volumes"]}
         volumes |= {it["metadata"]["name"]: {} for it in workload["spec"].get("volumeClaimTemplates", [])}
         for mount in container(workload)["volumeMounts"]:
-            folder = self.folder / pod / mount["mountPath"].lstrip("/")
-            folder.mkdir(parents=True, exist_ok=True)
+            directory = self.directory / pod / mount["mountPath"].lstrip("/")
+            directory.mkdir(parents=True, exist_ok=True)
             for name, text in volumes[mount["name"]].items():
-                (folder / "new").write_text(text)
-                (folder / "new").rename(folder / name)
+                (directory / "new").write_text(text)
+                (directory / "new").rename(directory / name)
 
     def start(self, pod, objects):
         self.mount(pod, objects)
@@ -146,7 +146,7 @@ class Namespace:
         def local(text):
             text = re.sub(r"^(--[\w-]+=)?(\[::\]|0\.0\.0\.0):", rf"\g<1>{address}:", text)
             for mount in spec["volumeMounts"]:
-                text = text.replace(mount["mountPath"] + "/", f"{self.folder / pod}{mount['mountPath']}/")
+                text = text.replace(mount["mountPath"] + "/", f"{self.directory / pod}{mount['mountPath']}/")
             return re.sub(r"\$\((\w+)\)", lambda name: env[name[1]], text)
 
         fields = {"metadata.labels['apps.kubernetes.io/pod-index']": str(number)}
@@ -154,7 +154,7 @@ class Namespace:
             env[it["name"]] = local(it["value"]) if "value" in it else fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
         program, *arguments = spec["command"]
         command = [program.replace("/usr/bin", str(PROGRAMS)), *map(local, arguments)]
-        with (self.folder / f"{pod}.log").open("a") as log:
+        with (self.directory / f"{pod}.log").open("a") as log:
             self.processes[pod] = subprocess.Popen(command, env=env, stdout=log, stderr=log)
         ports = {it["name"]: it["containerPort"] for it in spec["ports"]}
         probes = [probe["httpGet"] for key, probe in spec.items() if key.endswith("Probe")]

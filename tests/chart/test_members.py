@@ -17,8 +17,8 @@ DENIED = 77
 class Members(TestCase):
     @pytest.fixture(autouse=True)
     def namespace(self, private_network):
-        with scratch() as folder:
-            self.team = Namespace(folder, hosts_file=private_network)
+        with scratch() as directory:
+            self.team = Namespace(directory, hosts_file=private_network)
             yield
             self.team.close()
 
@@ -41,7 +41,7 @@ class Members(TestCase):
         def lose_volumes(*pods: str) -> None:
             for pod in pods:
                 self.team.stop(pod)
-                shutil.rmtree(self.team.folder / pod)
+                shutil.rmtree(self.team.directory / pod)
 
         first, notes = install(SMALL)
         self.assertIn("--set noBootstrap=true", notes)
@@ -124,7 +124,7 @@ class Members(TestCase):
         command = f"run a -- env {inner} lockctl --connect-timeout {DEADLINE_SECONDS}s run --try a -- echo both"
         self.assertEqual(self.lockctl(self.team.follow(first_notes), "plumeria-client-me", command).stdout, "both\n")
 
-        context = ssl.create_default_context(cafile=self.team.folder / "tls/ca.crt")
+        context = ssl.create_default_context(cafile=self.team.directory / "tls/ca.crt")
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         url = "https://other-plumeria-web:7180/v1/locks"
         self.team.wait_until(lambda: get(url, {"Authorization": "Bearer 0123456789abcdef"}, context)[0] == 200)

@@ -13,7 +13,7 @@ import yaml
 from chart import (
     CERT_MANAGER,
     CHART,
-    FOLDER,
+    DIRECTORY,
     Refused,
     container,
     helm,
@@ -56,7 +56,7 @@ def selects(selector, workload):
 
 class Manifest(TestCase):
     def test_the_manifest_is_the_output_with_the_default_values(self):
-        manifest = parse((FOLDER / "plumeria.yaml").read_text())
+        manifest = parse((DIRECTORY / "plumeria.yaml").read_text())
         self.assertEqual(manifest, valid({}), "run contrib/kubernetes/update-manifest")
 
     def test_the_manifest_keeps_the_names_and_immutable_fields_of_the_earlier_one(self):
@@ -68,14 +68,14 @@ class Manifest(TestCase):
             self.assertEqual(old[name]["spec"], new[name]["spec"])
 
     def test_the_chart_has_the_version_of_the_programs(self):
-        version = re.search(r'^version = "(.*)"', (FOLDER / "../../Cargo.toml").read_text(), re.MULTILINE)[1]
+        version = re.search(r'^version = "(.*)"', (DIRECTORY / "../../Cargo.toml").read_text(), re.MULTILINE)[1]
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual((chart["version"], chart["appVersion"]), (version, version))
 
     def test_the_packaged_chart_passes_the_linter_and_renders_the_same(self):
-        with scratch() as folder:
-            helm("package", CHART, "--destination", folder)
-            (package,) = Path(folder).iterdir()
+        with scratch() as directory:
+            helm("package", CHART, "--destination", directory)
+            (package,) = Path(directory).iterdir()
             helm("lint", "--strict", package, "--kube-version", "1.28.0", "--values", "-", values=EVERYTHING)
             self.assertEqual(render(EVERYTHING, chart=package), render(EVERYTHING))
 
@@ -152,7 +152,7 @@ class Values(TestCase):
         )
         job = next(it["replacement"] for it in endpoint["relabelings"] if it["targetLabel"] == "job")
 
-        source = yaml.safe_load((FOLDER / "../prometheus/alerts.yaml").read_text())
+        source = yaml.safe_load((DIRECTORY / "../prometheus/alerts.yaml").read_text())
         for rule, original in zip(rules["spec"]["groups"][0]["rules"], source["groups"][0]["rules"], strict=True):
             self.assertEqual(rule["expr"].count(f'{{job="{job}"'), original["expr"].count("plumeria_"))
             without_job = rule["expr"].replace(f'{{job="{job}"}}', "").replace(f'job="{job}",', "")
@@ -167,10 +167,10 @@ class Values(TestCase):
             "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 1}],
         }
         tests = [{"interval": "1m", "input_series": series, "promql_expr_test": [firing]}]
-        with scratch() as folder:
-            Path(folder, "rules.json").write_text(json.dumps(rules["spec"]))
-            Path(folder, "test.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
-            subprocess.run(["promtool", "test", "rules", "test.json"], cwd=folder, check=True)
+        with scratch() as directory:
+            Path(directory, "rules.json").write_text(json.dumps(rules["spec"]))
+            Path(directory, "test.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
+            subprocess.run(["promtool", "test", "rules", "test.json"], cwd=directory, check=True)
 
     def test_a_restore_runs_one_member_and_keeps_all_digits_of_the_token_floor(self) -> None:
         objects = valid({**RESTORE, "restore": {"enabled": True, "withoutBackup": True, "tokenFloor": 2**51 + 1}})
@@ -187,7 +187,7 @@ class Values(TestCase):
 
     def test_the_dashboard_is_unchanged(self):
         data = render({"monitoring": {"dashboard": True}})["ConfigMap/plumeria-dashboard"]["data"]
-        self.assertEqual(data, {"plumeria.json": (FOLDER / "../grafana/plumeria.json").read_text()})
+        self.assertEqual(data, {"plumeria.json": (DIRECTORY / "../grafana/plumeria.json").read_text()})
 
     def test_a_wrong_value_is_refused_with_its_name(self):
         def rule(**fields):
@@ -248,8 +248,8 @@ class Upgrade(TestCase):
 
     def test_the_values_of_0_1_3_are_enough_as_with_reuse_values(self):
         show = ["git", "-c", "safe.directory=*", "show", "fd0aa6e9:contrib/kubernetes/plumeria/values.yaml"]
-        with scratch() as folder:
-            copy = shutil.copytree(CHART, Path(folder) / "plumeria")
+        with scratch() as directory:
+            copy = shutil.copytree(CHART, Path(directory) / "plumeria")
             (copy / "values.yaml").write_bytes(subprocess.check_output(show))
             self.assertEqual(render(chart=copy), render())
 

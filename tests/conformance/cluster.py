@@ -34,8 +34,8 @@ class Cluster(Members):
     # If set, clients use the forwarding port of a witness beside two replicas.
     has_one_address = False
 
-    def __init__(self, folder: Path, replicas: int = 1) -> None:
-        own = Path(tempfile.mkdtemp(dir=folder))
+    def __init__(self, directory: Path, replicas: int = 1) -> None:
+        own = Path(tempfile.mkdtemp(dir=directory))
         if self.has_one_address and replicas == 1:
             super().__init__(own, [PORT - 1, PORT - 2, PORT - 3], witness=3)
         else:

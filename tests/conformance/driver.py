@@ -1,4 +1,4 @@
-"""A client library behind its driver. README.md in this folder lists the commands."""
+"""A client library behind its driver. README.md lists the commands."""
 
 from __future__ import annotations
 

@@ -20,8 +20,8 @@ SHORT_LEASE_MS = 3_000
 
 
 class Stage:
-    def __init__(self, driver: str, folder: Path, stack: contextlib.ExitStack):
-        self.folder = folder
+    def __init__(self, driver: str, directory: Path, stack: contextlib.ExitStack):
+        self.directory = directory
         self._driver = driver
         self._stack = stack
         self._clients = 0
@@ -29,7 +29,7 @@ class Stage:
 
     def new_cluster(self, replicas: int = 1) -> Cluster:
         """A cluster that is not started yet."""
-        cluster = Cluster(self.folder, replicas)
+        cluster = Cluster(self.directory, replicas)
         self._stack.callback(cluster.kill)
         return cluster
 
@@ -57,12 +57,12 @@ class Stage:
         driver = driver or self._driver
         command = [driver, endpoints or self.cluster.address, name, str(lease_ms)]
         command += [f"{key}={value}" for key, value in settings.items()]
-        client = Driver(command, self.folder / f"{name}.log", variables or {})
+        client = Driver(command, self.directory / f"{name}.log", variables or {})
         self._stack.callback(client.kill)
         return client
 
     def client_logs(self) -> str:
-        logs = sorted(self.folder.glob("client-*.log"))
+        logs = sorted(self.directory.glob("client-*.log"))
         return "".join(f"-- {log.name}\n{log.read_text()[-1500:]}" for log in logs[-3:])
 
 
@@ -71,9 +71,9 @@ def stage(driver: str) -> Iterator[Stage]:
     """Starts a cluster. Its data is in memory, so a busy disk cannot keep a lock cold."""
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
     with (
-        tempfile.TemporaryDirectory(prefix="conformance-", dir=memory) as folder,
+        tempfile.TemporaryDirectory(prefix="conformance-", dir=memory) as directory,
         contextlib.ExitStack() as stack,
     ):
-        made = Stage(driver, Path(folder), stack)
+        made = Stage(driver, Path(directory), stack)
         made.cluster.start()
         yield made

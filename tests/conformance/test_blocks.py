@@ -82,7 +82,7 @@ def test_c11_a_close_ends_a_wait_behind_the_block_of_an_old_session(
 
 
 def test_c11_a_block_that_waits_since_before_the_loss_is_logged(stage: Stage) -> None:
-    block = Block(stage, hook=(calls := stage.folder / "hook"))
+    block = Block(stage, hook=(calls := stage.directory / "hook"))
     calls.touch()
     waiter = block.client.send("enter", "a", "exclusive", -1)
     block.lose_lease()

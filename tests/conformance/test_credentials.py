@@ -9,13 +9,13 @@ from stage import Stage
 
 
 def test_calls_one_variable_gives_the_address_and_tls(stage: Stage) -> None:
-    folder, cluster = stage.folder / "locks", stage.new_cluster()
-    setup = ["lock-server", "setup", str(folder), "--name=shop", "--client=me"]
+    directory, cluster = stage.directory / "locks", stage.new_cluster()
+    setup = ["lock-server", "setup", str(directory), "--name=shop", "--client=me"]
     setup += [f"--cluster={cluster.list}", f"--address={cluster.address}"]
     subprocess.run(setup, check=True, capture_output=True)
-    line = (folder / "me/credentials").read_text()
+    line = (directory / "me/credentials").read_text()
     for member in cluster.addresses:
-        own = folder / f"member-{member}/tls"
+        own = directory / f"member-{member}/tls"
         flags = ["--log-mib=4", "--name=shop", f"--tls-ca={own}/ca.crt"]
         flags += [f"--tls-cert={own}/member-{member}.crt"]
         flags += [f"--tls-key={own}/member-{member}.key"]
@@ -32,7 +32,7 @@ def test_calls_one_variable_gives_the_address_and_tls(stage: Stage) -> None:
 
     for wrong, cause in [
         ({"LOCK_CREDENTIALS": line[:1024]}, "cut off"),
-        ({"LOCK_TLS_CERT": f"{folder}/operator/tls/operator.crt"}, "LOCK_TLS_KEY"),
+        ({"LOCK_TLS_CERT": f"{directory}/operator/tls/operator.crt"}, "LOCK_TLS_KEY"),
         ({"LOCK_ENDPOINTS": "no-port"}, "no-port"),
     ]:
         client = stage.client(endpoints="-", variables=variables | wrong)

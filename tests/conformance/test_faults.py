@@ -86,7 +86,7 @@ def test_calls_a_client_without_notices_learns_of_a_revoke(stage: Stage) -> None
 
 
 def test_calls_a_forced_hold_passes_on_after_its_user_has_stopped(stage: Stage) -> None:
-    calls = stage.folder / "hook"
+    calls = stage.directory / "hook"
     client, other = stage.client(hook=calls, lease_ms=HOUR_MS), stage.client()
     held = [client.send("all", -1, "a", "sibling"), client.send(*WAITS["permit"](-1))]
     tokens = [int(client.expect(key, "granted")[0]) for key in held]

@@ -24,7 +24,7 @@ OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + 20
 
 @contextmanager
 def three_members(stage: Stage) -> Iterator[Members]:
-    members = Members(stage.folder, [OWN_PORTS + member for member in (1, 2, 3)])
+    members = Members(stage.directory, [OWN_PORTS + member for member in (1, 2, 3)])
     try:
         for member in members.addresses:
             flags = [

@@ -75,7 +75,7 @@ def test_c1_explicit_caching_keeps_a_lock_until_it_is_revoked(stage: Stage) -> N
 def test_c1_a_hook_turns_caching_on_and_runs_before_the_next_grant(
     stage: Stage,
 ) -> None:
-    calls = stage.folder / "hook"
+    calls = stage.directory / "hook"
     calls.touch()
     stage.client(hook=calls).use("a", 1)
     time.sleep(REST)
@@ -195,7 +195,7 @@ def test_c4_a_client_refuses_a_cluster_with_smaller_tokens(stage: Stage) -> None
 
 
 def test_c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
-    calls = stage.folder / "hook"
+    calls = stage.directory / "hook"
     calls.touch()
     client, other = stage.client(hook=calls), stage.client()
     # A driver can take long to start and connect.
@@ -212,7 +212,7 @@ def test_c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
 
 
 def test_c5_a_close_leaves_a_stuck_block_as_a_crash_would(stage: Stage) -> None:
-    calls = stage.folder / "hook"
+    calls = stage.directory / "hook"
     calls.touch()
     client = stage.client(hook=calls, lease_ms=SHORT_LEASE_MS, lock_delay_ms=60_000)
     client.expect(client.send("block", "a", 100_000), "entered")

@@ -175,7 +175,7 @@ def test_c13_a_ticket_outlives_its_block_its_sender_and_a_restart(stage: Stage) 
 
 
 def test_c13_the_hook_of_a_cached_lock_runs_before_its_transfer(stage: Stage) -> None:
-    calls = stage.folder / "hook"
+    calls = stage.directory / "hook"
     client = stage.client(hook=calls)
     client.use("a", 3)
     ticket = park(client)

@@ -69,11 +69,11 @@ def get(address: str, path: str) -> str:
 
 
 class Setting:
-    """All files are in `folder`, and all processes end with `stack`."""
+    """All files are in `directory`, and all processes end with `stack`."""
 
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
-        self.folder, self.stack = folder, stack
-        self.members = launcher.Members(folder, launcher.free_ports(len(MEMBERS)))
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.directory, self.stack = directory, stack
+        self.members = launcher.Members(directory, launcher.free_ports(len(MEMBERS)))
         stack.callback(self.members.kill)
         self.instances = {member: self.reserve() for member in MEMBERS}
         self.prometheus, self.web = self.reserve(), self.reserve()
@@ -82,8 +82,8 @@ class Setting:
         library = ["cc", "-shared", "-fPIC", "-o", "host.so", f"{ROOT}/tests/src/lab/host.c", "-ldl"]
         assert self.spawn("cc", library).wait() == 0
         for member in MEMBERS:
-            (folder / f"ca-{member}.crt").write_text((folder / "tls/ca.crt").read_text())
-            (folder / f"host-{member}").write_bytes(bytes(16))
+            (directory / f"ca-{member}.crt").write_text((directory / "tls/ca.crt").read_text())
+            (directory / f"host-{member}").write_bytes(bytes(16))
             self.start_member(member)
         self.lockctl(AS_OPERATOR, "members wait")
         self.save_backup()
@@ -101,7 +101,7 @@ class Setting:
         assert self.spawn("certs", ["lock-server", "certs", *line.split()]).wait() == 0
 
     def spawn(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
-        process = self.stack.enter_context(launcher.spawn(command, self.folder / f"{name}.log"))
+        process = self.stack.enter_context(launcher.spawn(command, self.directory / f"{name}.log"))
         self.stack.callback(process.kill)
         return process
 
@@ -109,12 +109,12 @@ class Setting:
         flags = f"""--metrics-listen {self.instances[member]}
             --tls-cert tls/member-{member}.crt --tls-key tls/member-{member}.key --tls-ca ca-{member}.crt
             --access-rules rules-{member}.toml --backup-file saved.backup"""
-        host = {"LD_PRELOAD": f"{self.folder}/host.so", "PLUMERIA_HOST": f"host-{member}"}
+        host = {"LD_PRELOAD": f"{self.directory}/host.so", "PLUMERIA_HOST": f"host-{member}"}
         self.members.launch(member, "lock-server", os.environ | host, *flags.split())
 
     def set_clock(self, member: int, ahead_s: int) -> None:
         """Steps the time of day of one member. The file has the format of tests/src/lab/host.c."""
-        with (self.folder / f"host-{member}").open("r+b") as faults:
+        with (self.directory / f"host-{member}").open("r+b") as faults:
             faults.write(struct.pack("qq", 0, ahead_s))
 
     def save_backup(self) -> None:
@@ -122,14 +122,14 @@ class Setting:
 
     def start_prometheus(self) -> None:
         alerts = (ROOT / "contrib/prometheus/alerts.yaml").read_text().split("\n\n")
-        (self.folder / "alerts.yaml").write_text("\n\n".join(map(shortened, alerts)))
+        (self.directory / "alerts.yaml").write_text("\n\n".join(map(shortened, alerts)))
         targets = {"drill": list(self.instances.values()), "web": [self.web]}
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
             "rule_files": ["alerts.yaml"],
             "scrape_configs": [{"job_name": job, "static_configs": [{"targets": it}]} for job, it in targets.items()],
         }
-        (self.folder / "prometheus.yml").write_text(json.dumps(config))
+        (self.directory / "prometheus.yml").write_text(json.dumps(config))
         self.spawn(
             "prometheus",
             [
@@ -142,7 +142,7 @@ class Setting:
 
     def set_rules(self, text: str) -> None:
         for member in MEMBERS:
-            (self.folder / f"rules-{member}.toml").write_text(text)
+            (self.directory / f"rules-{member}.toml").write_text(text)
 
     def command(self, client: str, line: str) -> list[str]:
         flags = f"--tls-cert tls/{client}.crt --tls-key tls/{client}.key --tls-ca tls/ca.crt"
@@ -151,7 +151,12 @@ class Setting:
     def lockctl(self, client: str, line: str, status: int | None = 0) -> str:
         """Returns stdout and stderr. Checks the exit status unless `status` is None."""
         ended = subprocess.run(
-            self.command(client, line), cwd=self.folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+            self.command(client, line),
+            cwd=self.directory,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
         )
         assert status in (None, ended.returncode), ended
         return ended.stdout + ended.stderr

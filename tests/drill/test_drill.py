@@ -114,18 +114,20 @@ def a_team_serves_the_page_and_empties_its_access_token(setting: Setting) -> Non
     for path in (*searches, "status", "deadlocks", "history", "why?name=team/a", "changes?name=team/a"):
         until(path, partial(get, setting.web, f"/v1/{path}"))
     assert "team/fails" in get(setting.web, "/v1/search?list=jobs")
-    (setting.folder / "token").write_text("")
+    (setting.directory / "token").write_text("")
     fires(setting, "HttpFileRejected", instance=setting.web, file="token")
-    (setting.folder / "token").write_text("a-token-for-the-drill")
+    (setting.directory / "token").write_text("a-token-for-the-drill")
 
 
 def a_backup_gets_other_files(setting: Setting) -> None:
     setting.lockctl(AS_OPERATOR, "delete-mark --prefix team/", None)
     first, second = set(MEMBERS) - {setting.primary()}
     setting.certs("other")
-    files = [setting.folder / name for name in (f"tls/member-{first}.crt", f"rules-{first}.toml", f"ca-{second}.crt")]
+    files = [
+        setting.directory / name for name in (f"tls/member-{first}.crt", f"rules-{first}.toml", f"ca-{second}.crt")
+    ]
     before = [file.read_text() for file in files]
-    wrong = [before[0][:300], rules(7), before[2] + (setting.folder / "other/ca.crt").read_text()]
+    wrong = [before[0][:300], rules(7), before[2] + (setting.directory / "other/ca.crt").read_text()]
     for file, text in zip(files, wrong, strict=True):
         file.write_text(text)
     for alert, member in (("TlsFilesRejected", first), ("AccessRulesDiffer", first), ("AuthoritiesDiffer", second)):
@@ -148,14 +150,14 @@ def the_clock_of_the_primary_is_ten_minutes_behind(setting: Setting) -> None:
 
 def the_timer_for_backups_has_stopped(setting: Setting) -> None:
     yesterday = time.time() - 24 * 3600
-    os.utime(setting.folder / "saved.backup", (yesterday, yesterday))
+    os.utime(setting.directory / "saved.backup", (yesterday, yesterday))
     fires(setting, "BackupOld", instance=setting.instances[1])
     setting.save_backup()
 
 
 def a_script_deletes_a_data_directory(setting: Setting) -> None:
     member = min(set(MEMBERS) - {setting.primary()})
-    shutil.rmtree(setting.folder / f"data-{member}", ignore_errors=True)
+    shutil.rmtree(setting.directory / f"data-{member}", ignore_errors=True)
     fires(setting, "StoreUnlinked", instance=setting.instances[member])
     assert "was deleted or replaced" in setting.lockctl(AS_OPERATOR, "status --json")
     setting.members.stop([member], signal.SIGTERM)

@@ -80,14 +80,14 @@ def insert(text, before, statement):
 
 
 class Holder:
-    def __init__(self, recipe, pause, lease, folder, variables):
-        path = folder / f"holder-{uuid.uuid4().hex}.{recipe.suffix}"
+    def __init__(self, recipe, pause, lease, directory, variables):
+        path = directory / f"holder-{uuid.uuid4().hex}.{recipe.suffix}"
         path.write_text(recipe.source(pause, lease))
         self.log = path.with_suffix(".log")
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
                 recipe.command(path),
-                cwd=folder,
+                cwd=directory,
                 env=clean_environment(**variables),
                 stdout=log,
                 stderr=log,

@@ -13,8 +13,8 @@ import redis
 
 
 class Sql:
-    def __init__(self, address, folder, stack):
-        self.address, self.folder, self.stack = address, folder, stack
+    def __init__(self, address, directory, stack):
+        self.address, self.directory, self.stack = address, directory, stack
         self.variables = self.prepare()
         self.admin = self.connect(autocommit=True)
         self.run("DROP TABLE IF EXISTS plumeria_fences")
@@ -54,8 +54,8 @@ class Mysql(Sql):
     def prepare(self):
         self.url = "mysql://{user}@{host}:{port}/{database}".format(**self.address)
         options = "".join(f"{key}={value}\n" for key, value in self.address.items())
-        (self.folder / "my.cnf").write_text(f"[client]\n{options}")
-        return {"MYSQL_OPTIONS_FILE": str(self.folder / "my.cnf")}
+        (self.directory / "my.cnf").write_text(f"[client]\n{options}")
+        return {"MYSQL_OPTIONS_FILE": str(self.directory / "my.cnf")}
 
     def open(self, autocommit):
         return pymysql.connect(**self.address, autocommit=autocommit)
@@ -65,7 +65,7 @@ class Sqlite(Sql):
     dialect = "sqlite"
 
     def prepare(self):
-        self.address = str(self.folder / "bank.db")
+        self.address = str(self.directory / "bank.db")
         self.url = f"sqlite://{self.address}"
         return {}
 
@@ -77,7 +77,7 @@ class Sqlite(Sql):
 
 
 class Valkey:
-    def __init__(self, url, folder, stack):
+    def __init__(self, url, directory, stack):
         self.variables = {"REDIS_URL": url}
         self.redis = stack.enter_context(redis.from_url(url))
         self.redis.flushall()
@@ -90,7 +90,7 @@ class Valkey:
 class S3:
     where = {"Bucket": "bank", "Key": "accounts/7.json"}
 
-    def __init__(self, variables, folder, stack):
+    def __init__(self, variables, directory, stack):
         self.variables = variables
         stack.enter_context(mock.patch.dict(os.environ, variables))
         self.s3 = boto3.Session().client(

@@ -37,8 +37,8 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 class Application:
     """One program and its own Prometheus, in which its job is "shop"."""
 
-    def __init__(self, folder: Path, stack: contextlib.ExitStack, endpoints: str):
-        self.folder, self.stack, self.endpoints = folder, stack, endpoints
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, endpoints: str):
+        self.directory, self.stack, self.endpoints = directory, stack, endpoints
 
     def start(self, language: str, exporter: str, *arguments: str, **variables: str):
         try:
@@ -57,7 +57,7 @@ class Application:
             "OTEL_SERVICE_NAME": "shop",
         }
         self.process = subprocess.Popen(
-            [*command, f"orders/{self.folder.name}", *arguments],
+            [*command, f"orders/{self.directory.name}", *arguments],
             env=servers.clean_environment(**defaults | variables),
         )
         self.stack.callback(self.process.wait)

@@ -310,9 +310,9 @@ def test_django_refuses_atomic_requests_but_not_a_test_case(
     variables = clean_environment(
         **store.variables, LOCK_ENDPOINTS=cluster.endpoints, LEASE_SECONDS="15"
     )
-    folder = ROOT / "tests/fencing/applications"
+    directory = ROOT / "tests/fencing/applications"
     subprocess.run(
-        [sys.executable, "-c", DJANGO], cwd=folder, env=variables, check=True
+        [sys.executable, "-c", DJANGO], cwd=directory, env=variables, check=True
     )
     assert store.balance() == 101
 
@@ -390,8 +390,8 @@ for name, connection in zip("abbc", (db, other, other, other)):
     with plumeria.sql.fenced(db, test_helper.Paused(33, name)):
         connection.execute("{CLEAR}")
 """
-    command, folder = [sys.executable, "-c", program], ROOT / "tests/fencing"
-    log = subprocess.run(command, cwd=folder, capture_output=True, text=True).stderr
+    command, directory = [sys.executable, "-c", program], ROOT / "tests/fencing"
+    log = subprocess.run(command, cwd=directory, capture_output=True, text=True).stderr
     starts = [line.partition(" has used")[0] for line in log.splitlines()]
     assert starts == ["'b': the fenced block", "'c': the fenced block"], log
 

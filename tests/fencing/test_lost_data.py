@@ -57,7 +57,7 @@ def start_empty(locks: servers.LockCluster, flag: str) -> None:
     locks.lose_all_data()
     for member in locks.addresses:
         command = ["lock-server", *locks.flags(member), flag]
-        locks.running[member] = servers._start(command, locks.folder / "log")
+        locks.running[member] = servers._start(command, locks.directory / "log")
 
 
 def test_a_counter_continues_after_a_restart_of_the_dev_cluster(
@@ -77,8 +77,8 @@ def test_after_the_loss_of_all_volumes_the_fence_accepts_only_the_new_holder(
                 assert held.token
         with client.lock("counter") as old:
             locks.kill()
-            locks.folder /= "empty-volumes"
-            locks.folder.mkdir()
+            locks.directory /= "empty-volumes"
+            locks.directory.mkdir()
             locks.start()
             assert count(db, locks.endpoints) == 1
             with pytest.raises((StaleToken, TokenRegressed)):
@@ -86,7 +86,7 @@ def test_after_the_loss_of_all_volumes_the_fence_accepts_only_the_new_holder(
             assert count(db, locks.endpoints) == 2
             # Without its own cluster, the old client would need a lease to close.
             locks.kill()
-            locks.folder = locks.folder.parent
+            locks.directory = locks.directory.parent
             locks.start()
 
 

@@ -38,10 +38,10 @@ def test_alembic_proposes_no_change(store, creator):
 @pytest.mark.parametrize("creator", ["library", "drizzle"])
 def test_a_push_of_drizzle_keeps_the_tokens(store, creator):
     try:
-        folder = node.build()
+        directory = node.build()
     except servers.Missing as missing:
         pytest.skip(str(missing))
-    (folder / "schema.js").write_text(
+    (directory / "schema.js").write_text(
         DRIZZLE.format(store.dialect.replace("postgresql", "pg"))
     )
     command = ["node_modules/.bin/drizzle-kit", "push", "--schema=schema.js", "--force"]
@@ -49,7 +49,7 @@ def test_a_push_of_drizzle_keeps_the_tokens(store, creator):
     command += ["--tablesFilter=plumeria_fences"]
 
     def push():
-        return subprocess.check_output(command, cwd=folder, text=True)
+        return subprocess.check_output(command, cwd=directory, text=True)
 
     create_table(store.admin) if creator == "library" else push()
     assert passes(store.connect(), Paused(34))

@@ -49,12 +49,12 @@ class Job:
 
     def __init__(self, language: str, name: str, endpoints: str, store: stores.Sql):
         self.name, self.store, self.is_shell = name, store, language == "lockctl"
-        self.log: Path = store.folder / f"{name}.log"
+        self.log: Path = store.directory / f"{name}.log"
         times_ms = [str(1000 * seconds) for seconds in (TIMES.lease, GRACE)]
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
                 [*imports.command(language), name, *times_ms],
-                cwd=store.folder,
+                cwd=store.directory,
                 env=clean_environment(LOCK_ENDPOINTS=endpoints, **store.variables),
                 stdin=subprocess.PIPE,
                 stdout=log,

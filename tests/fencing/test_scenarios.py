@@ -366,8 +366,8 @@ def pair_of(
             stack.close()
             current.clear()
             kind = target.server.replace("pgbouncer", "postgresql")
-            folder = tmp_path_factory.mktemp("scenarios")
-            store = stores.KINDS[kind](server(kind), folder, stack)
+            directory = tmp_path_factory.mktemp("scenarios")
+            store = stores.KINDS[kind](server(kind), directory, stack)
             create_table(store.admin)
             current[key] = store.closes(Pair(target, store, (cluster, later_cluster)))
         return current[key]

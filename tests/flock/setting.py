@@ -22,22 +22,22 @@ def has(need: str) -> bool:
     return IS_ROOT if need == "root" else shutil.which(need) is not None
 
 
-def start_sshd(folder: Path, port: int) -> subprocess.Popen[bytes]:
-    key, log = folder / "key", folder / "sshd.log"
+def start_sshd(directory: Path, port: int) -> subprocess.Popen[bytes]:
+    key, log = directory / "key", directory / "sshd.log"
     subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", key], check=True)
-    (folder / "sshd_config").write_text(
+    (directory / "sshd_config").write_text(
         f"ListenAddress 127.0.0.1:{port}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n"
-        f"PasswordAuthentication no\nKbdInteractiveAuthentication no\nMaxStartups 100\nSetEnv HOME={folder}\n"
+        f"PasswordAuthentication no\nKbdInteractiveAuthentication no\nMaxStartups 100\nSetEnv HOME={directory}\n"
     )
-    (folder / "ssh_config").write_text(
+    (directory / "ssh_config").write_text(
         f"HostName 127.0.0.1\nPort {port}\nIdentityFile {key}\nBatchMode yes\nKexAlgorithms curve25519-sha256\n"
         "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\n"
         "ControlMaster auto\nControlPath socket\nControlPersist 10m\n"
     )
-    command = [str(shutil.which("sshd")), "-Def", str(folder / "sshd_config")]
+    command = [str(shutil.which("sshd")), "-Def", str(directory / "sshd_config")]
     if IS_ROOT:
-        # As root, sshd would need a user and a folder on the host. So root has another number in these namespaces.
-        (folder / "passwd").write_text("root:*:1000:1000::/:/bin/sh\n")
+        # As root, sshd would need a user and a directory on the host. So root has another number in these namespaces.
+        (directory / "passwd").write_text("root:*:1000:1000::/:/bin/sh\n")
         prepare = 'mount --bind passwd /etc/passwd; exec unshare --map-user=1000 --map-group=1000 "$@"'
         command = ["unshare", "--mount", "sh", "-ec", prepare, "sh", *command]
     server = spawn(command, log)
@@ -49,18 +49,18 @@ def start_sshd(folder: Path, port: int) -> subprocess.Popen[bytes]:
 @contextlib.contextmanager
 def prepared() -> Iterator[None]:
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
-        folder = Path(name)
-        folder.chmod(0o755)
+        directory = Path(name)
+        directory.chmod(0o755)
         for program, text in {
             "step": f"#!{sys.executable} -IS\n" + Path(__file__).with_name("step.py").read_text(),
             "await": '#!/bin/sh\nfor file; do until [ -e "$file" ]; do sleep 0.05; done; done\n',
         }.items():
-            (folder / program).write_text(text)
-            (folder / program).chmod(0o755)
+            (directory / program).write_text(text)
+            (directory / program).chmod(0o755)
         path = [name, os.environ["PATH"], "/usr/sbin"]
         path += map(str, Path("/usr/lib/postgresql").glob("*/bin"))
         member_port, ssh_port = free_ports(2)
-        members = Members(folder, [member_port])
+        members = Members(directory, [member_port])
         as_server = "setpriv --reuid 65534 --regid 65534 --clear-groups" if IS_ROOT else ""
         stack.enter_context(mock.patch.dict(os.environ, clear=True))
         os.environ.update(PATH=":".join(path), HOME=name, FIXTURES=name, AS_SERVER=as_server, TERM="xterm")
@@ -69,10 +69,10 @@ def prepared() -> Iterator[None]:
         os.environ.update(LOCK_ENDPOINTS=members.endpoints, LOCK_CONFIG="/dev/null")
         subprocess.run(["lockctl", "run", "--wait", "1m", "first", "--", "true"], check=True)
         if has("pg_ctl"):
-            (folder / "database").mkdir()
+            (directory / "database").mkdir()
             if IS_ROOT:
-                os.chown(folder / "database", 65534, 65534)
-            subprocess.check_output([*as_server.split(), "sh", "-ec", INITDB], cwd=folder / "database")
+                os.chown(directory / "database", 65534, 65534)
+            subprocess.check_output([*as_server.split(), "sh", "-ec", INITDB], cwd=directory / "database")
         if has("sshd"):
-            stack.callback(start_sshd(folder, ssh_port).kill)
+            stack.callback(start_sshd(directory, ssh_port).kill)
         yield

@@ -63,8 +63,8 @@ def children(parent: int) -> dict[int, str]:
     return found
 
 
-def contents(folder: str) -> dict[str, str]:
-    files = {it.name: it.read_bytes() if it.is_file() else b"folder" for it in Path(folder).iterdir()}
+def contents(directory: str) -> dict[str, str]:
+    files = {it.name: it.read_bytes() if it.is_file() else b"folder" for it in Path(directory).iterdir()}
     return {name: it.decode() if len(it) < 200 else f"CRC {zlib.crc32(it)}" for name, it in files.items()}
 
 
@@ -173,8 +173,8 @@ def run(case: Case, program: str) -> Observed:
     os.setsid()
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
+    with tempfile.TemporaryDirectory() as directory:
+        os.chdir(directory)
         os.chmod(".", 0o777)
         os.mkdir("out")
         os.mkdir("signals")

@@ -1,6 +1,6 @@
 """Runs the operator's manual on Debian hosts with systemd, Podman and a kubelet. It needs root.
 
-The hosts are containers in a network without a way out. PROGRAMS can name a folder with lock-server, lockctl and yfs
+The hosts are containers in a network without a way out. PROGRAMS can name a directory with lock-server, lockctl and yfs
 that are already built, and PACKAGES one that the script `packages` has filled.
 """
 

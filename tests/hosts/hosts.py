@@ -14,9 +14,9 @@ from builds import CHECKOUT, PROGRAMS, TARGET
 from launcher import until
 from shown_output import assert_shown
 
-# The script `download` fills this folder.
+# The script `download` fills this directory.
 CACHE = TARGET / "hosts"
-# The script `isolate` creates this folder for each worker.
+# The script `isolate` creates this directory for each worker.
 WORK = Path(os.environ.get("HOSTS_WORK", CACHE))
 PACKAGES = Path(os.environ.get("PACKAGES", PROGRAMS / "packages")).absolute()
 ROOT = CACHE / "host"
@@ -42,7 +42,7 @@ def local(script: str) -> str:
     return subprocess.run(["bash", "-ec", script], check=True, capture_output=True, text=True).stdout
 
 
-def nspawn(folder: Path, *flags: str) -> list[str]:
+def nspawn(directory: Path, *flags: str) -> list[str]:
     """Returns a command that starts the root directory's own systemd-nspawn in a new cgroup."""
     (loader,) = ROOT.glob("usr/lib/*-linux-gnu/ld-linux*")
     cgroup = Path(f"/sys/fs/cgroup/host-{next(NUMBERS)}")
@@ -50,7 +50,7 @@ def nspawn(folder: Path, *flags: str) -> list[str]:
     return [
         *("sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$@"', "sh"),
         *(str(loader), "--library-path", f"{loader.parent}:{loader.parent}/systemd", f"{ROOT}/usr/bin/systemd-nspawn"),
-        *(f"--directory={folder}", "--register=no", "--keep-unit", "--link-journal=no", "--console=read-only"),
+        *(f"--directory={directory}", "--register=no", "--keep-unit", "--link-journal=no", "--console=read-only"),
         *("--private-users=1048576:65536", "--private-users-ownership=chown", "--resolv-conf=off", "--timezone=off"),
         *flags,
     ]
@@ -74,10 +74,10 @@ def prepare() -> str | None:
     return None
 
 
-def mount_copy(folder: Path) -> None:
-    """Mounts a writable copy of the root directory as `folder`/root."""
+def mount_copy(directory: Path) -> None:
+    """Mounts a writable copy of the root directory as `directory`/root."""
     local(f"""
-        mkdir {shlex.quote(str(folder))} && cd "$_"
+        mkdir {shlex.quote(str(directory))} && cd "$_"
         mkdir root changes work
         chown --reference {shlex.quote(str(ROOT))} changes
         mount -t overlay -o lowerdir={shlex.quote(str(ROOT))},upperdir=changes,workdir=work overlay root
@@ -93,20 +93,20 @@ class Host:
 
     def __init__(self, number: int, *flags: str) -> None:
         self.number, self.name = number, f"h{number}"
-        self.folder = WORK / f"{self.name}-{next(NUMBERS)}"
+        self.directory = WORK / f"{self.name}-{next(NUMBERS)}"
         self.flags = [
             *("--boot", f"--machine={self.name}", "--network-bridge=br0"),
             *(f"--bind-ro={CHECKOUT}:/checkout", f"--bind-ro={PACKAGES}:/packages", *flags),
         ]
         self.process: subprocess.Popen[bytes] | None = None
         self.thread = threading.Thread()
-        mount_copy(self.folder)
+        mount_copy(self.directory)
         # Container engines cannot keep their layers on an overlay.
         for engine in ("containers", "containerd", "kubelet"):
-            local(f"install -d -o {ROOT.stat().st_uid} -g {ROOT.stat().st_gid} '{self.folder / engine}'")
-            self.flags.append(f"--bind={self.folder / engine}:/var/lib/{engine}")
+            local(f"install -d -o {ROOT.stat().st_uid} -g {ROOT.stat().st_gid} '{self.directory / engine}'")
+            self.flags.append(f"--bind={self.directory / engine}:/var/lib/{engine}")
         local(f"""
-            cd '{self.folder}/root/etc'
+            cd '{self.directory}/root/etc'
             : > machine-id
             : > resolv.conf
             echo {self.name} > hostname
@@ -122,9 +122,9 @@ class Host:
         """Begins the boot. `wait_for_boot` waits for it."""
 
         def run() -> None:
-            with (self.folder / "console").open("a") as log:
+            with (self.directory / "console").open("a") as log:
                 while True:
-                    command = nspawn(self.folder / "root", *self.flags)
+                    command = nspawn(self.directory / "root", *self.flags)
                     self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
                     if self.process.wait() != REBOOT:
                         return
@@ -134,7 +134,7 @@ class Host:
 
     def wait_for_boot(self) -> None:
         def is_up() -> bool:
-            assert self.thread.is_alive(), (self.folder / "console").read_text()
+            assert self.thread.is_alive(), (self.directory / "console").read_text()
             return self.succeeds("systemctl is-active ssh && ip route | grep 10.0.0.0/24")
 
         wait_until(f"{self.name} has booted", is_up)
@@ -171,7 +171,7 @@ class Host:
 
     def remove(self) -> None:
         self.crash()
-        local(f"ip link delete vb-{self.name} || true; umount '{self.folder}/root'; rm -rf '{self.folder}'")
+        local(f"ip link delete vb-{self.name} || true; umount '{self.directory}/root'; rm -rf '{self.directory}'")
 
     def init(self) -> int | None:
         """Returns the process id of the host's systemd, if it runs."""

@@ -126,7 +126,7 @@ def start(host: Host) -> None:
 
 
 def add_volumes(host: Host, prefix: str, count: int) -> None:
-    """Adds empty local volumes. The volume NAME is in the folder /srv/NAME."""
+    """Adds empty local volumes. The volume NAME is in the directory /srv/NAME."""
     names = [f"{prefix}-{number}" for number in range(count)]
     term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
     volumes = [

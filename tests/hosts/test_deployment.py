@@ -39,8 +39,8 @@ class Members(Deployment):
         self.expect_shown("deploy", "check-config", settings)
         first.run("test $(stat -c %a:%G /etc/plumeria/tls/member-1.key) = 640:plumeria")
         first.run("test ! -e /etc/plumeria/lockctl.toml -a -s /usr/share/doc/plumeria/examples/alerts.yaml")
-        wrong_folder = "scp -r locks/member-2 10.0.0.1:; ssh 10.0.0.1 sudo sh member-2/install"
-        self.assertIn("has another member", self.hosts[OPERATOR].fails(wrong_folder, ADMIN))
+        wrong_directory = "scp -r locks/member-2 10.0.0.1:; ssh 10.0.0.1 sudo sh member-2/install"
+        self.assertIn("has another member", self.hosts[OPERATOR].fails(wrong_directory, ADMIN))
 
         self.check_probes_promotion_and_log()
 

@@ -27,7 +27,7 @@ WantedBy=multi-user.target
 
 def times(host: Host) -> list[int]:
     """Returns the times at which the host went down and came up, in turn. It also works while the host is down."""
-    return [int(it) for it in (host.folder / "root/var/lib/times").read_text().split()[1:]]
+    return [int(it) for it in (host.directory / "root/var/lib/times").read_text().split()[1:]]
 
 
 class Reboots(Deployment):

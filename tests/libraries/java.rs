@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use crate::{CHECKOUT, PATH, completed, empty_folder, run, skipped};
+use crate::{CHECKOUT, PATH, completed, empty_directory, run, skipped};
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("java_library", test)
@@ -17,8 +17,8 @@ fn test() -> Result<Completion, Failed> {
         return skipped(&reason);
     }
     let reports = Path::new(CHECKOUT).join("clients/java/tests/target/surefire-reports");
-    empty_folder(&reports)?;
-    // tests/scripts/build-drivers compiles in the same folders, and takes the same lock.
+    empty_directory(&reports)?;
+    // tests/scripts/build-drivers compiles in the same directories, and takes the same lock.
     let mut maven = Command::new("flock");
     maven.args(["pom.xml", "mvn", "--batch-mode", "--no-transfer-progress", "test"]);
     maven.args(env::var("JAVA").ok().map(|java| format!("-Djvm={java}")));

@@ -24,23 +24,24 @@ const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.
 const SUITES_AT_ONCE: usize = 4;
 
-/// A folder with the native modules, and with this program as `lock-server` and `lockctl`.
+/// A directory with the native modules, and with this program as `lock-server` and `lockctl`.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
-    fs::create_dir_all(&folder).expect("a folder for the programs");
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
+    fs::create_dir_all(&directory).expect("a directory for the programs");
     for name in ["lock-server", "lockctl"] {
-        replace_link(&this_program(), &folder.join(name));
+        replace_link(&this_program(), &directory.join(name));
     }
     for name in ["libplumeria_native.so", "libplumeria_node.so"] {
-        replace_link(&this_program().with_file_name(name), &folder.join(name));
+        replace_link(&this_program().with_file_name(name), &directory.join(name));
     }
-    folder
+    directory
 });
 
 /// The variable `PATH`, which begins with `PROGRAMS`.
 static PATH: LazyLock<OsString> = LazyLock::new(|| {
     let inherited = env::var_os("PATH").unwrap_or_default();
-    env::join_paths([PROGRAMS.clone()].into_iter().chain(env::split_paths(&inherited))).expect("no folder has a colon")
+    env::join_paths([PROGRAMS.clone()].into_iter().chain(env::split_paths(&inherited)))
+        .expect("no directory has a colon")
 });
 
 fn main() -> ExitCode {
@@ -86,13 +87,13 @@ fn completed<'a>(skips: impl Iterator<Item = &'a str>) -> Result<Completion, Fai
     if skips.is_empty() { Ok(Completion::Completed) } else { skipped(&skips.join("; ")) }
 }
 
-/// The names of the suites in a folder of the checkout: the parts of its file names between a prefix and a suffix.
-fn suites(folder: &str, prefix: &str, suffix: &str) -> Vec<String> {
-    let files = fs::read_dir(Path::new(CHECKOUT).join(folder)).expect("the folder exists").flatten();
+/// The names of the suites in a directory of the checkout: the parts of its file names between a prefix and a suffix.
+fn suites(directory: &str, prefix: &str, suffix: &str) -> Vec<String> {
+    let files = fs::read_dir(Path::new(CHECKOUT).join(directory)).expect("the directory exists").flatten();
     let mut names: Vec<String> = files
         .filter_map(|file| Some(file.file_name().to_str()?.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned()))
         .collect();
-    assert!(!names.is_empty(), "{folder} has no tests");
+    assert!(!names.is_empty(), "{directory} has no tests");
     names.sort();
     names
 }
@@ -103,7 +104,7 @@ fn run(command: &mut Command) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(format!("{command:?} failed:\n{text}")) }
 }
 
-fn empty_folder(folder: &Path) -> io::Result<()> {
-    drop(fs::remove_dir_all(folder));
-    fs::create_dir_all(folder)
+fn empty_directory(directory: &Path) -> io::Result<()> {
+    drop(fs::remove_dir_all(directory));
+    fs::create_dir_all(directory)
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::{CHECKOUT, PATH, empty_folder, run};
+use crate::{CHECKOUT, PATH, empty_directory, run};
 
 /// Languages of the samples that are commands, configuration or output.
 const COMMANDS: &[&str] = &["sh", "console", "text", "ini", "nginx", "toml", "yaml"];
@@ -48,7 +48,7 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
 
-/// The shell samples of a page, which run as one script in an empty folder, beside a cluster.
+/// The shell samples of a page, which run as one script in an empty directory, beside a cluster.
 struct Script {
     page: &'static str,
     /// Only samples with this text run.
@@ -60,7 +60,7 @@ struct Script {
 
 const SCRIPTS: &[Script] = &[
     Script { page: "operate/backup", with: "snapshot", edits: &[("/backup/", "")], prints: &["plumeria.backup"] },
-    // Sockets in the script's folder replace the fixed ports.
+    // Sockets in the script's directory replace the fixed ports.
     Script {
         page: "reference/operation",
         with: "",
@@ -98,13 +98,13 @@ impl Script {
             assert!(text.contains(old), "no sample has {old:?}");
             text = text.replace(old, new);
         }
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("samples").join(self.page);
-        empty_folder(&folder)?;
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("samples").join(self.page);
+        empty_directory(&directory)?;
         let mut dev = Command::new("lock-server");
         dev.args(["dev", "--replicas=1", "--base-port=0", "--exec", r#"exec bash -ec "$RUNNER" "$SCRIPT""#]);
         dev.env("RUNNER", RUNNER).env("SCRIPT", text).env("LOCK_SERVER_ALLOW_VOLATILE", "true");
-        let output = run(dev.current_dir(&folder).env("PATH", &*PATH).env("LOCK_CONFIG", "/dev/null"))?;
-        fs::remove_dir_all(folder)?;
+        let output = run(dev.current_dir(&directory).env("PATH", &*PATH).env("LOCK_CONFIG", "/dev/null"))?;
+        fs::remove_dir_all(directory)?;
         match self.prints.iter().find(|text| !output.contains(*text)) {
             Some(missing) => Err(format!("no {missing:?} in:\n{output}").into()),
             None => Ok(()),
@@ -190,10 +190,10 @@ impl Sample {
     }
 }
 
-fn samples_below(folder: &str) -> Vec<Sample> {
-    let entries = fs::read_dir(Path::new(CHECKOUT).join(folder)).expect("a folder of the docs");
+fn samples_below(directory: &str) -> Vec<Sample> {
+    let entries = fs::read_dir(Path::new(CHECKOUT).join(directory)).expect("a directory of the docs");
     let samples = entries.map(|entry| entry.expect("an entry")).flat_map(|entry| {
-        let path = format!("{folder}/{}", entry.file_name().display());
+        let path = format!("{directory}/{}", entry.file_name().display());
         if entry.path().is_dir() && !matches!(path.as_str(), "docs/internals" | "docs/reference/commands") {
             samples_below(&path)
         } else if path.ends_with(".md") {

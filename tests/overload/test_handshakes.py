@@ -21,18 +21,18 @@ HANDSHAKE = b"\x16"
 class Member(Members):
     """A cluster of one member with TLS."""
 
-    def __init__(self, folder):
-        super().__init__(folder, [9101])
-        certs = ["lock-server", "certs", folder, "--member=1", "--client=app"]
+    def __init__(self, directory):
+        super().__init__(directory, [9101])
+        certs = ["lock-server", "certs", directory, "--member=1", "--client=app"]
         subprocess.run(certs, check=True, capture_output=True)
         self.launch(1, "lock-server", VARIABLES, "--log-mib=4", *self.tls("member-1"))
         self.lockctl = ["lockctl", "--config=/dev/null", *self.tls("app")]
         self.lockctl.append(f"--endpoints={self.endpoints}")
-        self.context = ssl.create_default_context(cafile=folder / "ca.crt")
+        self.context = ssl.create_default_context(cafile=directory / "ca.crt")
 
     def tls(self, name):
         files = {"cert": f"{name}.crt", "key": f"{name}.key", "ca": "ca.crt"}
-        return [f"--tls-{flag}={self.folder / file}" for flag, file in files.items()]
+        return [f"--tls-{flag}={self.directory / file}" for flag, file in files.items()]
 
     def held(self):
         """The names of the held locks, or None while the member does not serve."""
@@ -79,8 +79,8 @@ def test_only_the_callers_that_are_still_there_get_a_handshake(member):
 def test_a_lease_outlasts_its_length_while_handshakes_are_stuck_in_a_young_view(member):
     lease_s = 8
     command = [*member.lockctl, "run", f"--lease={lease_s}s", "job", "--", "cat", "fifo"]
-    os.mkfifo(member.folder / "fifo")
-    holder = spawn(command, member.folder / "holder.log", env=VARIABLES)
+    os.mkfifo(member.directory / "fifo")
+    holder = spawn(command, member.directory / "holder.log", env=VARIABLES)
     with ExitStack() as stack:
         stack.callback(holder.kill)
         until(lambda: member.held() == ["job"], "the lock is held")

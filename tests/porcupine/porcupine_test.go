@@ -203,8 +203,8 @@ func TestTheInjectedBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
 
 // The Go client gets the injected bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.
 func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
-	folder := os.Getenv("LOCK_BIN")
-	if folder == "" {
+	programs := os.Getenv("LOCK_BIN")
+	if programs == "" {
 		fmt.Printf("SKIPPED: %s (LOCK_BIN does not name the folder of the program campaign)\n", t.Name())
 		t.Skip()
 	}
@@ -215,7 +215,7 @@ func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
 	}
 	library, err := filepath.Abs("../../clients/go")
 	check(t, err)
-	campaign, err := filepath.Abs(filepath.Join(folder, "campaign"))
+	campaign, err := filepath.Abs(filepath.Join(programs, "campaign"))
 	check(t, err)
 	mutants := map[string]string{}
 	for file, change := range map[string][2]string{

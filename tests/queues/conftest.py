@@ -38,14 +38,14 @@ def client(cluster: LockCluster) -> Iterator[Client]:
 
 @pytest.fixture(scope="session")
 def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Returns the folder with the libraries of package.json."""
-    # Node also looks in the parent of each test's folder.
+    """Returns the directory with the libraries of package.json."""
+    # Node also looks in the parent of each test's directory.
     builds.copy_node_package(tmp_path_factory.getbasetemp() / "node_modules/plumeria")
-    folder = builds.cache("queues")
-    shutil.copy(HERE / "package.json", folder)
+    directory = builds.cache("queues")
+    shutil.copy(HERE / "package.json", directory)
     install = ["npm", "install", "--silent", "--ignore-scripts", "--no-audit"]
-    subprocess.run(install, cwd=folder, check=True)
-    return folder / "node_modules"
+    subprocess.run(install, cwd=directory, check=True)
+    return directory / "node_modules"
 
 
 @pytest.fixture
@@ -79,8 +79,8 @@ def processes(
 def broker(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Redis]:
     server = shutil.which("valkey-server") or "redis-server"
     # The path of a socket must be short.
-    with TemporaryDirectory() as folder:
-        socket = f"{folder}/socket"
+    with TemporaryDirectory() as directory:
+        socket = f"{directory}/socket"
         monkeypatch.setenv("BROKER_SOCKET", socket)
         options = ["--port", "0", "--unixsocket", socket, "--save", ""]
         processes.start("broker", [server, *options, "--logfile", "broker.log"])

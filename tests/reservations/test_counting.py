@@ -46,10 +46,10 @@ listen locks
 class Setting:
     """Three members, and two services behind HAProxy."""
 
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
         ports = free_ports(6)
-        self.folder, self.stack, self.ports = folder, stack, ports[3:]
-        self.members = Members(folder, ports[:3])
+        self.directory, self.stack, self.ports = directory, stack, ports[3:]
+        self.members = Members(directory, ports[:3])
         self.lockctl = ["lockctl", f"--endpoints={self.members.endpoints}"]
         self.token = secrets.token_hex()
         self.statuses: list[int] = []
@@ -58,15 +58,15 @@ class Setting:
         for member in self.members.addresses:
             self.members.launch(member, "lock-server", VARIABLES)
         until(self.primary, "the cluster serves")
-        (folder / "token").touch(0o600)
-        (folder / "token").write_text(self.token)
+        (directory / "token").touch(0o600)
+        (directory / "token").write_text(self.token)
         self.services = {number: self.serve(number) for number in (1, 2)}
-        (folder / "haproxy.cfg").write_text(HAPROXY.format(self.members.host, *self.ports, dropped=DROPPED))
+        (directory / "haproxy.cfg").write_text(HAPROXY.format(self.members.host, *self.ports, dropped=DROPPED))
         self.start(["haproxy", "-db", "-f", "haproxy.cfg"])
         self.ask("GET", "locks")
 
     def start(self, command: list[str]) -> subprocess.Popen[bytes]:
-        process = self.stack.enter_context(spawn(command, self.folder / f"{command[0]}.log", env=VARIABLES))
+        process = self.stack.enter_context(spawn(command, self.directory / f"{command[0]}.log", env=VARIABLES))
         self.stack.callback(process.kill)
         return process
 
@@ -104,7 +104,7 @@ class Setting:
                     return answer.status, json.load(answer)
                 last = answer.read()
             time.sleep(0.2)
-        logs = "".join((self.folder / f"{program}.log").read_text()[-1000:] for program in ("haproxy", "lockctl"))
+        logs = "".join((self.directory / f"{program}.log").read_text()[-1000:] for program in ("haproxy", "lockctl"))
         raise AssertionError(f"no answer to {method} {path}: {last!r}; statuses: {Counter(self.statuses)}\n{logs}")
 
 

@@ -15,21 +15,21 @@ MANUAL = Path(__file__).parents[2] / "docs/operate/http-service.md"
 TOKEN = secrets.token_hex()
 
 
-def start_cluster_and_proxy(folder: Path, stack: contextlib.ExitStack) -> str:
+def start_cluster_and_proxy(directory: Path, stack: contextlib.ExitStack) -> str:
     """Starts one member, a service and HAProxy. Returns the address of HAProxy."""
     member_port, service_port, proxy_port = free_ports(3)
-    members = Members(folder, [member_port])
+    members = Members(directory, [member_port])
     stack.callback(members.kill)
     members.launch(1, "lock-server", VARIABLES)
     service, proxy = f"{members.host}:{service_port}", f"{members.host}:{proxy_port}"
 
     config = MANUAL.read_text().split("For HAProxy")[1].split("```text\n")[1].split("```")[0]
-    (folder / "haproxy.cfg").write_text(config.replace("127.0.0.1:8180", proxy).replace("127.0.0.1:7180", service))
-    (folder / "token").touch(0o600)
-    (folder / "token").write_text(TOKEN)
+    (directory / "haproxy.cfg").write_text(config.replace("127.0.0.1:8180", proxy).replace("127.0.0.1:7180", service))
+    (directory / "token").touch(0o600)
+    (directory / "token").write_text(TOKEN)
     serve = ["serve", f"--listen={service}", "--require-token", "--token-file=token"]
     for command in (["lockctl", f"--endpoints={members.endpoints}", *serve], ["haproxy", "-db", "-f", "haproxy.cfg"]):
-        process = stack.enter_context(spawn(command, folder / f"{command[0]}.log", env=VARIABLES))
+        process = stack.enter_context(spawn(command, directory / f"{command[0]}.log", env=VARIABLES))
         stack.callback(process.kill)
     return proxy
 

@@ -142,7 +142,7 @@ fn the_index_links_to_every_page() {
 
 #[test]
 fn every_source_file_that_a_page_names_exists() {
-    const FOLDERS: &[&str] = &[
+    const DIRECTORIES: &[&str] = &[
         "crates/",
         "nvm-log/",
         "paxos/",
@@ -158,8 +158,9 @@ fn every_source_file_that_a_page_names_exists() {
         "bench/",
         "spec/",
     ];
-    let is_source =
-        |word: &&str| FOLDERS.iter().any(|folder| word.starts_with(folder)) && !word.contains([' ', '*', '{']);
+    let is_source = |word: &&str| {
+        DIRECTORIES.iter().any(|directory| word.starts_with(directory)) && !word.contains([' ', '*', '{'])
+    };
     let mut named = 0;
     each_file(&root(), ".md", &mut |page, text| {
         for path in quoted(text).filter(is_source) {

@@ -49,13 +49,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The folders of a crate from top to bottom. Each uses only those after it.
-const FOLDERS: &[(&str, &[&str])] = &[
+/// The directories of a crate from top to bottom. Each uses only those after it.
+const DIRECTORIES: &[(&str, &[&str])] = &[
     ("lock-client", &["api", "shell", "core"]),
     ("lockctl", &["run", "acquire", "commands", "cluster", "options", "process", "platform", "output"]),
 ];
 
-/// Folders and files of deciding code.
+/// Directories and files of deciding code.
 const CORES: &[&str] = &[
     "lock-client/src/core",
     "lockctl/http/src/listed.rs",
@@ -139,19 +139,20 @@ fn members() -> BTreeMap<String, BTreeSet<String>> {
     list.split(',')
         .map(|item| item.trim().trim_matches('"'))
         .filter(|item| !item.is_empty())
-        .map(|folder| {
-            let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a member has a manifest");
+        .map(|directory| {
+            let manifest =
+                fs::read_to_string(root().join(directory).join("Cargo.toml")).expect("a member has a manifest");
             (package_name(&manifest).to_owned(), dependencies(&manifest))
         })
         .collect()
 }
 
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    if folder.is_file() {
-        found.push(folder.to_path_buf());
+fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
+    if directory.is_file() {
+        found.push(directory.to_path_buf());
         return;
     }
-    for entry in fs::read_dir(folder).expect("a folder of sources") {
+    for entry in fs::read_dir(directory).expect("a directory of sources") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             sources(&path, found);
@@ -190,13 +191,13 @@ fn c9_the_client_libraries_do_not_turn_on_signals_or_processes_in_tokio() {
     assert!(!tokio.contains("signal") && !tokio.contains("process"), "{tokio}");
 }
 
-/// Each line of code in a folder or file, without comments and tests, after its file and number.
-fn code_lines(folder: &str) -> Vec<(String, String)> {
+/// Each line of code in a directory or file, without comments and tests, after its file and number.
+fn code_lines(directory: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
-    sources(&root().join(folder), &mut files);
+    sources(&root().join(directory), &mut files);
     let is_test = |file: &Path| file.iter().any(|part| part == "tests" || part == "tests.rs");
     files.retain(|file| !is_test(file.strip_prefix(root()).expect("a file of the workspace")));
-    assert!(!files.is_empty(), "{folder} has sources");
+    assert!(!files.is_empty(), "{directory} has sources");
     let mut lines = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file).expect("a source");
@@ -209,7 +210,7 @@ fn code_lines(folder: &str) -> Vec<(String, String)> {
 
 #[test]
 fn cores_use_no_io_clock_thread_or_random_numbers() {
-    for (location, line) in CORES.iter().flat_map(|folder| code_lines(folder)) {
+    for (location, line) in CORES.iter().flat_map(|directory| code_lines(directory)) {
         for word in FORBIDDEN {
             assert!(!line.contains(word), "{location}: '{word}' in a core");
         }
@@ -217,22 +218,22 @@ fn cores_use_no_io_clock_thread_or_random_numbers() {
 }
 
 #[test]
-fn no_folder_uses_one_above_it() {
-    for (name, folders) in FOLDERS {
-        for (depth, folder) in folders.iter().enumerate() {
-            for (location, line) in code_lines(&format!("{name}/src/{folder}")) {
-                let above = folders[..depth].iter().find(|above| line.contains(&format!("crate::{above}::")));
-                assert_eq!(above, None, "{location} uses a folder above {folder}");
+fn no_directory_uses_one_above_it() {
+    for (name, directories) in DIRECTORIES {
+        for (depth, directory) in directories.iter().enumerate() {
+            for (location, line) in code_lines(&format!("{name}/src/{directory}")) {
+                let above = directories[..depth].iter().find(|above| line.contains(&format!("crate::{above}::")));
+                assert_eq!(above, None, "{location} uses a folder above {directory}");
             }
         }
     }
 }
 
-/// The other modules of its crate that each file of a folder names. `prefix` is the folder's module path.
-fn imports(folder: &str, prefix: &str) -> BTreeMap<String, BTreeSet<String>> {
+/// The other modules of its crate that each file of a directory names. `prefix` is the directory's module path.
+fn imports(directory: &str, prefix: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut paths: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (location, line) in code_lines(folder) {
-        let file = location.rsplit_once(folder).and_then(|(_, file)| file.split_once(".rs:")).expect("a source").0;
+    for (location, line) in code_lines(directory) {
+        let file = location.rsplit_once(directory).and_then(|(_, file)| file.split_once(".rs:")).expect("a source").0;
         let module = format!("{prefix}{}", file.trim_end_matches("/mod").replace('/', "::"));
         let parent = module.rsplit_once("::").expect("a parent").0;
         let line = line.replace("use super::", &format!("use {parent}::"));
@@ -256,14 +257,14 @@ fn in_cycles(mut imports: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 
 #[test]
 fn the_files_of_the_clients_form_no_import_cycle() {
-    for (folder, prefix, low, high) in [
+    for (directory, prefix, low, high) in [
         ("lock-client/src/shell", "crate::shell", "shared", "clerk"),
         ("clients/python/src", "crate", "holds", "release"),
     ] {
-        let mut imports = imports(folder, prefix);
+        let mut imports = imports(directory, prefix);
         assert_eq!(in_cycles(imports.clone()), [""; 0], "{imports:#?}");
         imports.entry(format!("{prefix}::{low}")).or_default().insert(format!("{prefix}::{high}"));
-        assert!(!in_cycles(imports).is_empty(), "the check misses a cycle in {folder}");
+        assert!(!in_cycles(imports).is_empty(), "the check misses a cycle in {directory}");
     }
 }
 

@@ -11,7 +11,7 @@ const LISTS: [(char, &str, &[&str]); 2] =
 #[test]
 fn each_protocol_rule_names_the_existing_files_that_enforce_it() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    for (letter, file, folders) in LISTS {
+    for (letter, file, directories) in LISTS {
         let text = fs::read_to_string(root.join(file)).expect("the file with the list is readable");
         let docs: Vec<&str> = text.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim).collect();
         let docs = docs.join(" ");
@@ -22,7 +22,7 @@ fn each_protocol_rule_names_the_existing_files_that_enforce_it() {
             let rule = rule.split("  ").next().expect("a split has a first part");
             let (_, enforced_by) = rule.rsplit_once(" (`").unwrap_or_else(|| panic!("{letter}{number} names no file"));
             for path in enforced_by.split('`').step_by(2).filter(|path| !path.starts_with(')')) {
-                let exists = folders.iter().any(|folder| root.join(folder).join(path).exists());
+                let exists = directories.iter().any(|directory| root.join(directory).join(path).exists());
                 assert!(exists, "{letter}{number} names {path}, which does not exist");
             }
         }

@@ -7,21 +7,21 @@ from pathlib import Path
 CHECKOUT = Path(__file__).resolve().parents[2]
 # tests/pytest sets both variables.
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
-# This run's own copies of the programs and native modules. The folder is also in PATH, and a later run removes it.
+# This run's own copies of the programs and native modules. The directory is also in PATH, and a later run removes it.
 PROGRAMS = Path(os.environ["PROGRAMS_OF_RUN"])
 DRIVERS = PROGRAMS / "drivers"
 LANGUAGES = ("rust", "python", "node", "go", "java")
 
 
 def cache(name: str) -> Path:
-    """A folder for downloads and builds, which later runs reuse."""
-    folder = TARGET / "pytest" / name
-    folder.mkdir(exist_ok=True)
-    return folder
+    """A directory for downloads and builds, which later runs reuse."""
+    directory = TARGET / "pytest" / name
+    directory.mkdir(exist_ok=True)
+    return directory
 
 
-def copy_node_package(folder: Path) -> None:
-    subprocess.run([CHECKOUT / "tests/scripts/copy-package", "node", PROGRAMS, folder], check=True)
+def copy_node_package(directory: Path) -> None:
+    subprocess.run([CHECKOUT / "tests/scripts/copy-package", "node", PROGRAMS, directory], check=True)
 
 
 def build_drivers() -> None:

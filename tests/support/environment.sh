@@ -17,7 +17,7 @@ export PYO3_NO_PYTHON=1
 # Without its cache of bytecode, Python would compile its imports at each start.
 unset PYTHONDONTWRITEBYTECODE
 
-# LOCK_BIN is the folder with lock-server, lockctl and the native modules. If it is not set, this builds them.
+# LOCK_BIN is the directory with lock-server, lockctl and the native modules. If it is not set, this builds them.
 need_programs() {
     if [[ -z ${LOCK_BIN:-} ]]; then
         "$checkout/tests/run" programs-build

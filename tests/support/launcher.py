@@ -31,7 +31,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:
-    """Starts a process in the folder of `log`, and appends its output to that file."""
+    """Starts a process in the directory of `log`, and appends its output to that file."""
     with log.open("ab") as out:
         return subprocess.Popen(command, cwd=log.parent, stdin=subprocess.DEVNULL, stdout=out, stderr=out, **options)
 
@@ -39,21 +39,21 @@ def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[byt
 class Members:
     """Members 1, 2, ... with one port each. They keep their addresses and their data between starts."""
 
-    def __init__(self, folder: Path, ports: Iterable[int], witness: int | None = None) -> None:
+    def __init__(self, directory: Path, ports: Iterable[int], witness: int | None = None) -> None:
         # No other program uses a random loopback address, so none takes the port of a dead member.
         self.host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
         self.addresses = {member: f"{self.host}:{port}" for member, port in enumerate(ports, 1)}
         self.endpoints = ",".join(self.addresses.values())
         self.list = ",".join(f"{n}={it}{'/witness' if n == witness else ''}" for n, it in self.addresses.items())
-        self.folder, self.witness = folder, witness
+        self.directory, self.witness = directory, witness
         # A member that ends by itself stays here until `stop` or its next start.
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
     def data(self, member: int) -> Path:
-        return self.folder / f"data-{member}"
+        return self.directory / f"data-{member}"
 
     def log(self, member: int) -> Path:
-        return self.folder / f"member-{member}.log"
+        return self.directory / f"member-{member}.log"
 
     def flags(self, member: int) -> list[str]:
         return [f"--id={member}", f"--cluster={self.list}", f"--data-dir={self.data(member)}", "--allow-volatile"]

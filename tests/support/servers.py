@@ -24,8 +24,8 @@ class Missing(Exception):
     """A program is not installed."""
 
 
-def find(*names: str, folders: tuple[str, ...] = ("/usr/sbin",)) -> str:
-    path = os.pathsep.join([os.environ["PATH"], *folders])
+def find(*names: str, directories: tuple[str, ...] = ("/usr/sbin",)) -> str:
+    path = os.pathsep.join([os.environ["PATH"], *directories])
     for name in names:
         if found := shutil.which(name, path=path):
             return found
@@ -39,9 +39,9 @@ def clean_environment(**variables: str) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def _folder(name: str) -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix=f"plumeria-{name}-") as folder:
-        yield Path(folder)
+def _directory(name: str) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix=f"plumeria-{name}-") as directory:
+        yield Path(directory)
 
 
 def _start(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:
@@ -85,14 +85,14 @@ def postgresql() -> Iterator[str]:
     """Returns the URL of an empty database."""
     import psycopg
 
-    server = find("postgres", folders=tuple(glob.glob("/usr/lib/postgresql/*/bin")))
+    server = find("postgres", directories=tuple(glob.glob("/usr/lib/postgresql/*/bin")))
     initdb = str(Path(server).resolve().with_name("initdb"))
     # PostgreSQL refuses to run as root.
     user = "nobody" if os.geteuid() == 0 else None
-    with _folder("postgresql") as folder:
+    with _directory("postgresql") as directory:
         if user:
-            shutil.chown(folder, user)
-        log, (port,) = folder / "log", free_ports(1)
+            shutil.chown(directory, user)
+        log, (port,) = directory / "log", free_ports(1)
         options = "-D data -U test -A trust -E UTF8 --no-locale --no-sync"
         _prepare([initdb, *options.split()], log, user=user)
         url = f"postgresql://test@127.0.0.1:{port}/postgres"
@@ -112,7 +112,7 @@ def pgbouncer(target: str) -> Iterator[str]:
 
     command = [find("pgbouncer"), "pgbouncer.ini"]
     command += ["--user=nobody"] if os.geteuid() == 0 else []
-    with _folder("pgbouncer") as folder:
+    with _directory("pgbouncer") as directory:
         (port,) = free_ports(1)
         settings = [
             "[databases]",
@@ -128,9 +128,9 @@ def pgbouncer(target: str) -> Iterator[str]:
             "server_round_robin = 1",
             "ignore_startup_parameters = extra_float_digits",
         ]
-        (folder / "pgbouncer.ini").write_text("\n".join(settings))
+        (directory / "pgbouncer.ini").write_text("\n".join(settings))
         url = f"postgresql://test@127.0.0.1:{port}/postgres"
-        with _serve(command, folder / "log", lambda: psycopg.connect(url).close()):
+        with _serve(command, directory / "log", lambda: psycopg.connect(url).close()):
             yield url
 
 
@@ -143,13 +143,13 @@ def mysql(program: str) -> Iterator[dict[str, Any]]:
     is_mariadb = b"MariaDB" in subprocess.check_output([server, "--version"])
     if is_mariadb and program == "mysqld":
         raise Missing("no mysqld of MySQL")
-    with _folder(program) as folder:
-        log, (port,) = folder / "log", free_ports(1)
-        command = [server, "--no-defaults", f"--datadir={folder}/data"]
+    with _directory(program) as directory:
+        log, (port,) = directory / "log", free_ports(1)
+        command = [server, "--no-defaults", f"--datadir={directory}/data"]
         command += ["--user=root"] if os.geteuid() == 0 else []
         command += ["--performance-schema=OFF", "--innodb-flush-log-at-trx-commit=0"]
         if is_mariadb:
-            (folder / "data").mkdir()
+            (directory / "data").mkdir()
             command += ["--skip-grant-tables"]
         else:
             _prepare([*command, "--initialize-insecure"], log)
@@ -159,7 +159,7 @@ def mysql(program: str) -> Iterator[dict[str, Any]]:
         command += [
             "--bind-address=127.0.0.1",
             f"--port={port}",
-            f"--socket={folder}/s",
+            f"--socket={directory}/s",
         ]
         address: dict[str, Any] = {"host": "127.0.0.1", "port": port, "user": "root"}
 
@@ -177,11 +177,11 @@ def valkey() -> Iterator[str]:
     import redis
 
     server = find("valkey-server", "redis-server")
-    with _folder("valkey") as folder:
+    with _directory("valkey") as directory:
         (port,) = free_ports(1)
         url = f"redis://127.0.0.1:{port}"
         command = [server, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-        with _serve(command, folder / "log", redis.from_url(url).ping):
+        with _serve(command, directory / "log", redis.from_url(url).ping):
             yield url
 
 
@@ -201,16 +201,16 @@ def seaweedfs() -> Iterator[dict[str, str]]:
 
     def probe() -> None:
         direct.open(f"http://127.0.0.1:{http['s3']}/status", timeout=5).close()
-        # Each folder of the filer below /buckets is a bucket.
+        # Each directory of the filer below /buckets is a bucket.
         bucket = f"http://127.0.0.1:{http['filer']}/buckets/bank/"
         direct.open(urllib.request.Request(bucket, method="POST"), timeout=5).close()
 
-    with _folder("s3") as folder:
+    with _directory("s3") as directory:
         keys = [{"accessKey": "test", "secretKey": "test-secret"}]
         user = {"name": "test", "credentials": keys, "actions": ["Admin"]}
-        (folder / "users.json").write_text(json.dumps({"identities": [user]}))
+        (directory / "users.json").write_text(json.dumps({"identities": [user]}))
         try:
-            with _serve(command, folder / "log", probe):
+            with _serve(command, directory / "log", probe):
                 yield {
                     "AWS_ENDPOINT_URL": f"http://127.0.0.1:{http['s3']}",
                     "AWS_ACCESS_KEY_ID": "test",
@@ -235,7 +235,7 @@ def prometheus(rules: Path, target: int | None) -> Iterator[str]:
     flags = [] if target else ["--web.enable-otlp-receiver"]
     if not all(flag[2:] in usage.stdout + usage.stderr for flag in flags):
         raise Missing("no Prometheus 3, which receives OTLP")
-    with _folder("prometheus") as folder:
+    with _directory("prometheus") as directory:
         (port,) = free_ports(1)
         targets = [f"127.0.0.1:{target}"] if target else []
         job = {"job_name": "shop", "static_configs": [{"targets": targets}]}
@@ -244,12 +244,12 @@ def prometheus(rules: Path, target: int | None) -> Iterator[str]:
             "rule_files": [str(rules)],
             "scrape_configs": [job],
         }
-        (folder / "prometheus.yml").write_text(json.dumps(settings))
+        (directory / "prometheus.yml").write_text(json.dumps(settings))
         url = f"http://127.0.0.1:{port}"
         command = [server, f"--web.listen-address=127.0.0.1:{port}"]
         command += ["--config.file=prometheus.yml", "--storage.tsdb.path=data", *flags]
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with _serve(command, folder / "log", lambda: direct.open(f"{url}/-/ready")):
+        with _serve(command, directory / "log", lambda: direct.open(f"{url}/-/ready")):
             yield url
 
 
@@ -258,7 +258,7 @@ class LockCluster(Members):
 
     def start(self, *members: int, program: str = "lock-server") -> None:
         for member in members or self.addresses:
-            self.launch(member, program, clean_environment(HOME=str(self.folder)))
+            self.launch(member, program, clean_environment(HOME=str(self.directory)))
 
     def terminate(self, member: int) -> None:
         """Stops a member cleanly, so that its disk has all its entries."""
@@ -272,7 +272,7 @@ class LockCluster(Members):
     def restore(self, *flags: str, member: int = 1) -> None:
         """Creates the first member, without a backup."""
         command = ["lock-server", "restore", *self.flags(member), *flags]
-        _prepare(command, self.folder / "log")
+        _prepare(command, self.directory / "log")
 
     def add_other_members(self) -> None:
         for member, address in list(self.addresses.items())[1:]:
@@ -299,8 +299,8 @@ class LockCluster(Members):
 
 @contextlib.contextmanager
 def lock_cluster(size: int) -> Iterator[LockCluster]:
-    with _folder("locks") as folder:
-        cluster = LockCluster(folder, free_ports(size))
+    with _directory("locks") as directory:
+        cluster = LockCluster(directory, free_ports(size))
         try:
             cluster.start()
             cluster.wait_until_ready()

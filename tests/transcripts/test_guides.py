@@ -40,23 +40,23 @@ def assert_block(guide: str, containing: str, printed: str) -> None:
 class Terminal:
     """Runs commands beside a cluster."""
 
-    def __init__(self, cluster: LockCluster, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.cluster, self.folder, self.stack = cluster, folder, stack
+    def __init__(self, cluster: LockCluster, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.cluster, self.directory, self.stack = cluster, directory, stack
         self.variables = clean_environment(LOCK_ENDPOINTS=cluster.endpoints, LOCK_CONFIG=os.devnull)
 
     def run(self, command: str) -> str:
         """Returns the prompt, the command and its output."""
         words = shlex.split(command)
-        output = subprocess.check_output(words, cwd=self.folder, env=self.variables, text=True, timeout=TIMEOUT)
+        output = subprocess.check_output(words, cwd=self.directory, env=self.variables, text=True, timeout=TIMEOUT)
         return f"$ {command}\n{output}"
 
     def start(self, job: str, command: str) -> subprocess.Popen[bytes]:
-        process = self.stack.enter_context(spawn(shlex.split(command), self.folder / job, env=self.variables))
+        process = self.stack.enter_context(spawn(shlex.split(command), self.directory / job, env=self.variables))
         self.stack.callback(process.terminate)
         return process
 
     def output(self, job: str) -> str:
-        return (self.folder / job).read_text()
+        return (self.directory / job).read_text()
 
     def await_output(self, job: str, text: str) -> None:
         until(lambda: text in self.output(job), f"{text!r} from {job}")
@@ -94,7 +94,7 @@ def test_a_dead_teller_retains_its_locks_until_an_audit_recovers_it(terminal: Te
     bank = TARGET / "debug/examples/bank"
     if not bank.exists():
         pytest.skip("no example 'bank'; the suite workspace-build builds it")
-    (terminal.folder / "data").mkdir()
+    (terminal.directory / "data").mkdir()
     command = f"'{bank}' {terminal.cluster.endpoints} data"
     teller = terminal.start("teller", f"{command} teller")
     # The teller caches the locks of each transfer.
@@ -134,9 +134,9 @@ def test_why_follows_a_chain_of_jobs(terminal: Terminal) -> None:
 
 def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal: Terminal) -> None:
     # The script waits without a child process, which lockctl would also name.
-    os.mkfifo(terminal.folder / "silence")
-    (terminal.folder / "import.sh").write_text("#!/bin/sh\necho started\nread -r line < silence\n")
-    (terminal.folder / "import.sh").chmod(0o755)
+    os.mkfifo(terminal.directory / "silence")
+    (terminal.directory / "import.sh").write_text("#!/bin/sh\necho started\nread -r line < silence\n")
+    (terminal.directory / "import.sh").chmod(0o755)
     terminal.start("grace", "lockctl run --outage-grace 10m a -- ./import.sh")
     plain = terminal.start("plain", "lockctl run b -- ./import.sh")
     terminal.await_output("grace", "started")

@@ -40,8 +40,8 @@ def await_shown(page: str, after: str, attempt: Callable[[], str]) -> None:
 
 
 @contextlib.contextmanager
-def background(command: list[str], folder: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with spawn(command, folder / "log", env=VARIABLES) as process:
+def background(command: list[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+    with spawn(command, directory / "log", env=VARIABLES) as process:
         try:
             yield process
         finally:
@@ -57,17 +57,17 @@ def server() -> Iterator[LockCluster]:
 @pytest.fixture
 def members() -> Iterator[LockCluster]:
     """Three members that have not started. Their data is on a disk, because the status names the medium."""
-    with tempfile.TemporaryDirectory(dir=cache("transcripts")) as folder:
-        cluster = LockCluster(Path(folder), free_ports(3))
+    with tempfile.TemporaryDirectory(dir=cache("transcripts")) as directory:
+        cluster = LockCluster(Path(directory), free_ports(3))
         yield cluster
         cluster.kill()
 
 
 @contextlib.contextmanager
 def holder(cluster: LockCluster, arguments: str) -> Iterator[None]:
-    held = cluster.folder / "held"
+    held = cluster.directory / "held"
     command = [*lockctl(cluster, f"run {arguments} -- sh -c"), "touch held; while test -e held; do sleep 0.1; done"]
-    with background(command, cluster.folder) as process:
+    with background(command, cluster.directory) as process:
         until(lambda: held.exists() or process.poll() is not None, "the client holds the lock")
         yield
         held.unlink(missing_ok=True)
@@ -79,7 +79,7 @@ def test_the_history_shows_a_wait_and_its_blocker(server: LockCluster) -> None:
         # The history records only holds and waits of at least 1 s.
         with holder(server, "--name backup db/schema"):
             command = lockctl(server, "run --name migrate db/schema -- sleep 1.5")
-            waiter = spawn(command, server.folder / "log", env=VARIABLES)
+            waiter = spawn(command, server.directory / "log", env=VARIABLES)
             until(lambda: "still waits" in server.lockctl("history").stdout, "migrate waits")
             time.sleep(0.5)
         waiter.wait(TIMEOUT)

@@ -1,4 +1,4 @@
-"""Runs the `console` blocks of a page in one Bash, in an empty folder, beside a new cluster.
+"""Runs the `console` blocks of a page in one Bash, in an empty directory, beside a new cluster.
 
 - A line that begins with `$ ` is a command, and a backslash continues it. The lines below it are its output.
 - Numbers, durations, hexadecimal ids, the names of host and user, and the widths of columns may differ.
@@ -37,13 +37,13 @@ def steps_of(page: str) -> list[Step]:
     return steps
 
 
-def differences(steps: list[Step], folder: Path) -> list[str]:
-    """Runs the steps in a new `folder`. Describes each step whose result differs from the page."""
-    run(steps, folder)
+def differences(steps: list[Step], directory: Path) -> list[str]:
+    """Runs the steps in a new `directory`. Describes each step whose result differs from the page."""
+    run(steps, directory)
     found = []
     for index, step in enumerate(steps):
-        output = (folder / f"{index}.output").read_text()
-        status = int((folder / f"{index}.status").read_text())
+        output = (directory / f"{index}.output").read_text()
+        status = int((directory / f"{index}.status").read_text())
         if step.command.endswith("&"):
             is_correct = status == 0
         elif step.command == SHOW_STATUS:
@@ -57,28 +57,28 @@ def differences(steps: list[Step], folder: Path) -> list[str]:
     return found
 
 
-def run(steps: list[Step], folder: Path) -> None:
-    """Leaves the files INDEX.output and INDEX.status of each step in `folder`."""
-    home = folder / "home"
+def run(steps: list[Step], directory: Path) -> None:
+    """Leaves the files INDEX.output and INDEX.status of each step in `directory`."""
+    home = directory / "home"
     home.mkdir(parents=True)
     script = "".join(script_of(step.command, index) for index, step in enumerate(steps))
     for program in set(re.findall(r"(?<![\w.])\./([\w.-]+)", script)):
         shutil.copy(HERE / "stand-in", home / program)
-    (folder / "script").write_text((HERE / "session.sh").read_text() + script + "exit 0\n")
+    (directory / "script").write_text((HERE / "session.sh").read_text() + script + "exit 0\n")
 
     members = 3 if re.search(r"lockctl (status|members)", script) else 1
     command = ["lock-server", "dev", f"--replicas={members}", "--base-port=0", "--exec=cd && exec bash ../script"]
     variables = clean_environment(
         HOME=str(home),
         USER=USER,
-        RESULTS=str(folder),
+        RESULTS=str(directory),
         TZ="UTC",
         LOCK_CONFIG="/dev/null",
         LOCK_SERVER_ALLOW_VOLATILE="true",
     )
-    with spawn(command, folder / "log", env=variables) as cluster:
+    with spawn(command, directory / "log", env=variables) as cluster:
         try:
-            assert cluster.wait(TIMEOUT) == 0, (folder / "log").read_text()
+            assert cluster.wait(TIMEOUT) == 0, (directory / "log").read_text()
         finally:
             cluster.terminate()
 

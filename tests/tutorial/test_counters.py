@@ -32,10 +32,10 @@ def command_of(language: str) -> str:
     return commands[language]
 
 
-def start(command: str, folder: Path) -> subprocess.Popen[str]:
+def start(command: str, directory: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(
         ["bash", "-c", command],
-        cwd=folder,
+        cwd=directory,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -56,12 +56,12 @@ def count_of(program: subprocess.Popen[str]) -> int:
 def test_copies_count_in_turn_and_a_stale_token_is_refused(language: str) -> None:
     command = command_of(language)
     parts = command.split(" && ")
-    folder, again = ROOT / parts[0].removeprefix("cd "), parts[-1]
-    database = folder / "tutorial.db"
+    directory, again = ROOT / parts[0].removeprefix("cd "), parts[-1]
+    database = directory / "tutorial.db"
     database.unlink(missing_ok=True)
     assert count_of(start(command, ROOT)) == 1
 
-    copies = [start(again, folder) for _ in range(COPIES)]
+    copies = [start(again, directory) for _ in range(COPIES)]
     counts = sorted(count_of(copy) for copy in copies)
     assert counts == list(range(2, COPIES + 2)), counts
 
@@ -70,7 +70,7 @@ def test_copies_count_in_turn_and_a_stale_token_is_refused(language: str) -> Non
         assert seen >= COPIES, f"the fence has only token {seen}"
         # The row of a much later holder makes the next token stale.
         db.execute("UPDATE plumeria_fences SET seen = ?1, written = ?1", [seen + 2**40])
-        stale = start(again, folder)
+        stale = start(again, directory)
         output = stale.communicate()[0]
         assert stale.returncode != 0, output
         assert re.search(r"the fence has (a greater token than|token) \d", output), output

@@ -62,7 +62,7 @@ class Load:
             return all(self.uses[version] >= count + 2 for version, count in before.items())
 
         until(all_were_granted, "grants to the clients of both versions")
-        tokens = [int(line) for line in (self.cluster.folder / "tokens").read_text().split("\n")[:-1]]
+        tokens = [int(line) for line in (self.cluster.directory / "tokens").read_text().split("\n")[:-1]]
         assert tokens == sorted(tokens), f"two uses overlap, or a token fell: {tokens}"
         assert all(a < b for a, b in zip(tokens, tokens[2:], strict=False)), f"two uses share a token: {tokens}"
 

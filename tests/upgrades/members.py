@@ -18,10 +18,10 @@ ALL = (1, 2, 3)
 
 
 class Version:
-    """A folder with lock-server and lockctl."""
+    """A directory with lock-server and lockctl."""
 
-    def __init__(self, folder: str) -> None:
-        self.server, self.lockctl = (str(Path(folder, name).resolve()) for name in ("lock-server", "lockctl"))
+    def __init__(self, directory: str) -> None:
+        self.server, self.lockctl = (str(Path(directory, name).resolve()) for name in ("lock-server", "lockctl"))
         self._help = subprocess.check_output([self.lockctl, "run", "--help"], text=True)
 
     def has(self, flag: str) -> bool:
@@ -34,8 +34,8 @@ class Version:
 
 
 class Cluster(Members):
-    def __init__(self, folder: Path, operator: Version, witness: int | None) -> None:
-        super().__init__(folder, [9100 + member for member in ALL], witness)
+    def __init__(self, directory: Path, operator: Version, witness: int | None) -> None:
+        super().__init__(directory, [9100 + member for member in ALL], witness)
         self.metrics = {member: f"{self.host}:{9110 + member}" for member in ALL}
         self.operator = operator
         # No setting of the user may lead a client to another cluster.
@@ -54,7 +54,7 @@ class Cluster(Members):
     def lockctl(self, *words: str, version: Version | None = None) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [(version or self.operator).lockctl, *words],
-            cwd=self.folder,
+            cwd=self.directory,
             env=self.variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -47,13 +47,13 @@ def test_a_restore_keeps_marks_and_reservations_and_continues_the_tokens(cluster
 
     cluster.stop(ALL)
     holdings.kill()
-    cluster.data(1).rename(cluster.folder / "survivor")
+    cluster.data(1).rename(cluster.directory / "survivor")
     for member in (2, 3):
         shutil.rmtree(cluster.data(member))
 
     argument = "backup" if source == "file" else "--old-data-dir=survivor"
     restore = [new.server, "restore", argument, "--add-members", "--max-lease=1s", "--log-mib=4", *cluster.flags(1)]
-    subprocess.run(restore, cwd=cluster.folder, env={}, check=True, timeout=TIMEOUT)
+    subprocess.run(restore, cwd=cluster.directory, env={}, check=True, timeout=TIMEOUT)
     cluster.start(ALL, new)
     until(cluster.status, "the end of the restore's wait")
 

@@ -133,8 +133,8 @@ class Upgrade:
 @contextlib.contextmanager
 def under_load(old: Version, new: Version, creator: Version, witness: int | None) -> Iterator[Upgrade]:
     with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="plumeria-upgrade-")))
-        cluster = Cluster(folder, new, witness)
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="plumeria-upgrade-")))
+        cluster = Cluster(directory, new, witness)
         holdings = Holdings(cluster)
         stack.callback(cluster.stop, cluster.running)
         stack.callback(holdings.kill)
@@ -147,7 +147,7 @@ def under_load(old: Version, new: Version, creator: Version, witness: int | None
             yield Upgrade(old, new, cluster, holdings, load)
             holdings.hand_over()
         except Exception:
-            for log in sorted(folder.glob("member-*.log")):
+            for log in sorted(directory.glob("member-*.log")):
                 print(f"== {log.name}", *log.read_text().splitlines()[-20:], sep="\n")
             raise
 

@@ -41,8 +41,8 @@ func find(t *testing.T, name string) string {
 	if path, err := exec.LookPath(name); err == nil {
 		return path
 	}
-	for _, folder := range []string{"/usr/sbin", "/usr/lib/postgresql/*/bin"} {
-		if paths, _ := filepath.Glob(filepath.Join(folder, name)); len(paths) > 0 {
+	for _, dir := range []string{"/usr/sbin", "/usr/lib/postgresql/*/bin"} {
+		if paths, _ := filepath.Glob(filepath.Join(dir, name)); len(paths) > 0 {
 			return paths[len(paths)-1]
 		}
 	}
@@ -50,28 +50,28 @@ func find(t *testing.T, name string) string {
 	return ""
 }
 
-// server runs the programs of one database in a folder of its own.
+// server runs the programs of one database in a directory of its own.
 type server struct {
-	t      *testing.T
-	folder string
-	port   int
+	t    *testing.T
+	dir  string
+	port int
 	// Nil for the user of the test.
 	user *syscall.Credential
 }
 
 func newServer(t *testing.T) *server {
-	folder, err := os.MkdirTemp("", "plumeria-sql")
+	dir, err := os.MkdirTemp("", "plumeria-sql")
 	check(t, err)
-	t.Cleanup(func() { os.RemoveAll(folder) })
+	t.Cleanup(func() { os.RemoveAll(dir) })
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	defer listener.Close()
-	return &server{t: t, folder: folder, port: listener.Addr().(*net.TCPAddr).Port}
+	return &server{t: t, dir: dir, port: listener.Addr().(*net.TCPAddr).Port}
 }
 
 func (s *server) command(words ...string) *exec.Cmd {
 	command := exec.Command(words[0], words[1:]...)
-	command.Dir, command.Env = s.folder, []string{"PATH=" + os.Getenv("PATH"), "HOME=" + s.folder}
+	command.Dir, command.Env = s.dir, []string{"PATH=" + os.Getenv("PATH"), "HOME=" + s.dir}
 	command.SysProcAttr = &syscall.SysProcAttr{Credential: s.user, Pdeathsig: syscall.SIGKILL}
 	return command
 }
@@ -123,7 +123,7 @@ func startPostgreSQL(t *testing.T) *sql.DB {
 		// PostgreSQL refuses to run as root.
 		const nobody = 65534
 		s.user = &syscall.Credential{Uid: nobody, Gid: nobody}
-		check(t, os.Chown(s.folder, nobody, nobody))
+		check(t, os.Chown(s.dir, nobody, nobody))
 	}
 	s.prepare(filepath.Join(filepath.Dir(program), "initdb"), "-Ddata", "-Utest", "-Atrust", "-EUTF8", "--no-locale", "--no-sync")
 	db := open(t, "postgres", fmt.Sprintf("postgresql://test@127.0.0.1:%d/postgres?sslmode=disable", s.port))
@@ -137,13 +137,13 @@ func startMySQL(t *testing.T) *sql.DB { return startMySQLLike(t, "mysqld") }
 
 func startMySQLLike(t *testing.T, name string) *sql.DB {
 	program, s := find(t, name), newServer(t)
-	words := []string{program, "--no-defaults", "--datadir=" + s.folder + "/data", "--performance-schema=OFF",
+	words := []string{program, "--no-defaults", "--datadir=" + s.dir + "/data", "--performance-schema=OFF",
 		"--innodb-flush-log-at-trx-commit=0"}
 	if os.Geteuid() == 0 {
 		words = append(words, "--user=root")
 	}
 	if name == "mariadbd" {
-		check(t, os.Mkdir(s.folder+"/data", 0o700))
+		check(t, os.Mkdir(s.dir+"/data", 0o700))
 		words = append(words, "--skip-grant-tables")
 	} else if version, _ := exec.Command(program, "--version").Output(); bytes.Contains(version, []byte("MariaDB")) {
 		skip(t, "mysqld is MariaDB")
@@ -154,7 +154,7 @@ func startMySQLLike(t *testing.T, name string) *sql.DB {
 	source := fmt.Sprintf("root@tcp(127.0.0.1:%d)/", s.port)
 	db := open(t, "mysql", source)
 	s.serve(db, syscall.SIGKILL,
-		append(words, "--bind-address=127.0.0.1", fmt.Sprint("--port=", s.port), "--socket="+s.folder+"/s")...)
+		append(words, "--bind-address=127.0.0.1", fmt.Sprint("--port=", s.port), "--socket="+s.dir+"/s")...)
 	_, err := db.Exec("CREATE DATABASE shop")
 	check(t, err)
 	return open(t, "mysql", source+"shop")

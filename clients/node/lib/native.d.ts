@@ -1,4 +1,4 @@
-// The native module, which the folder src defines. Times are in ms.
+// The native module, which the directory src defines. Times are in ms.
 
 import type { ClientState, LockMode, LockState, LossReason, Party, StateEvent, UseEvent, WatchEvent } from '../index.js';
 

@@ -266,19 +266,19 @@ if (adapter.startsWith('postgres_js')) {
 
   test('the queries of a returned array run, and lazy ones, savepoints and files are refused later', async (t) => {
     const { db, lock } = await open(t);
-    const folder = mkdtempSync(`${tmpdir()}/late-`);
-    t.after(() => rmSync(folder, { recursive: true }));
-    writeFileSync(`${folder}/write.sql`, write('file'));
+    const directory = mkdtempSync(`${tmpdir()}/late-`);
+    t.after(() => rmSync(directory, { recursive: true }));
+    writeFileSync(`${directory}/write.sql`, write('file'));
     /** @type {import('postgres').Sql} */
     const sql = db;
     const [, [row]] = await fenced(sql, lock, (tx) => [tx`INSERT INTO ${tx('writes')} VALUES (${'array'})`, tx`SELECT 7 AS n`]);
     assert.equal(row.n, 7);
-    await fenced(sql, lock, (tx) => tx.savepoint((inner) => [inner.file(`${folder}/write.sql`)]));
+    await fenced(sql, lock, (tx) => tx.savepoint((inner) => [inner.file(`${directory}/write.sql`)]));
     /** @type {PromiseLike<unknown>[]} */
     let late = [];
     await assert.rejects(fenced(sql, lock, (tx) => {
       const inSavepoint = tx.savepoint((inner) => sleep(100).then(() => inner.unsafe(write('savepoint'))));
-      late = [assert.rejects(inSavepoint, /is over/), assert.rejects(tx.file(`${folder}/write.sql`).execute(), /is over/)];
+      late = [assert.rejects(inSavepoint, /is over/), assert.rejects(tx.file(`${directory}/write.sql`).execute(), /is over/)];
       const lazy = tx`INSERT INTO writes VALUES ('lazy')`;
       late.push(assert.rejects(sleep(100).then(() => lazy), /is over/));
       throw new Error('thrown');

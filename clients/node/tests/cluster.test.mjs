@@ -29,9 +29,9 @@ function primaryPid(endpoints) {
 }
 
 test('without a cluster, connect names the endpoint, and a signal ends its search', async ({ defer }) => {
-  const folder = mkdtempSync(join(tmpdir(), 'plumeria-'));
-  defer(() => rmSync(folder, { recursive: true }));
-  const endpoints = `unix:${folder}/none`;
+  const directory = mkdtempSync(join(tmpdir(), 'plumeria-'));
+  defer(() => rmSync(directory, { recursive: true }));
+  const endpoints = `unix:${directory}/none`;
   await assert.rejects(connect({ endpoints, connectTimeout: 200 }), { name: 'UnavailableError', message: /none/ });
   const signal = AbortSignal.timeout(50);
   await assert.rejects(connect({ endpoints, connectTimeout: Infinity, signal }), { name: 'TimeoutError' });

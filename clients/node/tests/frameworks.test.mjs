@@ -1,5 +1,5 @@
 // The library inside Jest, web servers, a minified bundle and the TypeScript compiler. The tests install these tools from
-// npm into the folder that the variable FRAMEWORKS names.
+// npm into the directory that the variable FRAMEWORKS names.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';

@@ -51,23 +51,25 @@ async def ship_async(order):
 
 
 class Shop:
-    """The folder and the processes of one application, which ships one order."""
+    """The directory and the processes of one application, which ships one order."""
 
-    def __init__(self, folder, observer, cleanup):
-        self.folder, self.observer, self.cleanup = folder, observer, cleanup
+    def __init__(self, directory, observer, cleanup):
+        self.directory, self.observer, self.cleanup = directory, observer, cleanup
         self.order = int.from_bytes(os.urandom(4), "big")
         self.lock = f"orders/{self.order}"
-        (folder / "counter").write_text("0")
+        (directory / "counter").write_text("0")
 
     def write(self, before, marker, after=""):
         parts = [PRELUDE, textwrap.dedent(before), example(GUIDE, marker)]
-        (self.folder / "shop.py").write_text("\n".join(parts) + textwrap.dedent(after))
+        (self.directory / "shop.py").write_text(
+            "\n".join(parts) + textwrap.dedent(after)
+        )
 
     def start(self, command, **options):
         self.process = subprocess.Popen(
             [sys.executable, "-m", *command.split()],
-            cwd=self.folder,
-            env={**os.environ, "HOME": str(self.folder), "C_FORCE_ROOT": "1"},
+            cwd=self.directory,
+            env={**os.environ, "HOME": str(self.directory), "C_FORCE_ROOT": "1"},
             start_new_session=True,
             **options,
         )
@@ -93,17 +95,17 @@ class Shop:
 
     @property
     def shipped(self):
-        return int((self.folder / "counter").read_text() or 0)
+        return int((self.directory / "counter").read_text() or 0)
 
     @contextlib.contextmanager
     def stalled(self, begin):
         """Calls `begin`, and waits until its work is inside the lock."""
-        (self.folder / "stalled").unlink(missing_ok=True)
-        (self.folder / "stall").touch()
+        (self.directory / "stalled").unlink(missing_ok=True)
+        (self.directory / "stall").touch()
         begun = begin()
-        until((self.folder / "stalled").exists)
+        until((self.directory / "stalled").exists)
         yield begun
-        (self.folder / "stall").unlink()
+        (self.directory / "stall").unlink()
 
     def await_free_lock(self):
         until(lambda: is_free(self.observer, self.lock))
@@ -372,7 +374,7 @@ def test_an_rlock_in_a_dependency_warns_of_the_second_request(shop):
 
     def has_warned():
         assert shop.post_many(20, "threads") == {200}
-        return "use lock() instead of rlock()" in (shop.folder / "log").read_text()
+        return "use lock() instead of rlock()" in (shop.directory / "log").read_text()
 
     until(has_warned)
 
@@ -411,7 +413,7 @@ def test_a_streamed_answer_has_its_lock_until_its_end_or_a_disconnect(shop, is_a
             time.sleep(pause)
             assert not is_free(shop.observer, "chats/0")
         until(lambda: is_free(shop.observer, "chats/0"))
-        assert (shop.folder / "ended-0").read_text() == "True"
+        assert (shop.directory / "ended-0").read_text() == "True"
 
 
 def test_the_fastapi_application_starts_twice_in_one_process(shop):

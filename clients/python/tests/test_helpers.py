@@ -123,10 +123,10 @@ def test_it(plumeria_cluster, plumeria_client):
     subprocess.run(command, cwd=tmp_path, check=True, timeout=TIMEOUT)
 
 
-def run_pytest(folder, text, *options):
-    (folder / "test_it.py").write_text(f"import plumeria, pytest\n{text}")
+def run_pytest(directory, text, *options):
+    (directory / "test_it.py").write_text(f"import plumeria, pytest\n{text}")
     command = [sys.executable, "-m", "pytest", "-q", *options]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True).stdout
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True).stdout
 
 
 def test_a_fixture_of_a_module_can_use_a_shared_cluster(tmp_path):

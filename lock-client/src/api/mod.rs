@@ -1,6 +1,6 @@
 //! What a program calls: clients, lock handles, watches and the operator calls.
 //!
-//! This folder uses `shell`, and `shell` uses `core`. No import points the other way.
+//! This directory uses `shell`, and `shell` uses `core`. No import points the other way.
 
 pub(crate) mod backup;
 pub mod blocking;

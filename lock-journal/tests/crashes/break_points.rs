@@ -137,7 +137,7 @@ impl ObjectStore for BreakPoints {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.record("list", prefix.expect("the journal lists only its own folders"));
+        self.record("list", prefix.expect("the journal lists only its own directories"));
         self.store.list(prefix)
     }
 

@@ -1,4 +1,4 @@
-//! Damaged files, and errors of a folder.
+//! Damaged files, and errors of a directory.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -99,14 +99,14 @@ pub(crate) fn an_object_whose_file_gives_an_error_is_not_absent(setup: Setup) {
     });
 }
 
-pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
+pub(crate) fn a_commit_whose_directory_is_not_flushed_is_uncertain(setup: Setup) {
     let client = Client::open(&setup, LONG_LEASE);
     client.run("commit a=1 b=1");
     let entry = std::path::Path::new(&setup.storage).join(&setup.list("logs")[0]);
     let mut strace = Command::new("strace");
     strace.args(["-f", "-etrace=fsync", "-einject=fsync:error=EIO:when=1", "-p", &client.pid().to_string(), "-P"]);
-    let Ok(mut strace) = strace.arg(entry.parent().expect("a folder")).stderr(Stdio::piped()).spawn() else {
-        return test_size::skip("a_commit_whose_folder_is_not_flushed_is_uncertain (no strace)");
+    let Ok(mut strace) = strace.arg(entry.parent().expect("a directory")).stderr(Stdio::piped()).spawn() else {
+        return test_size::skip("a_commit_whose_directory_is_not_flushed_is_uncertain (no strace)");
     };
     let mut lines = BufReader::new(strace.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     if lines.any(|line| line.contains(" attached")) {
@@ -114,7 +114,7 @@ pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
         assert!(answer.starts_with("Uncertain"), "{answer}");
         assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b"), "a=2 b=2");
     } else {
-        test_size::skip("a_commit_whose_folder_is_not_flushed_is_uncertain (strace may not attach)");
+        test_size::skip("a_commit_whose_directory_is_not_flushed_is_uncertain (strace may not attach)");
     }
     drop(client);
     strace.wait().expect("it ends with the client");
@@ -129,19 +129,19 @@ pub(crate) fn an_object_is_not_absent_in_a_storage_that_has_lost_the_journal(set
     });
 }
 
-/// Stores `a=1`. Returns an empty directory that stands for the mount point of the folder.
+/// Stores `a=1`. Returns an empty directory that stands for the mount point of the storage.
 fn share_with_an_object(setup: &Setup) -> TempDir {
     setup.run(async {
         let journal = setup.open().await;
         begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
         journal.close().await.expect("closed");
     });
-    TempDir::new_in(files()).expect("a folder")
+    TempDir::new_in(files()).expect("a directory")
 }
 
 /// Has the effect of an unmount, or of the next mount.
-fn exchange(folder: &str, mount_point: &TempDir) {
-    renameat_with(CWD, folder, CWD, mount_point.path(), RenameFlags::EXCHANGE).expect("exchanged");
+fn exchange(directory: &str, mount_point: &TempDir) {
+    renameat_with(CWD, directory, CWD, mount_point.path(), RenameFlags::EXCHANGE).expect("exchanged");
 }
 
 pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: Setup) {
@@ -167,10 +167,10 @@ pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(
     let (mount_point, mut stored) = (share_with_an_object(&setup), 0);
     let (object, (running, ended)) = (setup.list("objects")[0].as_str().into(), std::sync::mpsc::channel::<()>());
     std::thread::scope(|threads| {
-        let (_running, folder, mount_point) = (running, &setup.storage, &mount_point);
+        let (_running, directory, mount_point) = (running, &setup.storage, &mount_point);
         threads.spawn(move || {
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
-                (0..2).for_each(|_| exchange(folder, mount_point));
+                (0..2).for_each(|_| exchange(directory, mount_point));
             }
         });
         setup.run(async {

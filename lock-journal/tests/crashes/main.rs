@@ -1,6 +1,6 @@
 //! Tests with real lock servers, and with clients that are processes and stop at break points.
 //!
-//! Each test runs on a folder, and on an S3 server with the feature `s3-tests`.
+//! Each test runs on a directory, and on an S3 server with the feature `s3-tests`.
 
 #[allow(dead_code, reason = "the tests have their own main function")]
 #[path = "../../examples/bank.rs"]
@@ -75,9 +75,9 @@ fn main() -> ExitCode {
         usage::a_storage_without_create_if_absent_is_refused,
         usage::a_lock_taken_by_force_hides_unwritten_changes,
     ];
-    let in_folder = tests![
+    let in_directory = tests![
         damage::an_object_whose_file_gives_an_error_is_not_absent,
-        damage::a_commit_whose_folder_is_not_flushed_is_uncertain,
+        damage::a_commit_whose_directory_is_not_flushed_is_uncertain,
         damage::an_empty_mount_point_gives_errors_until_the_share_is_back,
         damage::a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer,
         damage::a_journal_of_version_0_1_2_opens_completely,
@@ -91,9 +91,9 @@ fn main() -> ExitCode {
     // The first test on S3 starts the server, and the end of this function stops it.
     let s3 = Arc::new(OnceLock::new());
     let mut trials = Vec::new();
-    for (name, test) in tests.into_iter().chain(in_folder) {
+    for (name, test) in tests.into_iter().chain(in_directory) {
         trials.push(Trial::test(format!("folder::{name}"), move || {
-            test(Setup::in_folder());
+            test(Setup::in_directory());
             Ok(())
         }));
     }

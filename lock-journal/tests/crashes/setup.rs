@@ -44,7 +44,7 @@ impl Program for ThisProgram {
 
 pub(crate) struct Setup {
     pub(crate) servers: Launcher<ThisProgram>,
-    /// A folder, or the URL of an S3 server.
+    /// A directory, or the URL of an S3 server.
     pub(crate) storage: String,
     /// Name of the journal. The tests on S3 share one bucket.
     pub(crate) name: String,
@@ -52,23 +52,23 @@ pub(crate) struct Setup {
     /// Whether requests of the client processes can hang. They then end sooner, and a teller goes on.
     pub(crate) has_faults: bool,
     runtime: Runtime,
-    _folder: Option<TempDir>,
+    _directory: Option<TempDir>,
 }
 
 impl Setup {
-    pub(crate) fn in_folder() -> Self {
-        let folder = TempDir::with_prefix_in("journal-", files()).expect("a folder");
-        Setup::new(folder.path().display().to_string(), Some(folder))
+    pub(crate) fn in_directory() -> Self {
+        let directory = TempDir::with_prefix_in("journal-", files()).expect("a directory");
+        Setup::new(directory.path().display().to_string(), Some(directory))
     }
 
     pub(crate) fn on_s3(server: &S3Server) -> Self {
         Setup::new(server.endpoint(), None)
     }
 
-    fn new(storage: String, folder: Option<TempDir>) -> Self {
+    fn new(storage: String, directory: Option<TempDir>) -> Self {
         let (runtime, name) = (runtime(), format!("j{:08x}", rand::random::<u32>()));
         let servers = runtime.block_on(Launcher::start(1));
-        Setup { servers, store: open_store(&storage), storage, name, has_faults: false, runtime, _folder: folder }
+        Setup { servers, store: open_store(&storage), storage, name, has_faults: false, runtime, _directory: directory }
     }
 
     /// Gives later clients a new cluster that knows nothing. Returns the old one, which still runs.
@@ -89,10 +89,10 @@ impl Setup {
         self.runtime.block_on(async { tokio::time::timeout(4 * DEADLINE, work).await.expect("it ends in time") })
     }
 
-    /// Returns the sorted paths of the journal's files in a folder.
-    pub(crate) fn list(&self, folder: &str) -> Vec<String> {
-        let folder = format!("{}/{folder}", self.name).into();
-        let files: Vec<_> = self.run(self.store.list(Some(&folder)).try_collect()).expect("a listing");
+    /// Returns the sorted paths of the journal's files in a directory.
+    pub(crate) fn list(&self, directory: &str) -> Vec<String> {
+        let directory = format!("{}/{directory}", self.name).into();
+        let files: Vec<_> = self.run(self.store.list(Some(&directory)).try_collect()).expect("a listing");
         let mut paths: Vec<_> = files.iter().map(|file| file.location.to_string()).collect();
         paths.sort();
         paths

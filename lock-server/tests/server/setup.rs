@@ -1,4 +1,4 @@
-//! `lock-server setup`. The tests of `lockctl init` start members from its folders.
+//! `lock-server setup`. The tests of `lockctl init` start members from its directories.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,10 +16,10 @@ fn setup(dir: &Path, flags: &str) -> (bool, String) {
     (ended.status.success(), String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned())
 }
 
-/// What `check-config` says about a member's folder in the place of /etc/plumeria.
-fn check(folder: &Path) -> String {
-    let text = fs::read_to_string(folder.join("plumeria.toml")).expect("read");
-    let (file, here) = (folder.join("checked.toml"), folder.display().to_string());
+/// What `check-config` says about a member's directory in the place of /etc/plumeria.
+fn check(dir: &Path) -> String {
+    let text = fs::read_to_string(dir.join("plumeria.toml")).expect("read");
+    let (file, here) = (dir.join("checked.toml"), dir.display().to_string());
     fs::write(&file, text.replace("/etc/plumeria", &here).replace("/var/lib", &here)).expect("written");
     let ended = output(&["check-config", &file.display().to_string()]);
     assert!(ended.status.success(), "{ended:?}");
@@ -27,7 +27,7 @@ fn check(folder: &Path) -> String {
 }
 
 #[test]
-fn each_folder_is_valid_and_private_and_a_later_member_never_creates_a_cluster() {
+fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluster() {
     let parent = directory();
     let dir = parent.path().join("locks");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name orders --client nightly"));
@@ -64,7 +64,7 @@ fn each_folder_is_valid_and_private_and_a_later_member_never_creates_a_cluster()
 }
 
 #[test]
-fn a_kept_folder_is_named_with_the_settings_that_it_lacks() {
+fn a_kept_directory_is_named_with_the_settings_that_it_lacks() {
     let parent = directory();
     let (dir, first) = (parent.path().join("locks"), format!("--cluster {THREE} --client shop"));
     let second = format!("{first} --address locks.example:7121 --preferred-primaries 1");
@@ -85,7 +85,7 @@ fn a_kept_folder_is_named_with_the_settings_that_it_lacks() {
 }
 
 #[test]
-fn a_kept_folder_of_a_member_with_another_address_is_named() {
+fn a_kept_directory_of_a_member_with_another_address_is_named() {
     let parent = directory();
     let dir = parent.path().join("locks");
     assert!(setup(&dir, &format!("--cluster {THREE}")).0);
@@ -113,14 +113,13 @@ fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
     }
 }
 
-/// Runs a folder's script with `etc` in the place of /etc/plumeria, and without users and services.
-fn install(folder: &Path, etc: &Path) -> String {
-    let script = fs::read_to_string(folder.join("install")).expect("read");
+/// Runs a directory's script with `etc` in the place of /etc/plumeria, and without users and services.
+fn install(dir: &Path, etc: &Path) -> String {
+    let script = fs::read_to_string(dir.join("install")).expect("read");
     assert!(script.contains("\nto=/etc/plumeria\n"), "the script would write to another directory");
     let script = script.replace("to=/etc/plumeria", "to=$1").replace("-g plumeria", "");
     let script = format!("id() {{ echo 0; }}; systemctl() {{ :; }}; exec 2>&1\n{script}");
-    let ended =
-        Command::new("sh").args(["-c", &script]).arg(folder.join("install")).arg(etc).output().expect("it runs");
+    let ended = Command::new("sh").args(["-c", &script]).arg(dir.join("install")).arg(etc).output().expect("it runs");
     assert!(ended.status.success(), "{ended:?}");
     String::from_utf8_lossy(&ended.stdout).into_owned()
 }
@@ -143,7 +142,7 @@ fn install_advises_to_start_over_for_another_list_only_before_the_cluster_exists
 }
 
 #[test]
-fn later_folders_get_the_address_and_the_preferred_primaries_of_earlier_calls() {
+fn later_directories_get_the_address_and_the_preferred_primaries_of_earlier_calls() {
     let parent = directory();
     let dir = parent.path().join("locks");
     let assert_member = |flags: &str, id: u64, preferred: &str| {

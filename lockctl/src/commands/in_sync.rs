@@ -77,8 +77,8 @@ fn members_not_in_sync(cluster: &Cluster, only: Option<u64>, needed_op: u64) -> 
 
 /// Warns if the members' access rules differ, and prints the summary or the view.
 async fn report_success(cluster: &Cluster, summary: &str, common: &Common) -> Result<(), Failure> {
-    // The folder of a new member has no access rules. Without this warning, an operator who replaces one member after
-    // the other could end up with no rules at all.
+    // The directory of a new member has no access rules. Without this warning, an operator who replaces one member
+    // after the other could end up with no rules at all.
     if let Some(tls) = &common.tls {
         for warning in rules_warnings(cluster, tls).await {
             say(&format!("warning: {warning}"));

@@ -32,8 +32,8 @@ pub(super) struct Settings {
 /// The files of the user and of the host that exist, in this order.
 pub(super) fn default_files() -> Vec<PathBuf> {
     // The XDG Base Directory Specification says to ignore a relative path.
-    let folder = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let user = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
+    let directory = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let user = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));
     user.map(|user| user.join(USER_FILE)).into_iter().chain([HOST_FILE.into()]).filter(|file| file.exists()).collect()
 }
 
@@ -56,13 +56,13 @@ impl Settings {
         })
     }
 
-    /// Stores the value of one key. A path can be relative to `folder`. Fails if the key is unknown or already set, or
-    /// if the value is wrong.
-    fn set(&mut self, key: &str, value: &DeValue<'_>, folder: &Path) -> Result<(), String> {
+    /// Stores the value of one key. A path can be relative to `directory`. Fails if the key is unknown or already set,
+    /// or if the value is wrong.
+    fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), String> {
         let text = |value: &DeValue<'_>| {
             value.as_str().map(str::to_owned).ok_or_else(|| format!("write the value of {key} as a text in quotes"))
         };
-        let path = || path(&text(value)?, folder);
+        let path = || path(&text(value)?, directory);
 
         // TOML refuses a repeated key, but `tls_key` and `tls-key` are the same setting. `replace` returns the earlier
         // value in that case.
@@ -89,8 +89,8 @@ impl Settings {
     }
 }
 
-/// Parses a file that lies in `folder`. An error has the number of its line.
-fn parse(text: &str, folder: &Path) -> Result<Settings, (usize, String)> {
+/// Parses a file that lies in `directory`. An error has the number of its line.
+fn parse(text: &str, directory: &Path) -> Result<Settings, (usize, String)> {
     // TOML knows the line ends of Unix and Windows, but not a carriage return alone.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let table = DeTable::parse(&text).map_err(|error| {
@@ -103,21 +103,21 @@ fn parse(text: &str, folder: &Path) -> Result<Settings, (usize, String)> {
     })?;
     let mut settings = Settings::default();
     for (key, value) in table.get_ref() {
-        let set = settings.set(key.get_ref(), value.get_ref(), folder);
+        let set = settings.set(key.get_ref(), value.get_ref(), directory);
         set.map_err(|problem| (line_of(text.as_bytes(), key.span().start), problem))?;
     }
     Ok(settings)
 }
 
-/// A path of the file. It can begin with `~/`, or be relative to the file's folder.
-fn path(text: &str, folder: &Path) -> Result<PathBuf, String> {
+/// A path of the file. It can begin with `~/`, or be relative to the file's directory.
+fn path(text: &str, directory: &Path) -> Result<PathBuf, String> {
     match (text.strip_prefix("~/"), variable("HOME")) {
         (Some(rest), Some(home)) => Ok(Path::new(&home).join(rest)),
-        // Behind the folder, a token would look like a part of the path.
-        _ if can_be_secret(text) && !folder.join(text).exists() => {
+        // Behind the directory, a token would look like a part of the path.
+        _ if can_be_secret(text) && !directory.join(text).exists() => {
             Err("there is no such file; write the path of a file, not its content".into())
         }
-        _ => input::path(text.as_ref()).map(|path| folder.join(path)),
+        _ => input::path(text.as_ref()).map(|path| directory.join(path)),
     }
 }
 

@@ -78,7 +78,7 @@ fn check_line_end(command: &OsStr, file: &Path) -> Result<(), Failure> {
 
 /// The files that `execvp` tries for a command without a slash.
 fn candidates(command: &OsStr, path: &OsStr) -> impl Iterator<Item = PathBuf> {
-    std::env::split_paths(path).map(move |folder| folder.join(command))
+    std::env::split_paths(path).map(move |directory| directory.join(command))
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -29,8 +29,9 @@ impl Deployment {
         arguments.extend(flags.iter().map(ToString::to_string));
         assert!(ThisProgram.command(0, &arguments).stdout(Stdio::null()).status().expect("it runs").success());
         for id in 1..=count {
-            let (folder, file) = (self.path(&format!("member-{id}")), self.config(id));
-            let text = fs::read_to_string(&file).expect("read").replace("/etc/plumeria", &folder.display().to_string());
+            let (directory, file) = (self.path(&format!("member-{id}")), self.config(id));
+            let text =
+                fs::read_to_string(&file).expect("read").replace("/etc/plumeria", &directory.display().to_string());
             fs::write(file, text.replace("metrics-listen", "#")).expect("written");
         }
     }

@@ -211,8 +211,8 @@ fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
 
 #[test]
 fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_nothing() {
-    let ((server, _client), zones) = (Server::serving(), tempfile::tempdir().expect("a folder"));
-    // An empty folder would be ignored.
+    let ((server, _client), zones) = (Server::serving(), tempfile::tempdir().expect("a directory"));
+    // An empty directory would be ignored.
     std::fs::write(zones.path().join("Other"), "TZif").expect("written");
     let line = ["run", "--quiet", "--schedule", "0\t3 29 feb *", "--time-zone", "asia/tokyo", "leap", "--"];
     let hosts = [(); 6].map(|()| {

@@ -121,12 +121,12 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("it lives");
 }
 
-/// Processes that have their directory or an open file in `folder`.
-pub(crate) fn users_of(folder: &Path) -> Vec<i32> {
+/// Processes that have their working directory or an open file in `directory`.
+pub(crate) fn users_of(directory: &Path) -> Vec<i32> {
     let uses = |process: &Path| {
         let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
         let links = files.chain([process.join("cwd")]).filter_map(|link| fs::read_link(link).ok());
-        links.into_iter().any(|target| target.starts_with(folder))
+        links.into_iter().any(|target| target.starts_with(directory))
     };
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten().map(|entry| entry.path());
     let users = processes.filter(|process| uses(process));

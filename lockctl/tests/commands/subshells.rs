@@ -19,7 +19,7 @@ echo 0 > count
 /// Runs the script in dash and in bash, and compares its standard output.
 pub(crate) fn check(script: &str, expected: &str) {
     let (server, _client) = Server::serving();
-    let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a folder");
+    let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a directory");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     in_parallel(&["sh", "bash"], |shell| {
         let dir = tempfile::tempdir().expect("a directory");

@@ -12,10 +12,10 @@ use crate::server::Server;
 const PARK: &str = "lockctl run --name build --transfer ticket --within 10m a -- true";
 const CLAIM: &str = "lockctl run --claim ticket a -- true";
 
-/// Runs a script in the server's folder, and checks its exit status. Returns all its output.
+/// Runs a script in the server's directory, and checks its exit status. Returns all its output.
 #[track_caller]
 pub(crate) fn shell(server: &Server, script: &str, status: i32) -> String {
-    let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a folder");
+    let programs = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("a directory");
     let mut command = Command::new("sh");
     command.args(["-ec", &format!("PATH=$0:$PATH; exec 2>&1; {script}")]).arg(programs);
     command.current_dir(server.cluster.dir.path()).env("LOCK_ENDPOINTS", &server.endpoint);

@@ -22,15 +22,16 @@ pub fn create_private_file(path: &Path, text: &str, mode: u32) -> io::Result<()>
     daemon::files::create(path, text.as_bytes(), mode)
 }
 
-/// Creates a private folder completely or not at all. Each file has its path in the folder, its text and its mode.
+/// Creates a private directory completely or not at all. Each file has its path in the directory, its text and its
+/// mode.
 ///
 /// # Errors
-/// The folder has files already, or cannot be written.
-pub fn create_private_folder(folder: &Path, files: &[(String, String, u32)]) -> io::Result<()> {
-    let unfinished = folder.with_file_name(format!(".new-{}", std::process::id()));
+/// The directory has files already, or cannot be written.
+pub fn create_private_folder(directory: &Path, files: &[(String, String, u32)]) -> io::Result<()> {
+    let unfinished = directory.with_file_name(format!(".new-{}", std::process::id()));
     let written =
         files.iter().try_for_each(|(name, text, mode)| create_private_file(&unfinished.join(name), text, *mode));
-    written.and_then(|()| fs::rename(&unfinished, folder)).inspect_err(|_| drop(fs::remove_dir_all(&unfinished)))
+    written.and_then(|()| fs::rename(&unfinished, directory)).inspect_err(|_| drop(fs::remove_dir_all(&unfinished)))
 }
 
 /// Warns about an existing data directory that all users may read. Its permissions stay as they

@@ -276,7 +276,7 @@ impl Program {
 pub fn shell(command: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(command);
-    if let Some(path) = path_with_own_folder() {
+    if let Some(path) = path_with_own_directory() {
         shell.env("PATH", path);
     }
     shell
@@ -288,7 +288,7 @@ pub fn own_folder() -> Option<PathBuf> {
 }
 
 /// Returns a PATH with which a shell finds the programs beside this one.
-fn path_with_own_folder() -> Option<OsString> {
+fn path_with_own_directory() -> Option<OsString> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::join_paths(own_folder().into_iter().chain(std::env::split_paths(&path))).ok()
 }

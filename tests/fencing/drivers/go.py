@@ -38,14 +38,14 @@ def build(name: str, is_oldest: bool = False) -> str:
 
 def oldest_module(program: str) -> Path:
     """Writes a go.mod that selects the versions that the adapters require."""
-    folder, module = ROOT / "clients/go", Path(f"{program}.mod")
-    text = (folder / "sqltest/go.mod").read_text()
-    for adapter in sorted(folder.glob("*fence/go.mod")):
+    directory, module = ROOT / "clients/go", Path(f"{program}.mod")
+    text = (directory / "sqltest/go.mod").read_text()
+    for adapter in sorted(directory.glob("*fence/go.mod")):
         direct = re.findall(r"^\t(?!example)(\S+) (\S+)$", adapter.read_text(), re.M)
         ((path, version),) = direct
         text += f"replace {path} => {path} {version}\n"
     module.write_text(text)
-    shutil.copy(folder / "sqltest/go.sum", module.with_suffix(".sum"))
+    shutil.copy(directory / "sqltest/go.sum", module.with_suffix(".sum"))
     return module
 
 

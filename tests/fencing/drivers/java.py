@@ -21,7 +21,7 @@ EXPORTERS = ("prometheus", "otlp")
 @functools.cache
 def build(module: str = "sqltest", is_oldest: bool = False) -> list[str]:
     """Returns the command of a JVM, without its main class."""
-    # The tests of the library compile in the same folders, and take the same lock.
+    # The tests of the library compile in the same directories, and take the same lock.
     maven = ["flock", "pom.xml", find("mvn"), "-B", "-q", f"-pl={module}", "-am"]
     maven.append(f"-P{module},oldest" if is_oldest else f"-P{module}")
     subprocess.run([*maven, "compile"], cwd=ROOT / "clients/java", check=True)

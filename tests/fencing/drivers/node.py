@@ -47,18 +47,18 @@ def copy_library() -> Path:
 @functools.cache
 def with_packages(kind: str) -> Path:
     """Returns a copy of the tests that has the packages of KIND.json."""
-    folder, tests = copy_library() / kind, ROOT / "clients/node/sqltest"
+    directory, tests = copy_library() / kind, ROOT / "clients/node/sqltest"
     unused = shutil.ignore_patterns("package.json", "node_modules")
-    shutil.copytree(tests, folder, ignore=unused, dirs_exist_ok=True)
-    shutil.copy(tests / f"{kind}.json", folder / "package.json")
+    shutil.copytree(tests, directory, ignore=unused, dirs_exist_ok=True)
+    shutil.copy(tests / f"{kind}.json", directory / "package.json")
     install = ["install", "--ignore-scripts", "--no-audit", "--legacy-peer-deps"]
-    subprocess.run([find("npm"), *install], cwd=folder, check=True)
-    return folder
+    subprocess.run([find("npm"), *install], cwd=directory, check=True)
+    return directory
 
 
 @functools.cache
 def build() -> Path:
-    """Installs the drivers. Returns the folder of the tests."""
+    """Installs the drivers. Returns the directory of the tests."""
     npm, tests = find("npm"), copy_library() / "sqltest"
     run = functools.partial(subprocess.run, cwd=tests, check=True)
     run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"])
@@ -99,12 +99,12 @@ def oldest(adapter: str) -> list[str]:
 
 def in_runtime(runtime: str) -> list[str]:
     """Returns the command that runs runtimes.mjs in Bun or Deno."""
-    folder = with_packages("runtimes")
+    directory = with_packages("runtimes")
     # The package's script links the binary for this platform.
-    subprocess.run([find("npm"), "rebuild", runtime], cwd=folder, check=True)
+    subprocess.run([find("npm"), "rebuild", runtime], cwd=directory, check=True)
     flags = {"bun": ["--no-install"], "deno": ["run", "--allow-all"]}[runtime]
-    program = folder / "node_modules/.bin" / runtime
-    return [str(program), *flags, str(folder / "runtimes.mjs")]
+    program = directory / "node_modules/.bin" / runtime
+    return [str(program), *flags, str(directory / "runtimes.mjs")]
 
 
 def observed(exporter: str) -> list[str]:

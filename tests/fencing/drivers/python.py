@@ -47,14 +47,14 @@ def application(name: str) -> list[str]:
 def with_packages(kind: str) -> list[str]:
     """Returns the start of a command that prefers those of requirements-KIND.txt."""
     wanted = Path(__file__).parents[1] / f"requirements-{kind}.txt"
-    folder = cache("fencing") / f"python-{kind}"
-    installed = folder / "requirements.txt"
+    directory = cache("fencing") / f"python-{kind}"
+    installed = directory / "requirements.txt"
     if not installed.exists() or installed.read_text() != wanted.read_text():
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         install = [sys.executable, "-m", "pip", "install", "-q", "--no-compile"]
-        subprocess.run([*install, f"--target={folder}", "-r", wanted], check=True)
+        subprocess.run([*install, f"--target={directory}", "-r", wanted], check=True)
         shutil.copy(wanted, installed)
-    return ["env", f"PYTHONPATH={folder}:{os.environ['PYTHONPATH']}"]
+    return ["env", f"PYTHONPATH={directory}:{os.environ['PYTHONPATH']}"]
 
 
 def oldest(adapter: str) -> list[str]:

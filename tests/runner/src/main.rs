@@ -24,7 +24,7 @@ use report::print;
 use run::Run;
 use table::Table;
 
-/// Exit status for wrong arguments, a wrong table, or a folder that cannot be created.
+/// Exit status for wrong arguments, a wrong table, or a directory that cannot be created.
 const CANNOT_START: u8 = 2;
 
 fn main() -> ExitCode {

@@ -82,11 +82,11 @@ impl Report {
         self.entries.lock().expect("no thread panics").push(entry);
     }
 
-    /// Prints the summary, and writes the durations of all jobs into the folder. Returns whether all have passed.
-    pub(crate) fn summarize(&self, folder: &Path) -> bool {
+    /// Prints the summary, and writes the durations of all jobs into the directory. Returns whether all have passed.
+    pub(crate) fn summarize(&self, directory: &Path) -> bool {
         let entries = self.entries.lock().expect("no thread panics");
 
-        if let Err(error) = fs::write(folder.join("durations.txt"), durations(&entries, |job| &job.name) + "\n") {
+        if let Err(error) = fs::write(directory.join("durations.txt"), durations(&entries, |job| &job.name) + "\n") {
             print(&format!("The durations cannot be saved: {error}"));
         }
         print(&format!("\n== the suites, with their builds\n{}", durations(&entries, |job| &job.suite)));

@@ -36,9 +36,9 @@ pub(crate) struct Run<'a> {
     checkout: PathBuf,
     /// Cargo's target directory.
     target: PathBuf,
-    /// The folder of this run's logs.
-    folder: PathBuf,
-    files_in_folder: AtomicUsize,
+    /// The directory of this run's logs.
+    directory: PathBuf,
+    files_in_directory: AtomicUsize,
     /// Whether each build of the table has succeeded, once it has run.
     builds: BTreeMap<&'a str, OnceLock<bool>>,
     started_tests: Mutex<StartedTests>,
@@ -53,9 +53,9 @@ impl<'a> Run<'a> {
 
         // The process id keeps apart two runs that start in the same second.
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
-        let folder = target.join("test-logs").join(format!("{time}-{}", std::process::id()));
-        fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-        print(&format!("The logs are in {}", folder.display()));
+        let directory = target.join("test-logs").join(format!("{time}-{}", std::process::id()));
+        fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
+        print(&format!("The logs are in {}", directory.display()));
 
         let is_interrupted = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
@@ -67,8 +67,8 @@ impl<'a> Run<'a> {
             arguments,
             checkout,
             target,
-            folder,
-            files_in_folder: AtomicUsize::new(0),
+            directory,
+            files_in_directory: AtomicUsize::new(0),
             builds: table.builds.keys().map(|name| (name.as_str(), OnceLock::new())).collect(),
             started_tests: Mutex::default(),
             is_interrupted,
@@ -108,7 +108,7 @@ impl<'a> Run<'a> {
 
     /// Prints the summary, and returns the exit status of the run.
     pub(crate) fn finish(&self) -> ExitCode {
-        let has_passed = self.report.summarize(&self.folder);
+        let has_passed = self.report.summarize(&self.directory);
         if self.is_interrupted() {
             print("The run was interrupted, so some suites have not started.");
             return ExitCode::from(INTERRUPTED);
@@ -167,7 +167,7 @@ impl<'a> Run<'a> {
             return None;
         }
         let programs = test_programs::parse(&read_text(&messages), &self.checkout);
-        // The folders of all runs stay, and these messages are larger than most logs.
+        // The directories of all runs stay, and these messages are larger than most logs.
         drop(fs::remove_file(messages));
         Some(programs)
     }
@@ -219,7 +219,7 @@ impl<'a> Run<'a> {
     /// Returns `None` if an earlier suite has started these tests.
     fn program_job(&self, suite: &Suite, program: &TestProgram, filter: &str) -> Option<Job> {
         let selection = self.started_tests.lock().expect("no thread panics").start(program, suite, filter)?;
-        let mut arguments = vec![program.folder.display().to_string(), program.executable.display().to_string()];
+        let mut arguments = vec![program.directory.display().to_string(), program.executable.display().to_string()];
         arguments.extend(selection);
 
         let label = label(program, filter);
@@ -283,12 +283,12 @@ impl<'a> Run<'a> {
         self.report.add(entry, false);
     }
 
-    /// A path in the run's folder that no other job has.
+    /// A path in the run's directory that no other job has.
     fn new_file(&self, name: &str, extension: &str) -> PathBuf {
         const NAME_CHARACTERS_MAX: usize = 100;
-        let number = self.files_in_folder.fetch_add(1, Ordering::Relaxed);
+        let number = self.files_in_directory.fetch_add(1, Ordering::Relaxed);
         let words: Vec<&str> = name.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
-        self.folder.join(format!("{number:03}-{:.NAME_CHARACTERS_MAX$}.{extension}", words.join("-")))
+        self.directory.join(format!("{number:03}-{:.NAME_CHARACTERS_MAX$}.{extension}", words.join("-")))
     }
 
     fn is_interrupted(&self) -> bool {
@@ -301,7 +301,7 @@ fn label(program: &TestProgram, filter: &str) -> String {
 }
 
 fn is_installed(tool: &str) -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|folder| folder.join(tool).is_file())
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(tool).is_file())
 }
 
 /// Tests print bytes that are not UTF-8.

@@ -29,8 +29,8 @@ pub(crate) struct TestProgram {
     pub(crate) name: String,
     /// What identifies the program in any profile, such as `tests --test lab` or `rsm --lib`.
     pub(crate) label: String,
-    /// The folder of its package, in which Cargo would start it.
-    pub(crate) folder: PathBuf,
+    /// The directory of its package, in which Cargo would start it.
+    pub(crate) directory: PathBuf,
     pub(crate) executable: PathBuf,
 }
 
@@ -63,14 +63,14 @@ pub(crate) fn parse(messages: &str, checkout: &Path) -> Vec<TestProgram> {
 
 impl TestProgram {
     fn new(artifact: Artifact, checkout: &Path) -> TestProgram {
-        let Artifact { manifest_path: mut folder, target: Target { name, kind }, executable, .. } = artifact;
-        folder.pop();
-        let package = folder.strip_prefix(checkout).unwrap_or(&folder).display();
+        let Artifact { manifest_path: mut directory, target: Target { name, kind }, executable, .. } = artifact;
+        directory.pop();
+        let package = directory.strip_prefix(checkout).unwrap_or(&directory).display();
         let label = match kind.first().map(String::as_str) {
             Some(kind @ ("test" | "bin" | "example" | "bench")) => format!("{package} --{kind} {name}"),
             _ => format!("{package} --lib"),
         };
-        TestProgram { name, label, folder, executable }
+        TestProgram { name, label, directory, executable }
     }
 }
 

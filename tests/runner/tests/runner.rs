@@ -455,7 +455,7 @@ struct Checkout(TempDir);
 
 impl Checkout {
     fn new(rows: &[String]) -> Checkout {
-        let checkout = Checkout(TempDir::new().expect("a folder"));
+        let checkout = Checkout(TempDir::new().expect("a directory"));
         checkout.write("tests/suites.toml", &format!("{TABLE_HEAD}{}", rows.concat()));
         checkout
     }
@@ -504,7 +504,7 @@ impl Checkout {
 
     fn write(&self, file: &str, text: &str) {
         let path = self.0.path().join(file);
-        fs::create_dir_all(path.parent().expect("it is in the checkout")).expect("a folder");
+        fs::create_dir_all(path.parent().expect("it is in the checkout")).expect("a directory");
         fs::write(path, text).expect("a file");
     }
 

@@ -60,7 +60,7 @@ pub(crate) struct Bucket {
     /// Builds a client for each upload, because the S3 client can add and sign a header only for all its requests.
     uploads: AmazonS3Builder,
     uplink: Arc<Uplink>,
-    /// The folder of the file system.
+    /// The directory of the file system.
     root: Path,
     warned_at: Mutex<Option<Instant>>,
 }

@@ -151,7 +151,7 @@ async fn save(
     store: &StoreClient,
 ) -> Result<Outcome, String> {
     let in_dir = |error: io::Error| format!("{}: {error}", dir.display());
-    let extents = Arc::new(ExtentDir::open(&dir.join(extents::FOLDER)).map_err(in_dir)?);
+    let extents = Arc::new(ExtentDir::open(&dir.join(extents::DIRECTORY)).map_err(in_dir)?);
     let path = dir.join(UNFINISHED);
     let mut database = Database::create(&path).map_err(in_dir)?;
     let mut progress = Progress::new("bytes of names and small files copied", None);
@@ -321,10 +321,10 @@ fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
         let (from, to) = (dir.join(name), kept.join(name));
         fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()))
     };
-    let folder = Path::new(extents::FOLDER);
-    fs::create_dir(kept).and_then(|()| fs::create_dir(kept.join(folder)))?;
-    extents.iter().try_for_each(|extent| link(&folder.join(extents::name(*extent))))?;
-    File::open(kept.join(folder))?.sync_all()?;
+    let extents_dir = Path::new(extents::DIRECTORY);
+    fs::create_dir(kept).and_then(|()| fs::create_dir(kept.join(extents_dir)))?;
+    extents.iter().try_for_each(|extent| link(&extents_dir.join(extents::name(*extent))))?;
+    File::open(kept.join(extents_dir))?.sync_all()?;
     daemon::files::create(&kept.join(ID), &fs::read(dir.join(ID))?, 0o600)?;
     link(Path::new(FILE))?;
     [kept, dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())

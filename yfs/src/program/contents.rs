@@ -82,7 +82,7 @@ impl Contents {
 
     /// Reads the intact blocks that the backup has of an extent.
     pub(super) fn blocks(&self, extent: ExtentId) -> Blocks {
-        extents::read_blocks(&self.path.with_file_name(extents::FOLDER), extent)
+        extents::read_blocks(&self.path.with_file_name(extents::DIRECTORY), extent)
     }
 
     /// The blocks of an extent that its file uses and that are not among these.

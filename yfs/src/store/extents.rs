@@ -25,7 +25,7 @@ use crate::model::change::{CopyId, ExtentId, MountId};
 use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES, EXTENT_MAX_BLOCKS};
 
 /// Name of the directory in that of a member.
-pub(crate) const FOLDER: &str = "extents";
+pub(crate) const DIRECTORY: &str = "extents";
 
 const CHECKSUM_BYTES: usize = 4;
 const LABEL_BYTES: usize = 16 + CHECKSUM_BYTES;

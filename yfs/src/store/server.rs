@@ -63,7 +63,7 @@ pub(crate) async fn start(
     copying.spawn(Arc::clone(&catch_up).run());
     let mounts = |member: &mut Member| {
         // The replica has already checked the data directory.
-        let dir = data_dir.join(extents::FOLDER);
+        let dir = data_dir.join(extents::DIRECTORY);
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
         let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
         let endpoints: Vec<_> = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();

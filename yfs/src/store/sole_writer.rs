@@ -1,4 +1,4 @@
-//! Finds out whether another store uses the same folder of the bucket (Y12).
+//! Finds out whether another store uses the same directory of the bucket (Y12).
 //!
 //! A copy of the members' directories has the same id as the original, and would treat the other's objects
 //! as unused. So each primary notes a committed op in the bucket. A later primary of the same history has
@@ -14,7 +14,7 @@ use crate::model::change::Command;
 
 /// Name of the object with an op and the id of the process that has written it.
 const WRITER: &str = "writer";
-/// Name of the object that exists after two stores have used the folder.
+/// Name of the object that exists after two stores have used the directory.
 pub(crate) const SHARED: &str = "shared";
 
 /// The part of a member.
@@ -28,7 +28,7 @@ impl Writer {
         Writer { id: rand::random() }
     }
 
-    /// Returns an error unless this store is the only one that uses the folder. Also renews the note, and returns
+    /// Returns an error unless this store is the only one that uses the directory. Also renews the note, and returns
     /// whether that has succeeded. A full bucket refuses the note, and must not stop deletions.
     pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<bool, String> {
         let progress = async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member has ended");

@@ -126,11 +126,11 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
 
     // The mount stores an object and dies before its record.
     let object = kept.difference(&marks).next().expect("an extent");
-    let folder = object.rsplit_once('/').expect("a folder").0;
-    objects.put(&format!("{folder}/1000"), vec![1]);
-    objects.put(&format!("{folder}/notes"), vec![1]);
+    let directory = object.rsplit_once('/').expect("a directory").0;
+    objects.put(&format!("{directory}/1000"), vec![1]);
+    objects.put(&format!("{directory}/notes"), vec![1]);
     drop(one);
-    wait_until("only the orphan is deleted", || objects.names().difference(&kept).eq([&format!("{folder}/notes")]));
+    wait_until("only the orphan is deleted", || objects.names().difference(&kept).eq([&format!("{directory}/notes")]));
     assert!(
         fs::read(other.dir.join("old")).expect("read") == old && fs::read(other.dir.join("new")).expect("read") == new
     );

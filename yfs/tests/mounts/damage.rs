@@ -235,16 +235,16 @@ fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
 fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
     let Some((mut cluster, server)) = with_bucket() else { return };
     // The copy has its own lock server. Otherwise it would recover the original's dead mount in the wrong store.
-    let folders = [["store-1", "other-store"], ["locks-1", "other-locks"]];
+    let directories = [["store-1", "other-store"], ["locks-1", "other-locks"]];
     let swap = |dir: &Path| {
-        for [used, other] in folders.map(|pair| pair.map(|name| dir.join(name))) {
+        for [used, other] in directories.map(|pair| pair.map(|name| dir.join(name))) {
             rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
                 .expect("exchanged");
         }
     };
     write(&cluster.mount(1), 0..2);
     cluster.crash_and_restart(|dir| {
-        for pair in folders {
+        for pair in directories {
             assert!(Command::new("cp").arg("-a").args(pair).current_dir(dir).status().expect("run").success());
         }
     });
@@ -263,8 +263,8 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     // The operator gives up the copy. Other tests use the same server, but only this one has such a note.
     let objects = bucket::Objects::of(&server);
     let note = objects.names().into_iter().find(|name| name.ends_with("/shared")).expect("the note");
-    let folder = note.strip_suffix("shared").expect("a folder");
-    let is_extent = |name: &&String| name.strip_prefix(folder).is_some_and(|rest| rest.contains('/'));
+    let directory = note.strip_suffix("shared").expect("a directory");
+    let is_extent = |name: &&String| name.strip_prefix(directory).is_some_and(|rest| rest.contains('/'));
     objects.delete(&note);
     wait_until("the objects of the copy are deleted", || objects.names().iter().filter(is_extent).count() == 5);
     assert_has(&cluster.mount(1), 0..5);

@@ -79,7 +79,7 @@ fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     assert_has_old_files(&cluster);
     assert_eq!(cluster.status()["format"], 1);
     let database = cluster.dir().join("store-1/state.redb");
-    // A folder in the place of the first checkpoint stops the member before it has a database or a marker.
+    // A directory in the place of the first checkpoint stops the member before it has a database or a marker.
     let first = database.with_extension("first");
     cluster.signal("mount 1", Signal::KILL);
     cluster.kill_member(1);

@@ -1,7 +1,7 @@
 //! Tests with real mounts: `yfs dev` starts lock servers, a store and two mounts.
 //!
 //! `YFS_TEST_MOUNTS=DIR:DIR` runs the tests of `coherence` on two other directories. On two bindfs
-//! mounts of one folder they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
+//! mounts of one directory they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
 //! `YFS_TEST_BUCKET=1` keeps the extents of all tests in a bucket. It needs `weed` in `PATH`.
 
 mod backups;

@@ -1,8 +1,8 @@
-//! Random system calls on two mounts give the same results as on a local folder.
+//! Random system calls on two mounts give the same results as on a local directory.
 //!
 //! Each round ends with calls on one mount alone, which is then killed. The other mount must show the
 //! state after one of these calls, and at least the state after the last call that reported
-//! durability. The local folder is rebuilt up to that call, and the next round continues from there.
+//! durability. The local directory is rebuilt up to that call, and the next round continues from there.
 //!
 //! A second test does the same while a proxy disturbs the bucket. Single failed requests and short outages must
 //! change no result, except that a write to a full bucket fails without any effect.
@@ -162,18 +162,18 @@ impl Dice {
     }
 }
 
-/// A file system under test, or the local folder.
+/// A file system under test, or the local directory.
 struct World {
     roots: [PathBuf; 2],
     files: [Option<File>; SLOTS],
-    /// The local folder, which needs no durability and is removed with this value.
+    /// The local directory, which needs no durability and is removed with this value.
     local: Option<tempfile::TempDir>,
     /// The bucket may be full for a while.
     can_be_full: bool,
 }
 
 impl World {
-    /// A local folder after these steps.
+    /// A local directory after these steps.
     fn local_after(steps: &[Step]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let roots = [(); 2].map(|()| dir.path().into());
@@ -450,7 +450,7 @@ fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
 }
 
 #[test]
-fn random_calls_and_kills_give_the_results_of_a_local_folder() {
+fn random_calls_and_kills_give_the_results_of_a_local_directory() {
     for seed in variable("YFS_TEST_SEED").map_or(1..=short_or_long(1, 2), |seed| seed..=seed) {
         let Some(cluster) = Cluster::small() else { return };
         run(&cluster, None, seed);
@@ -459,7 +459,7 @@ fn random_calls_and_kills_give_the_results_of_a_local_folder() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn random_calls_with_bucket_faults_give_the_results_of_a_local_folder() {
+fn random_calls_with_bucket_faults_give_the_results_of_a_local_directory() {
     let end = Instant::now() + Duration::from_secs(variable("YFS_TEST_SECONDS").unwrap_or(0));
     for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {
         let Some(test) = Disturbed::start("1") else { return };

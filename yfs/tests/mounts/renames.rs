@@ -48,7 +48,7 @@ fn claim_all(
 }
 
 #[test]
-fn each_job_that_two_mounts_move_to_one_folder_is_claimed_once() {
+fn each_job_that_two_mounts_move_to_one_directory_is_claimed_once() {
     let create = |[dir, _]: &[PathBuf; 2], job| {
         ["todo", "doing"].iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
         fs::write(dir.join(format!("todo/{job}")), "")

@@ -89,7 +89,7 @@ func zooKeeperConnection(endpoints []string) *zk.Conn {
 func onZooKeeper(endpoints []string) use {
 	connection := zooKeeperConnection(endpoints)
 	return func(name string) error {
-		// A name in a folder would cost further requests.
+		// A name in a directory would cost further requests.
 		mutex := zk.NewLock(connection, name[len("bench"):], zk.WorldACL(zk.PermAll))
 		if err := mutex.Lock(); err != nil {
 			return err

@@ -102,13 +102,13 @@ impl Program for ThisProgram {
 async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let [old, new] = ["old", "new"].map(|name| cluster.dir.path().join(name).display().to_string());
-    for folder in [&old, &new] {
-        let arguments = ["certs", folder, "--member=1", "--client=me"].map(str::to_owned);
+    for directory in [&old, &new] {
+        let arguments = ["certs", directory, "--member=1", "--client=me"].map(str::to_owned);
         assert!(ThisProgram.command(1, &arguments).output().expect("it runs").status.success());
     }
-    let flags = |folder: &str| {
+    let flags = |directory: &str| {
         let files = [("cert", "member-1.crt"), ("key", "member-1.key"), ("ca", "ca.crt")];
-        files.map(|(flag, file)| format!("--tls-{flag}={folder}/{file}")).to_vec()
+        files.map(|(flag, file)| format!("--tls-{flag}={directory}/{file}")).to_vec()
     };
     cluster.extra[0] = flags(&old);
     cluster.spawn(1);

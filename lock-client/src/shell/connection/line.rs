@@ -262,8 +262,8 @@ mod tests {
     #[tokio::test]
     async fn c2_the_reader_completes_the_partial_write_of_a_user_before_it_reports_the_releases() {
         // Unlike TCP, a full local socket stays full until the other side reads.
-        let folder = tempfile::tempdir_in("/tmp").expect("a directory with a short name");
-        let path = folder.path().join("socket");
+        let directory = tempfile::tempdir_in("/tmp").expect("a directory with a short name");
+        let path = directory.path().join("socket");
         let listener = wire::Listener::bind(&wire::Endpoint::Unix(path.clone())).await.expect("a socket");
         let pair = async || tokio::try_join!(UnixStream::connect(&path), listener.accept()).expect("a connection");
         let ((mut from_line, line), (mut to_server, server)) = (pair().await, pair().await);

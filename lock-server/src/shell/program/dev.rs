@@ -277,11 +277,11 @@ impl Cluster {
         }
 
         // The user can paste the whole text into a shell, which runs these commands. All other lines are comments.
-        if let Some(folder) = own_folder() {
-            if !folder.join("lockctl").exists() {
+        if let Some(directory) = own_folder() {
+            if !directory.join("lockctl").exists() {
                 text += "# build lockctl first: cargo build --release --bin lockctl\n";
             }
-            text += &format!("export PATH='{}':\"$PATH\"\n", folder.display());
+            text += &format!("export PATH='{}':\"$PATH\"\n", directory.display());
         }
         text += &format!("export LOCK_ENDPOINTS={}\n", self.lock_endpoints());
         text += "lockctl run demo -- sh -c 'echo I hold $LOCK_NAME with token $LOCK_TOKEN; sleep 5'\n";

@@ -1,7 +1,7 @@
-//! The command `setup`: writes a finished folder for each member and client of a cluster.
+//! The command `setup`: writes a finished directory for each member and client of a cluster.
 //!
-//! It never changes the folder of a member or client, and each folder appears completely or not at all. So the same
-//! command also adds a member, and writes a deleted folder again with a new certificate.
+//! It never changes the directory of a member or client, and each directory appears completely or not at all. So the
+//! same command also adds a member, and writes a deleted directory again with a new certificate.
 //!
 //! **Only the first run creates a bootstrap code.** `lockctl init` deletes its file, and members that are
 //! written after that get `no-bootstrap`.
@@ -27,11 +27,11 @@ use crate::shell::options::added::{AddedFlags, BootstrapCode};
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::program::PROGRAM;
 
-/// Folder of the CA. No client can have this name.
+/// Directory of the CA. No client can have this name.
 const AUTHORITY_DIR: &str = "ca";
-/// File in that folder with the name of the cluster. All other folders are deleted for a renewal.
+/// File in that directory with the name of the cluster. All other directories are deleted for a renewal.
 const NAME_FILE: &str = "cluster-name";
-/// Optional files in that folder, each with the last value of the flag of this name.
+/// Optional files in that directory, each with the last value of the flag of this name.
 const ADDRESS_FILE: &str = "address";
 const PREFERRED_FILE: &str = "preferred-primaries";
 const CODE_FILE: &str = "bootstrap-code";
@@ -73,13 +73,13 @@ pub(crate) struct SetupFlags {
     forwards: bool,
 }
 
-/// The path of a file in its folder, its text and its mode.
+/// The path of a file in its directory, its text and its mode.
 type File = (String, String, u32);
 
-/// A folder that `setup` creates, unless it exists.
-struct Folder {
+/// A directory that `setup` creates, unless it exists.
+struct Directory {
     path: PathBuf,
-    /// What the operator should do with the new folder.
+    /// What the operator should do with the new directory.
     advice: String,
     files: Vec<File>,
 }
@@ -92,7 +92,7 @@ pub(crate) fn setup(mut flags: SetupFlags) -> ExitCode {
 }
 
 impl SetupFlags {
-    /// Creates the folders that are missing. Returns the text for the operator, with one line for each folder.
+    /// Creates the directories that are missing. Returns the text for the operator, with one line for each.
     fn write_all(&mut self) -> Result<String, String> {
         let (authority_dir, code_file) = (self.dir.join(AUTHORITY_DIR), self.dir.join(CODE_FILE));
         let existing_authority = Authority::read(&authority_dir)?;
@@ -100,7 +100,7 @@ impl SetupFlags {
         let name = self.cluster_name(&authority_dir.join(NAME_FILE), is_new_cluster)?;
         self.check_members(&name)?;
 
-        // Existing folders would not accept the certificates of a new CA.
+        // Existing directories would not accept the certificates of a new CA.
         if is_new_cluster && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
             return Err(format!(
@@ -117,20 +117,20 @@ impl SetupFlags {
         self.recall_choices(&authority_dir)?;
 
         // All content is prepared before the first write, so that a wrong flag leaves no files.
-        let mut folders = Vec::new();
+        let mut directories = Vec::new();
         if is_new_cluster {
-            folders.push(self.authority_folder(&name, &authority));
+            directories.push(self.authority_directory(&name, &authority));
         }
-        folders.extend(self.member_folders(&name, &authority, code)?);
-        folders.extend(self.client_folders(&name, &authority, is_new_cluster)?);
+        directories.extend(self.member_directories(&name, &authority, code)?);
+        directories.extend(self.client_directories(&name, &authority, is_new_cluster)?);
 
         if is_new_cluster && let Some(code) = code {
             create_private_file(&code_file, &format!("{code}\n"), 0o600).map_err(impossible(&code_file))?;
         }
-        let mut lines = create_missing(folders)?;
+        let mut lines = create_missing(directories)?;
         for (flag, value) in choices {
             let file = authority_dir.join(flag);
-            // A failure is only a warning: the folders are complete, and the CA's directory may be read-only.
+            // A failure is only a warning: the directories are complete, and the CA's directory may be read-only.
             if let Err(error) = write_value(&file, &value) {
                 lines += &format!("{}: {error}; repeat --{flag} in each later call\n", file.display());
             }
@@ -141,23 +141,23 @@ impl SetupFlags {
         Ok(lines)
     }
 
-    fn authority_folder(&self, name: &str, authority: &Authority) -> Folder {
+    fn authority_directory(&self, name: &str, authority: &Authority) -> Directory {
         let issued = authority.issued().clone();
         let files = vec![
             ("ca.crt".into(), issued.certificate, 0o644),
             ("ca.key".into(), issued.key, 0o600),
             (NAME_FILE.into(), format!("{name}\n"), 0o644),
         ];
-        Folder { path: self.dir.join(AUTHORITY_DIR), advice: "the CA; keep it away from all hosts".into(), files }
+        Directory { path: self.dir.join(AUTHORITY_DIR), advice: "the CA; keep it away from all hosts".into(), files }
     }
 
-    fn member_folders(
+    fn member_directories(
         &self,
         name: &str,
         authority: &Authority,
         code: Option<BootstrapCode>,
-    ) -> Result<Vec<Folder>, String> {
-        let mut folders = Vec::new();
+    ) -> Result<Vec<Directory>, String> {
+        let mut directories = Vec::new();
         for (id, endpoint, _) in &self.cluster.0 {
             let holder = Holder::Member(id.0, name.to_owned());
             let mut files = self.client_files(name, authority, &holder)?;
@@ -166,19 +166,24 @@ impl SetupFlags {
 
             let (host, _) = split(endpoint)?;
             let advice = format!("copy it to {host}, and run its script 'install' there as root");
-            folders.push(Folder { path: self.dir.join(holder.file_stem()), advice, files });
+            directories.push(Directory { path: self.dir.join(holder.file_stem()), advice, files });
         }
-        Ok(folders)
+        Ok(directories)
     }
 
-    /// A folder for each `--client`. A new cluster always gets one for [`OPERATOR`], which must create the cluster.
-    fn client_folders(&self, name: &str, authority: &Authority, is_new_cluster: bool) -> Result<Vec<Folder>, String> {
+    /// A directory for each `--client`. A new cluster always gets one for [`OPERATOR`], which must create the cluster.
+    fn client_directories(
+        &self,
+        name: &str,
+        authority: &Authority,
+        is_new_cluster: bool,
+    ) -> Result<Vec<Directory>, String> {
         let mut clients = self.clients.clone();
         if is_new_cluster && !clients.iter().any(|client| client == OPERATOR) {
             clients.insert(0, OPERATOR.to_owned());
         }
 
-        let mut folders = Vec::new();
+        let mut directories = Vec::new();
         for client in clients {
             let holder = Holder::Client(client);
             let advice = format!(
@@ -186,9 +191,9 @@ impl SetupFlags {
                 self.endpoints(&holder)
             );
             let files = self.client_files(name, authority, &holder)?;
-            folders.push(Folder { path: self.dir.join(holder.file_stem()), advice, files });
+            directories.push(Directory { path: self.dir.join(holder.file_stem()), advice, files });
         }
-        Ok(folders)
+        Ok(directories)
     }
 
     /// The flags that later calls must remember, each with its value.
@@ -198,7 +203,8 @@ impl SetupFlags {
         address.chain(self.preferred_primaries.iter().map(|ids| (PREFERRED_FILE, list(ids)))).collect()
     }
 
-    /// Fills missing flags from earlier calls. An earlier version has left its choices only in the members' folders.
+    /// Fills missing flags from earlier calls. An earlier version has left its choices only in the members'
+    /// directories.
     fn recall_choices(&mut self, authority_dir: &Path) -> Result<(), String> {
         let configs = self.cluster.0.iter().map(|(id, ..)| self.dir.join(format!("member-{id}/plumeria.toml")));
         let members =
@@ -236,7 +242,7 @@ impl SetupFlags {
         if !is_dns_name(name) {
             return Err(wire::TlsError::Cluster(name.to_owned()).to_string());
         }
-        // The client's folder would have the same path as the file with the bootstrap code.
+        // The client's directory would have the same path as the file with the bootstrap code.
         if self.clients.iter().any(|client| client == CODE_FILE) {
             return Err(format!("the name '{CODE_FILE}' is reserved; give the client another one"));
         }
@@ -350,10 +356,10 @@ fn is_dns_label(label: &str) -> bool {
         && label.trim_matches('-') == label
 }
 
-/// Creates each folder that does not exist. Returns one line for each folder, new or not.
-fn create_missing(folders: Vec<Folder>) -> Result<String, String> {
+/// Creates each directory that does not exist. Returns one line for each directory, new or not.
+fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
     let mut lines = String::new();
-    for Folder { path, advice, files } in folders {
+    for Directory { path, advice, files } in directories {
         let description = if path.exists() {
             kept(&path, &files)
         } else {
@@ -365,10 +371,10 @@ fn create_missing(folders: Vec<Folder>) -> Result<String, String> {
     Ok(lines)
 }
 
-/// Describes a folder that exists, and names each setting of this call that it lacks.
-fn kept(folder: &Path, wanted: &[File]) -> String {
+/// Describes a directory that exists, and names each setting of this call that it lacks.
+fn kept(directory: &Path, wanted: &[File]) -> String {
     // A member has kept its id, but has another address or kind.
-    let config = fs::read_to_string(folder.join("plumeria.toml")).unwrap_or_default();
+    let config = fs::read_to_string(directory.join("plumeria.toml")).unwrap_or_default();
     if let Some(old) = own_entry(&config)
         && let Some(new) = wanted.iter().find_map(|(_, text, _)| own_entry(text))
         && old != new
@@ -376,7 +382,7 @@ fn kept(folder: &Path, wanted: &[File]) -> String {
         return format!("exists and is kept, but it is for {old}, not {new}; delete it, and repeat this command");
     }
 
-    let missing = missing_settings(folder, wanted, "plumeria.toml", &["forward-listen", "preferred-primaries"]);
+    let missing = missing_settings(directory, wanted, "plumeria.toml", &["forward-listen", "preferred-primaries"]);
     if !missing.is_empty() {
         return format!(
             "exists and is kept, so it lacks {missing}; set that in /etc/plumeria/plumeria.toml on its host, and \
@@ -384,9 +390,9 @@ fn kept(folder: &Path, wanted: &[File]) -> String {
         );
     }
 
-    // A member's folder has `lockctl.toml`, too, but no credentials.
+    // A member's directory has `lockctl.toml`, too, but no credentials.
     let is_client = wanted.iter().any(|(name, ..)| name == "credentials");
-    let missing = missing_settings(folder, wanted, "lockctl.toml", &["endpoints"]);
+    let missing = missing_settings(directory, wanted, "lockctl.toml", &["endpoints"]);
     if is_client && !missing.is_empty() {
         return format!("exists and is kept, so it lacks {missing}; delete it to get a new one");
     }
@@ -394,9 +400,9 @@ fn kept(folder: &Path, wanted: &[File]) -> String {
 }
 
 /// Returns the lines with these keys that the wanted `file` has and the existing one lacks, joined by "and".
-fn missing_settings(folder: &Path, wanted: &[File], file: &str, keys: &[&str]) -> String {
+fn missing_settings(directory: &Path, wanted: &[File], file: &str, keys: &[&str]) -> String {
     let Some((_, wanted_text, _)) = wanted.iter().find(|(name, ..)| name == file) else { return String::new() };
-    let existing_text = fs::read_to_string(folder.join(file)).unwrap_or_default();
+    let existing_text = fs::read_to_string(directory.join(file)).unwrap_or_default();
 
     let mut missing = Vec::new();
     for line in wanted_text.lines() {

@@ -246,7 +246,7 @@ pub(crate) fn owners(lockctl: Pid, all: &impl Processes) -> Vec<Vec<Pid>> {
     owners
 }
 
-/// The name of the program, without its folder. Login shells begin with "-", and services append a
+/// The name of the program, without its directory. Login shells begin with "-", and services append a
 /// colon and their state.
 fn name(process: &Process) -> String {
     let first = process.arguments.first().map(String::as_str).unwrap_or_default();

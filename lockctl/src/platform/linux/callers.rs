@@ -63,8 +63,8 @@ fn locate(pid: Pid, path: &str) -> PathBuf {
     if let Some(open) = open_file(pid, path) {
         return open;
     }
-    let folder = if path.starts_with('/') { "root" } else { "cwd" };
-    format!("/proc/{pid}/{folder}/{path}").into()
+    let directory = if path.starts_with('/') { "root" } else { "cwd" };
+    format!("/proc/{pid}/{directory}/{path}").into()
 }
 
 /// Reads a file in `/proc/PID` in which a zero byte ends each string.

@@ -140,9 +140,9 @@ fn the_caller_of_the_other_test() {
 }
 
 /// For each token, the time of its first answer and the end of its last promise.
-fn grants(folder: &Path) -> BTreeMap<u64, Promise> {
+fn grants(directory: &Path) -> BTreeMap<u64, Promise> {
     let mut grants: BTreeMap<u64, Promise> = BTreeMap::new();
-    for file in fs::read_dir(folder).expect("listed") {
+    for file in fs::read_dir(directory).expect("listed") {
         let text = fs::read_to_string(file.expect("an entry").path()).expect("text");
         let mut given_up = u64::MAX;
         // A killed caller may leave half a line.
@@ -162,10 +162,10 @@ fn grants(folder: &Path) -> BTreeMap<u64, Promise> {
     grants
 }
 
-fn caller(service: &Service, folder: &Path, number: usize) -> Process {
+fn caller(service: &Service, directory: &Path, number: usize) -> Process {
     let mut program = Command::new(std::env::current_exe().expect("it runs"));
     program.args(["--exact", "http::faults::the_caller_of_the_other_test"]);
-    program.env(URL, &service.url).env(FILE, folder.join(number.to_string()));
+    program.env(URL, &service.url).env(FILE, directory.join(number.to_string()));
     Process(program.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"))
 }
 
@@ -176,13 +176,13 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
     }
     let mut server = Server::start_members(3);
     let seconds = std::env::var(SECONDS).map_or(10, |seconds| seconds.parse().expect("seconds"));
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let lease = ["--lease", "2s"];
     let mut services = [(); 2].map(|()| Service::start_with(&server.endpoint, "127.0.0.1:0", &lease));
     let mut started = 0;
     let mut start = |service: &Service| {
         started += 1;
-        caller(service, folder.path(), started)
+        caller(service, directory.path(), started)
     };
     let mut callers: Vec<Process> = (0..CALLERS).map(|number| start(&services[number % 2])).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
@@ -219,7 +219,7 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
         signal(paused, Signal::CONT);
     }
     drop(callers);
-    let all = grants(folder.path());
+    let all = grants(directory.path());
     let mut longest: Option<&Promise> = None;
     for next in all.values() {
         if let Some(before) = longest {

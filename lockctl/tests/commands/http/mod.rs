@@ -24,7 +24,7 @@ mod transfer;
 /// Whether a program exists. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let exists = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let exists = std::env::split_paths(&path).any(|directory| directory.join(program).is_file());
     if !exists {
         test_size::skip(&format!("no {program}"));
     }

@@ -2,7 +2,7 @@
 //! from, what a member may acknowledge, and what a witness may drop. The list of all rules is in
 //! the crate's documentation.
 //!
-//! Each function decides from its arguments alone. The other files of this folder gather those
+//! Each function decides from its arguments alone. The other files of this directory gather those
 //! arguments and act on the result.
 
 use std::collections::BTreeMap;

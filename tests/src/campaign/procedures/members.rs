@@ -135,7 +135,7 @@ impl Sequence {
         }
     }
 
-    /// Runs commands that install a member. Before they copy its folder, it gets the settings of the other hosts.
+    /// Runs commands that install a member. Before they copy its directory, it gets the settings of the other hosts.
     pub(super) async fn install(&self, member: Member, commands: &str) -> Checked<()> {
         let mut lines: Vec<_> = self.settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
         lines.extend((self.mode != Durability::Nvm).then(|| format!("durability = \"{}\"", self.mode)));

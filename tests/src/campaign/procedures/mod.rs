@@ -1,9 +1,9 @@
 //! The random operator: applies the procedures of the manual in any order, while clients hold locks.
 //!
 //! A *sequence* is a list of steps (`step.rs`). It begins with `lock-server setup`, and runs in a process with its own
-//! namespaces (`sequence.rs`). Each host has its own network and folders (`site.rs`), so the commands run as the manual
-//! prints them (`manual.rs`). `members.rs`, `settings.rs` and `backups.rs` have the procedures.
-//! In `mistakes.rs`, the operator restores at the wrong time or place, and then does what the messages advise. In
+//! namespaces (`sequence.rs`). Each host has its own network and directories (`site.rs`), so the commands run as the
+//! manual prints them (`manual.rs`). `members.rs`, `settings.rs` and `backups.rs` have the procedures. In
+//! `mistakes.rs`, the operator restores at the wrong time or place, and then does what the messages advise. In
 //! `retired_hosts.rs`, a host comes back into use while outdated lists still point to it.
 //!
 //! After each step, all members must get in sync, each client must be granted a lock, and no long-held lock or mark

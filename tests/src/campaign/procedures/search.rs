@@ -153,7 +153,7 @@ impl RandomOperator {
         command.arg(std::env::current_exe()?);
         command.args(["operator", "--child", flag, &format!("--procedures={}", self.procedures)]);
         command.arg("--programs").arg(&self.programs).arg("--evidence").arg(&evidence);
-        command.args(self.earlier.iter().flat_map(|folder| ["--earlier".as_ref(), folder.as_os_str()]));
+        command.args(self.earlier.iter().flat_map(|directory| ["--earlier".as_ref(), directory.as_os_str()]));
         command.stdin(Stdio::null()).stdout(fs::File::create(&transcript)?).stderr(Stdio::piped());
         let output = command.kill_on_drop(true).spawn()?.wait_with_output().await?;
         let transcript = fs::read_to_string(transcript)?;

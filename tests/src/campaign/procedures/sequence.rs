@@ -45,7 +45,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// Folder with the members' programs.
+    /// Directory with the members' programs.
     pub(super) fn version(self) -> &'static str {
         if self == Stage::Earlier { "earlier" } else { "current" }
     }

@@ -1,8 +1,8 @@
 //! The operator's machine and the hosts of the members.
 //!
 //! All files are below `/run/site`, which exists only in the campaign's namespaces. A command on host N sees the
-//! folders of `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. The link `programs` of each machine leads to
-//! its installed version.
+//! directories of `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. The link `programs` of each machine leads
+//! to its installed version.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -87,9 +87,9 @@ impl Member {
 pub(super) async fn create(_: Space, current: &Path, earlier: Option<&Path>) -> Checked<()> {
     fs::create_dir_all(format!("{ROOT}/tools"))?;
     fs::write(format!("{ROOT}/tools.sh"), include_str!("tools.sh"))?;
-    for (version, folder) in [("current", current), ("earlier", earlier.unwrap_or(current))] {
-        std::os::unix::fs::symlink(folder.canonicalize()?, format!("{ROOT}/{version}-source"))?;
-        // A host's own folders can hide the source.
+    for (version, directory) in [("current", current), ("earlier", earlier.unwrap_or(current))] {
+        std::os::unix::fs::symlink(directory.canonicalize()?, format!("{ROOT}/{version}-source"))?;
+        // A host's own directories can hide the source.
         run(&format!("mkdir {version} && mount --bind {version}-source/ {version}")).await?;
     }
     let script = "for tool in ssh scp sudo systemctl journalctl; do install tools.sh tools/$tool; done

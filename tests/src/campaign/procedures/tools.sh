@@ -1,6 +1,6 @@
 #!/bin/sh
 # The programs ssh, scp, sudo, systemctl and journalctl of the random operator's hosts, as far as the manual uses them.
-# This script runs under each of these names. `site.rs` describes the folders.
+# This script runs under each of these names. `site.rs` describes the directories.
 set -eu
 
 is_running() { ! flock -sn "$HOME/running" true; }
@@ -37,7 +37,7 @@ ssh)
     cd "$HOME"
     # shellcheck disable=SC2016
     PATH=$HOME/programs:$PATH exec nsenter "--net=/run/netns/node-$node" unshare --mount sh -ec '
-        for folder in var/lib srv dev/shm etc; do mount -n --bind $folder /$folder; done
+        for dir in var/lib srv dev/shm etc; do mount -n --bind $dir /$dir; done
         unset LOCK_CONFIG
         eval "$*"' ssh "$@"
     ;;

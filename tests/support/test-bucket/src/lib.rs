@@ -73,7 +73,7 @@ impl S3Server {
 
         let server = S3Server { process, ports, dir };
         server.wait_for("s3", "GET /status");
-        // The filer needs no signature, and each of its folders below /buckets is a bucket.
+        // The filer needs no signature, and each of its directories below /buckets is a bucket.
         server.wait_for("filer", &format!("POST /buckets/{BUCKET}/"));
         // A master that has a volume delays uploads and further volumes until 15 s after its start. That can use up
         // a client's retries. This request waits instead, and creates the 7 volumes that the first upload would.

@@ -127,8 +127,8 @@ class ClusterTest {
     void theFilesOfTheServerWorkForTlsAndWrongOnesAreNamed(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
-        for (Path folder : List.of(tls, foreign)) {
-            run("lock-server", "certs", folder.toString(), "--member=1", "--client=me");
+        for (Path directory : List.of(tls, foreign)) {
+            run("lock-server", "certs", directory.toString(), "--member=1", "--client=me");
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nprefix = 'mine/'\nmay = ['acquire']\n");
         String address = anyAddress();
@@ -174,8 +174,8 @@ class ClusterTest {
     void aLockThatIsLostAfterAChangeOfTheCaNamesTheRefusal(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
-        for (Path folder : List.of(tls, foreign)) {
-            run("lock-server", "certs", folder.toString(), "--member=1", "--client=me");
+        for (Path directory : List.of(tls, foreign)) {
+            run("lock-server", "certs", directory.toString(), "--member=1", "--client=me");
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nmay = ['acquire']\n");
         Path oldCa = Files.copy(tls.resolve("ca.crt"), dir.resolve("old-ca.crt"));

@@ -37,10 +37,10 @@ class FenceTest {
         return databasesIn(dir);
     }
 
-    static Stream<String> databasesIn(Path folder) {
+    static Stream<String> databasesIn(Path directory) {
         String others = System.getenv().getOrDefault("PLUMERIA_JDBC_URLS", "");
         return Stream.concat(
-                Stream.of("jdbc:sqlite:" + folder.resolve("db")),
+                Stream.of("jdbc:sqlite:" + directory.resolve("db")),
                 Arrays.stream(others.split(" ", -1)).filter(url -> !url.isEmpty()));
     }
 

@@ -69,9 +69,9 @@ final class Members {
                 if (packed == null) {
                     return "lock-server";
                 }
-                Path folder = Files.createTempDirectory("plumeria");
-                Path program = folder.resolve("lock-server");
-                folder.toFile().deleteOnExit();
+                Path directory = Files.createTempDirectory("plumeria");
+                Path program = directory.resolve("lock-server");
+                directory.toFile().deleteOnExit();
                 program.toFile().deleteOnExit();
                 Files.copy(packed, program);
                 unpacked = Files.setPosixFilePermissions(program, PosixFilePermissions.fromString("rwx------"));
