@@ -196,7 +196,8 @@ def tree(program: Path, directory: Path, scale: float) -> None:
     with Cluster(program, directory / "yfs") as cluster:
         for name, command in steps.items():
             if name == "rm -rf":
-                shell(f"diff -r -x .git {directory}/source git && diff -r -x .git {directory}/source tar", cluster.other)
+                source = directory / "source"
+                shell(f"diff -r -x .git {source} git && diff -r -x .git {source} tar", cluster.other)
                 # The other mount has the locks of the compared tree, so a new one is removed.
                 shell(f"mv tar compared && {steps['tar x']} && sync .", cluster.one)
             os.sync()
