@@ -6,7 +6,7 @@ import "time"
 type instant struct {
 	// Monotonic time since the start of the process. It stands still while the machine sleeps.
 	mono time.Duration
-	// Time of day since 1970.
+	// Wall-clock time since 1970.
 	wall time.Duration
 }
 
@@ -22,7 +22,7 @@ type lease struct {
 	length time.Duration
 	// When the client sent the latest request that started or renewed the lease (L2).
 	start instant
-	// Greatest time by which the time of day has run ahead of the monotonic clock since the start.
+	// Greatest time by which the wall-clock time has run ahead of the monotonic clock since the start.
 	lead time.Duration
 }
 
@@ -37,7 +37,7 @@ func (l lease) tick() time.Duration {
 // deadline is the monotonic time at which the lease ends at the latest.
 func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.margin() }
 
-// elapsed returns the time since the start. Only the time of day shows that the machine slept or was paused, so
+// elapsed returns the time since the start. Only the wall-clock time shows that the machine slept or was paused, so
 // a forward step counts as elapsed time, and a backward step does not undo that (L9).
 func (l *lease) elapsed(now instant) time.Duration {
 	passed := now.mono - l.start.mono

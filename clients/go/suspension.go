@@ -83,7 +83,7 @@ func (s *session) endGraces() {
 		}
 	}
 	refusal := s.client.route.lastRefusal()
-	// After a step of the time of day, users get the rest of the lease to stop.
+	// After a step of the wall clock, users get the rest of the lease to stop.
 	s.loseAll(leaseEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace == 0 })
 	s.loseAll(graceEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
 	// Shared users may join a hold that becomes valid again, even if its grant has had a lost user.

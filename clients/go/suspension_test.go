@@ -122,7 +122,7 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 	one.suspend(t)
 	expect(t, bounded.Confirm(ctx), ErrLost, "maximum hold")
 	check(t, work.ctx.Err())
-	// The time of day catches up with the monotonic clock, and then the machine sleeps for 5 minutes.
+	// The wall-clock time catches up with the monotonic clock, and then the machine sleeps for 5 minutes.
 	one.clock.wall.Add(int64(time.Hour + 5*time.Minute))
 	// No call of the program reads the clocks.
 	untilDone(t, work.ctx)

@@ -113,7 +113,7 @@ class Setting:
         self.members.launch(member, "lock-server", os.environ | host, *flags.split())
 
     def set_clock(self, member: int, ahead_s: int) -> None:
-        """Steps the time of day of one member. The file has the format of tests/src/lab/host.c."""
+        """Steps the wall-clock time of one member. The file has the format of tests/src/lab/host.c."""
         with (self.directory / f"host-{member}").open("r+b") as faults:
             faults.write(struct.pack("qq", 0, ahead_s))
 

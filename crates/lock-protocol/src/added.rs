@@ -16,7 +16,7 @@ use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
 use crate::reservation::{Reservation, ReservationAnswer, ReservationCall};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, SessionId, Submission, TicketUse};
 
-/// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
+/// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the wall-clock time.
 pub const CLOCK_REVISION: u32 = 7;
 /// First [`wire::REVISION`] with [`AddedCall::MayBootstrap`] and [`AddedCall::AllowBootstrap`].
 pub const BOOTSTRAP_REVISION: u32 = 8;
@@ -133,7 +133,7 @@ pub enum AddedAnswer {
 pub struct Level {
     /// Oldest version of the server that can run the cluster, as in "0.1.3".
     pub oldest_version: String,
-    /// Whether the tokens follow the time of day.
+    /// Whether the tokens follow the wall-clock time.
     pub has_clock_tokens: bool,
     /// Whether [`AddedCall::Upgrade`] would enable a feature.
     pub can_upgrade: bool,

@@ -1,6 +1,6 @@
 //! Marks: records that a job has run in a period (L35).
 //!
-//! Clients supply the times of day, and the state machine only compares numbers. Service time
+//! Clients supply the wall-clock times, and the state machine only compares numbers. Service time
 //! would be the wrong clock, because it stands still while no session exists.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,7 +11,7 @@ use crate::{FencingToken, LockName, SessionId};
 
 /// Longest period.
 pub const PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-/// The primary refuses a period that begins later than this after its own time of day. Otherwise
+/// The primary refuses a period that begins later than this after its own wall-clock time. Otherwise
 /// one wrong clock could suppress all later runs.
 pub const PERIOD_LEAD_MAX: Duration = Duration::from_secs(5 * 60);
 

@@ -30,7 +30,7 @@ pub const VERSION: u16 = 1;
 ///   database of a yfs store
 /// - 5: patches in a yfs store
 /// - 6: quotas, outcomes of runs, the history, and renewals that check waits
-/// - 7: tokens from the time of day, the clocks of members, and added calls
+/// - 7: tokens from the wall-clock time, the clocks of members, and added calls
 /// - 8: outages in the history, echoes of the clocks of members, and bootstrap codes
 /// - 9: forwarded connections, identities in the history, preferred primaries, and replays in a yfs store
 /// - 10: reservations, the members in a backup, and whether a member forwards

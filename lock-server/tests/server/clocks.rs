@@ -1,4 +1,4 @@
-//! Members whose clocks are wrong, and tokens that follow the time of day.
+//! Members whose clocks are wrong, and tokens that follow the wall-clock time.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ const SECOND_US: u64 = 1_000_000;
 /// The lag that the members allow, and a heartbeat on a busy machine.
 const LAG_MAX_US: u64 = 5 * SECOND_US;
 
-/// Three members, each with a time of day that the test can step.
+/// Three members, each with a wall-clock time that the test can step.
 struct Hosts {
     cluster: Cluster,
     ports: Vec<u16>,

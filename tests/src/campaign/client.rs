@@ -321,7 +321,7 @@ async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(),
     let period_ms = *dice.pick(&PERIODS_MS);
     let job = format!("campaign/every-{period_ms}-ms");
     let from_ms = match library.run_once(op, &job, Duration::from_millis(period_ms)).await {
-        // The time of day of this client or of the primary has stepped.
+        // The wall-clock time of this client or of the primary has stepped.
         Err(Refused::Wrongly(why)) if why.contains("check both clocks") => return Ok(()),
         ran => ran?,
     };

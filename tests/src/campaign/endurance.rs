@@ -1,4 +1,4 @@
-//! Faults that a cluster must endure without end: slow disks, slow links, steps of the time of day
+//! Faults that a cluster must endure without end: slow disks, slow links, steps of the wall clock
 //! and blocked output.
 
 use std::time::Duration;
@@ -21,7 +21,7 @@ const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
 /// A round lasts at least this many of its slowest flushes or round trips. Short rounds get milder
 /// faults, so that they end soon.
 const DELAYS_PER_ROUND: u64 = 20;
-/// Smallest and largest step of the time of day, in seconds.
+/// Smallest and largest step of the wall clock, in seconds.
 const STEP_S: (u64, u64) = (1, 1 << 25);
 /// The same with TLS. A host refuses the certificates if its clock is over a day behind their creation.
 const STEP_WITH_TLS_S: (u64, u64) = (1, 1 << 11);

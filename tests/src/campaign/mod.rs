@@ -14,7 +14,7 @@
 //! - A reserved lock is never promised to two holders at once, and its tokens rise (`reservers.rs`).
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
 //! - In rounds with TLS, many clients with one identity never exceed its quota (`many_clients.rs`).
-//! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
+//! - While slow disks, slow links, steps of the wall clock or blocked output go on, a new client
 //!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
 //! - During short, repeated pauses, the views settle and a holder keeps its lock (`short_pauses.rs`).
 //! - After the faults, all members get in sync with the same state, and every client is granted a

@@ -1,4 +1,4 @@
-//! Faults of a process's host: slow flushes and steps of the time of day.
+//! Faults of a process's host: slow flushes and steps of the wall clock.
 //!
 //! A preloaded library (`host.c`) injects them, so they affect only the chosen processes and work
 //! with the binaries of any release. It reaches only calls that go through the C library.
@@ -60,7 +60,7 @@ impl Hosts {
         Ok(self.open(host)?.write_all_at(&(delay.as_millis() as i64).to_ne_bytes(), FLUSH_MS_AT)?)
     }
 
-    /// Sets the time of day on this host to that of this machine plus `seconds`.
+    /// Sets the wall-clock time on this host to that of this machine plus `seconds`.
     ///
     /// # Errors
     /// The system refuses a file.

@@ -234,7 +234,7 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
 }
 
 /// Keeps a guard for ever. Prints its session, its token, the end of its validity or 0, and by how
-/// many seconds the time of day has stepped.
+/// many seconds the wall-clock time has stepped.
 #[expect(clippy::disallowed_methods, reason = "it watches the real clocks")]
 fn hold(endpoint: String) -> ! {
     let client = blocking::LockClient::connect(LockClient::builder([endpoint]).lease(SHORT_LEASE)).expect("a session");

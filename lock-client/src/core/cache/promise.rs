@@ -1,7 +1,7 @@
 //! The promise of `valid_for` (L28).
 //!
 //! A user that has read how long its guard is valid may write for that time without another check.
-//! But a guard can become invalid earlier: the time of day steps forward, or the program closes the
+//! But a guard can become invalid earlier: the wall-clock time steps forward, or the program closes the
 //! client. The user then counts as *stale*. While a lock has stale users, it serves no other user,
 //! and the client neither releases it nor ends the session. A stale user stops counting when it
 //! drops its guard, or when the promised boot time has passed.

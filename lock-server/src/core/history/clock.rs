@@ -1,4 +1,4 @@
-//! The time of day at which an op was executed.
+//! The wall-clock time at which an op was executed.
 //!
 //! Recent ops have the time of the first sample after them. An older op has its service time plus an
 //! offset. Service time stands still in outages, so each outage begins a segment with a new offset.
@@ -22,7 +22,7 @@ pub(crate) struct Segment {
     /// The op before the first one.
     after_op: u64,
     last_op: u64,
-    /// Time of day minus service time.
+    /// Wall-clock time minus service time.
     offset_ms: i64,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Clock {
     pub(super) segments: Vec<Segment>,
 }
 
-/// Time of day minus service time.
+/// Wall-clock time minus service time.
 pub(super) fn offset_ms(moment: Moment, now_ms: u64) -> i64 {
     now_ms.wrapping_sub(moment.service_us / 1000).cast_signed()
 }

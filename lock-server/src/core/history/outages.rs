@@ -8,7 +8,7 @@
 //! - A backup reports nothing, because it cannot distinguish an outage from its own absence.
 //! - Service time that has passed without this member is not part of an outage.
 //! - A member that was paused does not trust its role until it has had time to learn of a new view.
-//! - Lengths come from a monotonic clock. Only the time between two processes comes from the time of day.
+//! - Lengths come from a monotonic clock. Only the time between two processes comes from the wall-clock time.
 
 use lock_protocol::history::{Impact, Outage};
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ const MARGIN_MS: u64 = 250 + 500;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clocks {
     pub(crate) monotonic_ms: i64,
-    /// Time of day, since 1970.
+    /// Wall-clock time, since 1970.
     pub(crate) real_ms: u64,
 }
 

@@ -1,10 +1,10 @@
-//! Takes the ended uses from the machine several times a second, and gives them times of day.
+//! Takes the ended uses from the machine several times a second, and gives them wall-clock times.
 //!
 //! A *use* is a hold, wait or run. An op gets the time of the first sample after it. That is right only while the
 //! member executes ops at about the same time as the primary. Any other time is a *gap*, whose uses get no records.
 //!
 //! *Service time* is the replicated time in which leases are counted. It stands still during an outage. The clock
-//! converts it to time of day for older ops. A *segment* is a span of consecutive ops with about the same offset.
+//! converts it to wall-clock time for older ops. A *segment* is a span of consecutive ops with about the same offset.
 
 use lock_protocol::Resource;
 use lock_protocol::history::{Ended, HistoryQuery, Kind, Selection};
@@ -17,7 +17,7 @@ use crate::core::machine::Machine;
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 100;
 /// Longest time between two samples that leaves no gap. A normal failover is shorter.
 const PAUSE_MAX_MS: u64 = 5000;
-/// A backup whose service time has gained this much on the time of day executes old ops.
+/// A backup whose service time has gained this much on the wall-clock time executes old ops.
 const GAIN_MAX_MS: i64 = 3000;
 /// Time for which a backup has to keep pace after a gap, before it records again.
 const SETTLE_MS: u64 = 2000;
@@ -48,7 +48,7 @@ pub(crate) struct Batch {
 struct Previous {
     op: u64,
     at_ms: u64,
-    /// Greatest offset between time of day and service time since the last gap.
+    /// Greatest offset between wall-clock time and service time since the last gap.
     offset_ms: i64,
     /// Time from which a backup records.
     settled_ms: u64,
@@ -112,8 +112,8 @@ impl Sampler {
         } else {
             now_ms + SETTLE_MS
         };
-        // The offset is time of day minus service time, so it falls while a backup executes old ops. A comparison with
-        // its greatest value also detects a fall that is spread over many samples.
+        // The offset is wall-clock time minus service time, so it falls while a backup executes old ops. A comparison
+        // with its greatest value also detects a fall that is spread over many samples.
         let greatest_offset_ms = unbroken.map_or(offset_ms, |previous| previous.offset_ms.max(offset_ms));
         self.previous = Some(Previous { op: now.op, at_ms: now_ms, offset_ms: greatest_offset_ms, settled_ms });
         if now_ms < settled_ms {
@@ -138,7 +138,8 @@ impl Sampler {
         }
     }
 
-    /// Returns the previous sample, unless there is a gap since then. `offset_ms` is time of day minus service time.
+    /// Returns the previous sample, unless there is a gap since then. `offset_ms` is wall-clock time minus service
+    /// time.
     fn previous_without_gap(&self, offset_ms: i64, now_ms: u64) -> Option<Previous> {
         let previous = self.previous?;
         let was_clock_set_back = now_ms < previous.at_ms;

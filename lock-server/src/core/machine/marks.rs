@@ -135,8 +135,8 @@ impl Machine {
     /// Decides whether an attempt may run the job in its period (L35). If so, it returns `Yours`, and stores the mark
     /// unless the attempt only checks.
     ///
-    /// `time_ms` is the primary's time of day, which the ops of older versions lack. An op without it never replaces a
-    /// mark that ends after the start of its period.
+    /// `time_ms` is the primary's wall-clock time, which the ops of older versions lack. An op without it never
+    /// replaces a mark that ends after the start of its period.
     pub(super) fn on_set_mark(
         &mut self,
         run: BeginRun,
@@ -327,7 +327,7 @@ impl Machine {
     }
 }
 
-/// Whether a run may follow the period that is `done`. `time_ms` is the primary's time of day, if the op has it.
+/// Whether a run may follow the period that is `done`. `time_ms` is the primary's wall-clock time, if the op has it.
 fn may_follow(run: &BeginRun, done: &Mark, is_schedule_changed: bool, time_ms: Option<u64>) -> bool {
     if run.mark.period.from_ms() >= done.period.until_ms() {
         return true;

@@ -26,7 +26,7 @@ const ADDED_FORMAT: u8 = 2;
 pub enum AddedOp {
     /// Makes all later fencing tokens greater than `floor`. Reply: `Enabled`.
     RaiseTokens {
-        /// A time of day in µs since 1970. A value of 2^52 or more raises nothing.
+        /// A wall-clock time in µs since 1970. A value of 2^52 or more raises nothing.
         floor: u64,
     },
     /// Only records the revision, so the tokens keep their numbering. Reply: `Enabled`.
@@ -40,7 +40,7 @@ pub enum AddedOp {
         owner: String,
         /// Most marks of the owner.
         quota: Option<u64>,
-        /// The primary's time of day in ms since 1970.
+        /// The primary's wall-clock time in ms since 1970.
         time_ms: u64,
     },
     /// Parks a lock (L40). Reply: `Outcome`.

@@ -3,7 +3,7 @@
 //! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
 //! whatever floors the log contains. docs/internals/tokens.md explains where the floors come from.
 //!
-//! *Clock tokens* are raised to the majority's time of day by each view, and whenever they lag behind it.
+//! *Clock tokens* are raised to the majority's wall-clock time by each view, and whenever they lag behind it.
 //! *Counter tokens* are only positions in the log.
 
 use rsm::{Payload, StateMachine, StoredState};
@@ -27,12 +27,12 @@ impl Machine {
         self.token_offset.unwrap_or(0)
     }
 
-    /// Whether the next op needs a raise to this time of day before it.
+    /// Whether the next op needs a raise to this wall-clock time before it.
     pub(crate) fn lags_behind(&self, time_us: u64) -> bool {
         self.has_clock_tokens() && time_us < FLOOR_END && time_us.saturating_sub(self.applied) > LAG_MAX_US
     }
 
-    /// Why a raise to this time of day would not be above all present tokens.
+    /// Why a raise to this wall-clock time would not be above all present tokens.
     pub(crate) fn clock_problem(&self, time_us: u64) -> Option<String> {
         if !self.has_clock_tokens() {
             return None;

@@ -129,8 +129,8 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     // The first op enables all features by raising the cluster level. So the cluster has them from its start like any
     // new cluster, even while a member is down.
     let op = machine.applied() + 1;
-    // `Some` makes fencing tokens follow the time of day, and `None` lets them count ops. The floor can be 0, because
-    // `into_restored` has already raised the tokens above `last_old_op`.
+    // `Some` makes fencing tokens follow the wall-clock time, and `None` lets them count ops. The floor can be 0,
+    // because `into_restored` has already raised the tokens above `last_old_op`.
     let floor = if request.has_counter_tokens() { None } else { Some(0) };
     machine.apply(op, &AddedOp::EnableLevel10 { floor }.encode());
 

@@ -5,7 +5,7 @@
 //! The old cluster may have granted locks that no source knows. The number is above each of these:
 //!
 //! - the tokens of all sources, and `--token-floor`.
-//! - the time of this host in µs since 1970. A cluster's tokens jump at most to the time of day, and it executes
+//! - the time of this host in µs since 1970. A cluster's tokens jump at most to the wall-clock time, and it executes
 //!   less than a million ops per second. So its tokens stay below the time.
 //! - for tokens that were ahead of the clock, the ops that can have followed: a million for each second of the
 //!   source's age, which counts as at least [`AGE_MIN_US`].
@@ -55,8 +55,8 @@ pub(super) fn last_op_before(
         ));
     }
 
-    // The time of day is above the lost tokens only if this host's clock is not behind. A source from the future shows
-    // that it is behind. The operator must then give the bound as `--token-floor`, where 0 means none.
+    // The wall-clock time is above the lost tokens only if this host's clock is not behind. A source from the future
+    // shows that it is behind. The operator must then give the bound as `--token-floor`, where 0 means none.
     let latest_plausible_us = now_us.saturating_add(CLOCK_SKEW_MAX_US);
     let is_clock_behind = sources.iter().any(|source| source.at_us > Some(latest_plausible_us));
     if is_clock_behind && floor == 0 {

@@ -116,7 +116,7 @@ impl Writer {
             self.close_span();
         }
 
-        // The segments map ops to times of day. After a restart, they give the ongoing uses their start times.
+        // The segments map ops to wall-clock times. After a restart, they give the ongoing uses their start times.
         if let Some(segments) = segments
             && let Err(error) = files::write_clock(&self.dir, &segments)
         {

@@ -1,6 +1,6 @@
 //! Counts the jobs by their state, and names those with a problem.
 //!
-//! Whether a job is hung or overdue depends on the time of day, so the state machine cannot count it. With
+//! Whether a job is hung or overdue depends on the wall-clock time, so the state machine cannot count it. With
 //! many jobs, one count takes several scrapes. Each of them reports the last complete count.
 
 use std::collections::BTreeMap;

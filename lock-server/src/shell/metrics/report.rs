@@ -220,7 +220,7 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&MISSED_STARTS, permits.missed_starts);
 }
 
-/// Adds whether fencing tokens follow the time of day. The primary also reports how far they are ahead of it.
+/// Adds whether fencing tokens follow the wall-clock time. The primary also reports how far they are ahead of it.
 fn add_tokens(page: &mut Page, report: &MachineReport, pulse: &Pulse, handle: &Handle) {
     page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
     let ahead_us = if report.has_clock_tokens && pulse.serving.is_some() {

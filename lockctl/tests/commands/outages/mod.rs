@@ -241,7 +241,7 @@ fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
     assert_eq!(run.exit(), Some(0));
 }
 
-/// Puts the time of day 2 s ahead while the file `step` exists.
+/// Puts the wall-clock time 2 s ahead while the file `step` exists.
 const CLOCK: &str = r#"
 #include <sys/syscall.h>
 #include <time.h>

@@ -1,4 +1,4 @@
-//! The times of day that the members report with their messages.
+//! The wall-clock times that the members report with their messages.
 //!
 //! Replication does not use them. An application can put the majority's time into a command.
 //!
@@ -168,7 +168,7 @@ fn reached_by(count: usize, mut readings: Vec<u64>) -> u64 {
 }
 
 impl Handle {
-    /// The latest time of day that the clocks of a majority of the voters are known to have reached, in µs
+    /// The latest wall-clock time that the clocks of a majority of the voters are known to have reached, in µs
     /// since 1970, or 0. It is recent on a primary that serves.
     pub fn majority_time_us(&self) -> u64 {
         let clocks = &self.shared.incoming.context.clocks;
@@ -184,7 +184,7 @@ impl Handle {
         Some(ClockComparison::new(view, status.identity.member, |member| clocks.of(member).offset()))
     }
 
-    /// The time of day for decisions, since 1970. It is this host's time, unless this member is the primary
+    /// The wall-clock time for decisions, since 1970. It is this host's time, unless this member is the primary
     /// and the clocks of a majority agree on another one.
     #[doc(hidden)]
     pub fn agreed_time(&self) -> Duration {

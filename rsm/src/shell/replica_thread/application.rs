@@ -61,11 +61,11 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// and logs it before all later commands.
     ///
     /// The replica thread calls this before it submits commands of clients. So the application can first bring its
-    /// state up to the time of day that a majority of the members has reached.
+    /// state up to the wall-clock time that a majority of the members has reached.
     pub(super) fn submit_own_command(&mut self) {
         let Some(number) = self.replica.served_view() else { return };
         let is_first = number > self.state.opened_view;
-        // The time of day, because the monotonic clock stands still while a virtual machine is suspended.
+        // The wall-clock time, because the monotonic clock stands still while a virtual machine is suspended.
         let now_us = time_of_day_us();
         if !is_first && now_us.abs_diff(self.state.asked_at_us) < ASK_INTERVAL_US {
             return;

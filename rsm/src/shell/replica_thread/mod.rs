@@ -105,7 +105,7 @@ pub(super) struct ThreadState {
     serving: bool,
     /// The last view in which this member has accepted a command.
     opened_view: u64,
-    /// Time of day at which the application was last asked for a command, in µs since 1970.
+    /// Wall-clock time at which the application was last asked for a command, in µs since 1970.
     asked_at_us: u64,
     /// The clocks at the application's last own command.
     own_command: Option<application::Times>,

@@ -1,6 +1,6 @@
 //! The time that a guard reports with `valid_for` is a promise. While the user keeps the guard and
 //! that time has not passed, no conflicting grant or guard begins. This also holds if the guard has
-//! become invalid, for example after a step of the time of day.
+//! become invalid, for example after a step of the wall clock.
 
 use lock_protocol::{LockName, Mode};
 

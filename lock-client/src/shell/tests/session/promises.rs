@@ -25,7 +25,7 @@ impl Script {
         }
     }
 
-    /// The time of day steps forward, and the session resumes within 3 s.
+    /// The wall-clock time steps forward, and the session resumes within 3 s.
     fn step_time_of_day(&mut self) {
         self.now.real_ns += 9_000 * MS;
         self.run_renewed(3_000);

@@ -5,7 +5,7 @@ use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
-/// Shortest and longest step of the time of day, µs.
+/// Shortest and longest step of the wall clock, µs.
 const JUMP_US: (u64, u64) = (1_000, 600_000_000);
 
 /// A fault, or an unusual request of the program.
@@ -19,7 +19,7 @@ pub(crate) enum ClientFault {
     Pause,
     /// The machine stands still, and so does its boot time. Afterwards its real time is corrected.
     StopMachine,
-    /// The time of day steps forward or back. Boot time does not.
+    /// The wall-clock time steps forward or back. Boot time does not.
     Jump,
     /// Packets to one member, or to all members, do not arrive.
     CutUp,

@@ -1,6 +1,6 @@
 //! Suspends guards that have an outage grace (C14).
 //!
-//! Most random faults that end a lease also end its session. In a *lapse*, a step of the time of day ends the
+//! Most random faults that end a lease also end its session. In a *lapse*, a step of the wall clock ends the
 //! lease early, and the client then hears nothing for a while. So its session often survives.
 
 use lock_protocol::ForceRelease;

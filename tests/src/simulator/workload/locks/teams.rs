@@ -15,7 +15,7 @@ use crate::simulator::world::{Event, World};
 const OWNERS: [&str; 4] = ["shop", "shop", "mail", ""];
 /// A year in µs.
 const YEAR_US: u64 = 31_556_952_000_000;
-/// The right time of day at the start of a run, in µs since 1970.
+/// The right wall-clock time at the start of a run, in µs since 1970.
 const TODAY_US: u64 = 56 * YEAR_US;
 /// Readings of wrong clocks: 1970, 2100, 9999, and the times around the limit of a raise.
 const WRONG_US: [u64; 6] = [0, 130 * YEAR_US, 8029 * YEAR_US, (1 << 52) - 1, 1 << 52, u64::MAX];

@@ -220,7 +220,7 @@ final class Clerk {
             ticker.soon();
             events.onChange(Change.SUSPENDED);
             for (HoldState hold : holds()) {
-                // After a step of the time of day, users get the rest of the lease to stop.
+                // After a step of the wall clock, users get the rest of the lease to stop.
                 hold.promised = Math.max(hold.promised, current.lease.deadline());
                 hold.onLeaseEnded(-left);
             }

@@ -3,7 +3,7 @@ package org.example.plumeria;
 /**
  * A lease as the client counts it: from the time of sending (L2), and shorter by a margin (L9). Times are in ns.
  *
- * <p>Only the time of day shows that the machine has slept. So its lead over the monotonic clock counts as elapsed
+ * <p>Only the wall-clock time shows that the machine has slept. So its lead over the monotonic clock counts as elapsed
  * time. {@code slept} is the greatest lead so far, which a backward step does not undo.
  */
 record Lease(long length, long startMono, long startWall, long slept) {
@@ -28,7 +28,7 @@ record Lease(long length, long startMono, long startWall, long slept) {
         return lead(mono, wall) > slept + CLOCK_NOISE;
     }
 
-    /** Read the time of day first. Otherwise a pause between the two reads would count twice. */
+    /** Read the wall-clock time first. Otherwise a pause between the two reads would count twice. */
     Lease withLead(long mono, long wall) {
         return new Lease(length, startMono, startWall, Math.max(lead(mono, wall), slept));
     }

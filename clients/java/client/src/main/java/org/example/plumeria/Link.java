@@ -355,7 +355,7 @@ final class Link {
             return lastKeepAlive + interval;
         }
         long spacing = interval / RENEWAL_GROUPS;
-        // A forward step of the time of day has used up a part of the interval, too.
+        // A forward step of the wall clock has used up a part of the interval, too.
         long slept = lastKeepAlive == session.lease.startMono() ? session.lease.slept() : 0;
         return (lastKeepAlive + interval - slept) / spacing * spacing;
     }

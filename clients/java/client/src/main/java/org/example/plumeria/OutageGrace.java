@@ -39,7 +39,7 @@ final class OutageGrace {
     private final long length;
     /** Completes when the hold is valid again or lost. Null unless it is suspended. */
     private volatile @Nullable Promise<Boolean> suspension;
-    /** End of the grace, by the monotonic clock and by the time of day. The earlier one counts. */
+    /** End of the grace, by the monotonic clock and by the wall-clock time. The earlier one counts. */
     private long endMono;
 
     private long endWall;

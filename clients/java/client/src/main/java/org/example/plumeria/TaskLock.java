@@ -33,7 +33,7 @@ public final class TaskLock implements AutoCloseable {
      *
      * @param client the client
      * @param name name of the lock and the mark
-     * @param start the time of day from which {@code atLeast} counts
+     * @param start the wall-clock time from which {@code atLeast} counts
      * @param atLeast the shortest time, up to 366 days
      * @param atMost the longest time, from the end of this call
      * @return the lock, or nothing if the task must be skipped
@@ -52,7 +52,7 @@ public final class TaskLock implements AutoCloseable {
      *
      * @param client the client
      * @param name name of the lock and the mark
-     * @param start the time of day from which {@code atLeast} counts
+     * @param start the wall-clock time from which {@code atLeast} counts
      * @param atLeast the shortest time, up to 366 days
      * @param atMost the longest time, from the end of this call. It includes suspensions.
      * @param outageGrace the longest wait for a primary, and the longest suspension; zero means none
@@ -101,7 +101,7 @@ public final class TaskLock implements AutoCloseable {
      * Sets both times anew. A mark never becomes shorter. It can grow only in its last five minutes, and an earlier
      * attempt logs a warning. If the guard is suspended, the call waits until it is valid again or lost.
      *
-     * @param start the time of day from which {@code atLeast} counts
+     * @param start the wall-clock time from which {@code atLeast} counts
      * @param atLeast the shortest time, up to 366 days
      * @param atMost the longest time, from now
      * @return false if the lock is lost; it must still be closed

@@ -51,7 +51,7 @@ final class Outage implements AutoCloseable {
         return client.request(name).outageGrace(GRACE);
     }
 
-    /** Changes the time of day, and lets the client see it. */
+    /** Changes the wall-clock time, and lets the client see it. */
     void step(Duration time) {
         leadMs.addAndGet(time.toMillis());
         client.state();
