@@ -123,7 +123,8 @@ def under_quota(
 def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> str:
     """The primary dies, and the others get only the CPU time that it has needed.
 
-    The holders have a grace, so they lose a lock only if the cluster ends its session.
+    The holders have a grace period, so they lose a lock only if the cluster ends its
+    session.
     """
     count = options.holders or QUOTA_HOLDERS
     holders = Holders(stack, cluster, "held", count, GRACE_S)

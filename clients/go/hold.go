@@ -41,7 +41,7 @@ type hold struct {
 	// The program has seen the hold suspended, and has not confirmed it since (C14).
 	wasSeenInvalid bool
 	allowed        allowed
-	// Number of fenced transactions whose work runs. Only a hold with a grace counts them.
+	// Number of fenced transactions whose work runs. Only a hold with a grace period counts them.
 	transactions int32
 	// Outage grace, or 0. It never changes, so it needs no mutex.
 	grace time.Duration

@@ -32,7 +32,7 @@ var (
 
 const lostBlockReason = "in use by a block of this client that has lost the lock and still runs"
 
-// loseAll invalidates the selected holds at the end of the lease, of their grace or of the session. Their users
+// loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
 // can rely on the grants until the monotonic time promised.
 func (s *session) loseAll(reason string, promised time.Duration, selects func(*hold) bool) {
 	s.lose(reason, func(h *hold) bool {

@@ -99,8 +99,8 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 	return c.RunJobWith(ctx, job, work)
 }
 
-// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace], a [MaxHold] or [Allow]. With a grace, the call
-// waits for a primary at most until the period ends, unless that period has ended before the call.
+// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace], a [MaxHold] or [Allow]. With a grace period, the
+// call waits for a primary at most until the period ends, unless that period has ended before the call.
 func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Context, Run) error,
 	given ...Option) (JobResult, error) {
 	once, err := c.runJob(ctx, job, work, given)
@@ -236,7 +236,7 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	if r.guard.grace > 0 {
-		// A cancelled call waits as long as it would without a grace.
+		// A cancelled call waits as long as it would without a grace period.
 		go func(cancelled <-chan struct{}) {
 			select {
 			case <-cancelled:

@@ -179,7 +179,7 @@ func (r *route) anyFailedWith(cause error) bool {
 }
 
 // lastRefusal returns words for the report of a lost lease if the last attempt at a server has failed in TLS.
-// They follow the advice on the grace, because the cause can also be an outage and one outdated endpoint.
+// They follow the advice on the grace period, because the cause can also be an outage and one outdated endpoint.
 func (r *route) lastRefusal() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -63,7 +63,7 @@ func TestC6OnlyAnOutageProlongsASearch(t *testing.T) {
 
 func TestC6ATryWithAGraceWaitsForAnAnswerUntilTheGraceIsOver(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	// A try without a grace gives up after quietTime.
+	// A try without a grace period gives up after quietTime.
 	one, other := c.connectForCut(t, Config{extraTimeout: quietTime - answerWait}), c.connect(t, Config{})
 	must(other.Acquire(ctx, name+"/taken"))(t)
 	one.suspend(t)

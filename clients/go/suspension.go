@@ -13,17 +13,17 @@ import (
 //   - A suspended hold counts as a user, so the client keeps its grant.
 //   - Only a renewal puts the lease in force again. Its answer lists each forced grant of the session, and
 //     those holds are lost before that. So a hold is valid again only if its grant has never ended.
-//   - Each step first loses the holds whose grace is over, so a late renewal does not save them.
+//   - Each step first loses the holds whose grace period is over, so a late renewal does not save them.
 
 // OutageGrace is an [Option] that lets a use wait for the end of an outage, for at most this time after the end
 // of the lease. The guard is then suspended: Err fails and ValidFor is 0, but its contexts do not end. It is
-// valid again, with the same token, if the cluster confirms that the lock was never free. Zero means no grace,
+// valid again, with the same token, if the cluster confirms that the lock was never free. Zero means no grace period,
 // and any other value is from 1 s to 24 h.
 //
 // A client that is cut off cannot tell that another holder has begun. So call [Guard.Confirm] before each step
 // of the work, or use [Database.Fenced].
 //
-// The grace also lets the acquire wait for a primary, even if it is a try.
+// The grace period also lets the acquire wait for a primary, even if it is a try.
 type OutageGrace time.Duration
 
 func (g OutageGrace) apply(o options) options {
@@ -55,15 +55,15 @@ var errSuspended = errors.New(suspendedReason)
 
 // outage is a time in which a session's lease is not in force.
 type outage struct {
-	// The lease that has run out. The graces count from its end.
+	// The lease that has run out. The grace periods count from its end.
 	lease lease
-	// Lower bound for the graces of the suspended holds.
+	// Lower bound for the grace periods of the suspended holds.
 	shortestGrace time.Duration
 	// Closed when the lease is in force again.
 	ended chan struct{}
 }
 
-// endGraces loses the holds whose grace is over, and those without one.
+// endGraces loses the holds whose grace period is over, and those without one.
 func (s *session) endGraces() {
 	o := s.outage
 	overdue := o.lease.overdue(s.now)

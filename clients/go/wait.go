@@ -64,7 +64,7 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 		s.settle()
 	}()
 	ended := s.block(ctx, w, triesUntil)
-	// A try with a grace repeats its last wait until a primary has answered throughout.
+	// A try with a grace period repeats its last wait until a primary has answered throughout.
 	for wasServed := true; ended == nil && !w.isOver && s.now.mono < triesUntil && !(wasServed && s.isServed()); {
 		if wasServed = s.isServed(); hasSeenUse() {
 			w.onInUse()

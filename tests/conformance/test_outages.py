@@ -111,7 +111,8 @@ def test_c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) ->
     ]
     for client, key in impatient:
         assert "unavailable" in kinds(client.answer(key))
-    # A grace does not lengthen this wait, which can be inside a fenced transaction.
+    # A grace period does not lengthen this wait, which can be inside a fenced
+    # transaction.
     sender.expect(passed, "unknown")
     # The default connect timeout is over, and so is most of a first lease.
     time.sleep(1)

@@ -39,7 +39,7 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Returns `None` if the block has no use with a grace. The arguments are those of [`release::of_block`].
+    /// Returns `None` if the block has no use with a grace period. The arguments are those of [`release::of_block`].
     pub(crate) fn of_block<'py>(
         this: &Bound<'py, Request>,
         frame: impl FnOnce() -> Option<Bound<'py, PyAny>>,

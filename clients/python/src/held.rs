@@ -121,7 +121,7 @@ impl Held {
         confirm::begin(py, self.get()?.name(), self.get()?.confirm())
     }
 
-    /// Like `_confirm`, for the library. It does nothing without a grace.
+    /// Like `_confirm`, for the library. It does nothing without a grace period.
     fn _confirm_step(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         let held = self.get()?;
         if held.has_grace() { confirm::begin(py, held.name(), held.confirm_step()) } else { Ok(None) }

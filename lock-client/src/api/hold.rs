@@ -89,7 +89,7 @@ impl Hold {
         with_guard!(self, |guard| guard.confirm().await)
     }
 
-    /// Does nothing for a run, which has its grace from its request.
+    /// Does nothing for a run, which has its grace period from its request.
     pub fn set_outage_grace(&mut self, grace: Duration) {
         match self {
             Hold::Lock(guard) => guard.set_outage_grace(grace),

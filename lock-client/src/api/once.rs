@@ -277,7 +277,7 @@ impl LockGuard {
         F: Future<Output = Result<T, OnceError>>,
     {
         loop {
-            // Without a grace, the last attempt gets its whole time.
+            // Without a grace period, the last attempt gets its whole time.
             let answer = tokio::select! {
                 biased;
                 answer = ask() => answer,

@@ -1,6 +1,6 @@
 //! The outage grace of a use, and the outages that it is compared with (C14).
 //!
-//! An *outage* lasts from the end of a session's lease to its next renewal. A use with a grace is
+//! An *outage* lasts from the end of a session's lease to its next renewal. A use with a grace period is
 //! suspended in that time. **It is valid again only if its grant has never ended.** This rests on the
 //! same proof as a lock that stays cached through an outage:
 //!
@@ -9,7 +9,7 @@
 //! - The client itself keeps the grant, because the use still counts: see `cache/suspension.rs`.
 //!
 //! An outage begins at the deadline in boot time, even if a step of real time has ended the lease
-//! earlier. So every promise of a use has ended when its grace is over (L28).
+//! earlier. So every promise of a use has ended when its grace period is over (L28).
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl Outages {
         self.past.push((term, length_ns));
     }
 
-    /// The session is lost, or its close has begun. No grace outlasts that.
+    /// The session is lost, or its close has begun. No grace period outlasts that.
     pub(crate) fn on_ended(&mut self) {
         self.has_ended = true;
     }
@@ -76,13 +76,13 @@ impl Outages {
         self.has_ended
     }
 
-    /// Whether an outage since the lease term `began` has lasted as long as the grace.
+    /// Whether an outage since the lease term `began` has lasted as long as the grace period.
     pub(crate) fn has_outlasted(&self, began: u64, grace: Grace, now_ns: u64) -> bool {
         let current = self.current.map(|(term, began_ns)| (term, now_ns.saturating_sub(began_ns)));
         self.past.iter().chain(&current).any(|(term, length_ns)| began <= *term && *length_ns >= grace.ns())
     }
 
-    /// Boot time at which the current outage outlasts this grace, ns.
+    /// Boot time at which the current outage outlasts this grace period, ns.
     pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
         self.current.map(|(_, began_ns)| began_ns.saturating_add(grace.ns()))
     }

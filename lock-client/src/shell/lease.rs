@@ -12,7 +12,7 @@
 //! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an
 //!   extended deadline never makes a guard of an old term valid.
 //! - [`Outages`] learns of the end of a term before the term increases, and of the end of the outage
-//!   before the deadline is extended. So a guard whose grace is over never reports the new deadline.
+//!   before the deadline is extended. So a guard whose grace period is over never reports the new deadline.
 //!
 //! If a step of real time uses up the lease, guards become invalid at once. The clerk ends the lease
 //! term when it looks at the clocks next, within a tenth of the lease. If real time is set back
@@ -158,14 +158,14 @@ impl Lease {
         outages.has_ended() || outages.has_outlasted(began, grace, self.clock.boot_ns())
     }
 
-    /// Whether an outage since the lease term `began` has lasted as long as the grace.
+    /// Whether an outage since the lease term `began` has lasted as long as the grace period.
     pub(crate) fn has_outlasted(&self, began: u64, grace: Grace) -> bool {
         // The clock is read while the mutex is held, so that the result never changes back.
         let outages = self.outages();
         outages.has_outlasted(began, grace, self.clock.boot_ns())
     }
 
-    /// Boot time at which the current outage outlasts this grace, ns.
+    /// Boot time at which the current outage outlasts this grace period, ns.
     pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
         self.outages().end_of_grace_ns(grace)
     }

@@ -67,7 +67,7 @@ impl SharedSession for SessionParts {
         self.shared.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.locks.settle_all();
         self.permits.wake_all();
-        // The grace of a suspended guard may be over.
+        // The grace period of a suspended guard may be over.
         self.shared.lease.changed.notify_waiters();
     }
 

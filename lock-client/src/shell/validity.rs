@@ -13,7 +13,7 @@ use crate::shell::sync::until;
 
 /// How long a use is valid from now on. Zero if it is invalid.
 ///
-/// `term` is the lease term of the use, with its grace. A revoke hook has none, because it may run in any term.
+/// `term` is the lease term of the use, with its grace period. A revoke hook has none, because it may run in any term.
 /// `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result
 /// ends, so that it can record a promise.
 ///
@@ -36,7 +36,7 @@ pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: i
     left
 }
 
-/// Whether the lease term of a use has ended, and its grace does not cover that. False for a use without a term.
+/// Whether the lease term of a use has ended, and its grace period does not cover that. False for a use without a term.
 #[inline]
 fn has_lost_term(lease: &Lease, term: Option<(u64, Grace)>) -> bool {
     let Some((term, grace)) = term else { return false };
@@ -59,7 +59,7 @@ impl Validity {
         self.has_ended.store(true, Ordering::Relaxed);
     }
 
-    /// The result of `time_left`, or zero if an earlier result was zero and the use has no grace.
+    /// The result of `time_left`, or zero if an earlier result was zero and the use has no grace period.
     #[inline]
     pub(crate) fn check(&self, grace: Grace, time_left: impl FnOnce() -> Duration) -> Duration {
         if self.has_ended.load(Ordering::Relaxed) {

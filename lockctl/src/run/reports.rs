@@ -167,7 +167,7 @@ impl Reports {
         if cause.is_none() || self.said.contains(OTHER_USER) {
             return "the lease ended before the command did: another client may have held the lock during its last work";
         }
-        // The lock is still valid: the command has ended within its grace, or a renewal has come after SIGTERM.
+        // The lock is still valid: the command has ended within its grace period, or a renewal has come after SIGTERM.
         if held.valid_for() > KILL_MARGIN {
             return "the lease was not renewed in time, so lockctl ended the command";
         }
@@ -182,7 +182,7 @@ fn is_outage(cause: Option<Cause>, loss: Option<Loss>, pauses: bool, missed_rene
     }
     match loss {
         Some(Loss::Forced) => false,
-        // The cluster has served without this client, so no grace would have helped.
+        // The cluster has served without this client, so no grace period would have helped.
         Some(Loss::SessionLost) if pauses => false,
         Some(Loss::LeaseEnded) => true,
         _ => missed_renewal,

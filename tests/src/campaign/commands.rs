@@ -130,7 +130,7 @@ impl Host {
     }
 }
 
-/// No grace, one that an outage can outlast, or one that outlasts each fault.
+/// No grace period, one that an outage can outlast, or one that outlasts each fault.
 pub(super) fn draw_grace(lease: Duration, dice: &mut Dice) -> Duration {
     const LONG: Duration = Duration::from_secs(600);
     *dice.pick(&[Duration::ZERO, Duration::ZERO, (lease / 2).max(lock_client::OUTAGE_GRACE_MIN), LONG, LONG, LONG])

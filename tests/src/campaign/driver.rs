@@ -81,7 +81,7 @@ impl Driver {
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("the driver ended with {status}"))) }
     }
 
-    /// Sets the grace of all later commands. So a use can get that of another user, which no check depends on.
+    /// Sets the grace period of all later commands. So a use can get that of another user, which no check depends on.
     async fn set_grace(&self, id: u64, grace: Duration) -> Result<(), Refused> {
         if self.grace.replace(grace) != grace {
             let [] = self.call(id, format!("grace {id} {}", grace.as_millis()), "set").await?;

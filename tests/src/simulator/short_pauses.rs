@@ -83,7 +83,7 @@ impl Plan {
         self.members = if seed.is_multiple_of(4) { 5 } else { 3 };
         // Clients hold a lock most of the time, and over several pauses.
         self.locks.hold_us = (1_000_000, 5_000_000);
-        // Runs with graces end leases on purpose.
+        // Runs with grace periods end leases on purpose.
         self.locks.has_graces = false;
     }
 }

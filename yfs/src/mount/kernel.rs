@@ -305,8 +305,8 @@ impl Filesystem for FileSystem {
                 session.write(file, start, data, writer).await
             };
 
-            // The kernel does not repeat a failed write-back. So it may get a grace, which is a longer timeout during
-            // an outage, and its failure is recorded as lost data. `STALE` is no loss, because the file is gone.
+            // The kernel does not repeat a failed write-back. So it may get a grace period, which is a longer timeout
+            // during an outage, and its failure is recorded as lost data. `STALE` is no loss, because the file is gone.
             let grace = if is_write_back { mount.grace_of_pages(file) } else { Duration::ZERO };
             let written = mount.run_with_grace(grace, write).await;
             if let Err(error) = written {

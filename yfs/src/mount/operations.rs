@@ -60,7 +60,7 @@ impl Mount {
         if self.lock_owners.lock().of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
     }
 
-    /// Like [`Mount::run`], with a grace of at least `least`.
+    /// Like [`Mount::run`], with a grace period of at least `least`.
     pub(super) async fn run_with_grace<T, F>(
         &self,
         least: Duration,
@@ -83,7 +83,7 @@ impl Mount {
         let was_queued = least.is_zero() && self.timed_out.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
         sleep(QUEUED_TIMEOUT).await;
         while !((was_queued || self.ends_waits()) && self.has_outage()) {
-            // Without a grace, this ends a little before the timeouts of the operation's own steps.
+            // Without a grace period, this ends a little before the timeouts of the operation's own steps.
             let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return tracing::warn!(
@@ -128,7 +128,7 @@ impl Mount {
     }
 
     /// Runs an operation that may wait for other programs. If it ends with [`INTERRUPTED`], it runs
-    /// again. Its steps have a grace of at least `least`.
+    /// again. Its steps have a grace period of at least `least`.
     pub(crate) async fn run_unlimited<T, F>(
         &self,
         least: Duration,

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{Cluster, Mount, Process, wait_until};
 
-/// A mount with a grace that is cut off from the store. It has not cached the file `file`.
+/// A mount with a grace period that is cut off from the store. It has not cached the file `file`.
 fn cut_off(cluster: &Cluster) -> Mount {
     let mount = Mount::start(cluster, "waiting", &["--outage-grace", "10m"]);
     fs::write(cluster.mount(1).join("file"), "text").expect("written");

@@ -145,7 +145,7 @@ impl Sessions {
     }
 
     /// Like [`Sessions::acquire`], for the bare guard of one lock. The result is no [`Held`], so it has no maximum
-    /// hold and no grace, and the client must have no listener.
+    /// hold and no grace period, and the client must have no listener.
     pub(crate) async fn acquire_plain(
         &self,
         name: &str,
@@ -301,7 +301,7 @@ impl Sessions {
     }
 }
 
-/// Whether the lease ran out after the grant, and before the use got its grace. The caller then acquires again.
+/// Whether the lease ran out after the grant, and before the use got its grace period. The caller then acquires again.
 fn has_missed_grace(held: &Held) -> bool {
     held.has_grace() && held.is_lost() && held.loss().loss() == Some(Loss::LeaseEnded)
 }

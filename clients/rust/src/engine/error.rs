@@ -46,7 +46,7 @@ pub enum Loss {
     Closed,
     /// The cluster has ended the session.
     SessionLost,
-    /// The lease ended before a primary renewed it. With an outage grace, the guard is suspended, the grace is
+    /// The lease ended before a primary renewed it. With an outage grace, the guard is suspended, the grace period is
     /// over, or the program has seen the guard invalid and has not confirmed it.
     LeaseEnded,
     /// An operator took it by force.

@@ -90,7 +90,7 @@ pub struct WaitLimits {
 }
 
 impl WaitLimits {
-    /// The limits of a call that begins now. Check the grace with [`outage_grace`] first.
+    /// The limits of a call that begins now. Check the grace period with [`outage_grace`] first.
     pub fn new(wait: Wait, grace: Duration) -> Self {
         WaitLimits { wait, started: Instant::now(), grace, search: grace }
     }

@@ -122,7 +122,7 @@ async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     cluster.kill(1);
     cluster.extra[0] = flags(&new);
     cluster.spawn(1);
-    // The client cannot tell this from an outage with one outdated endpoint, so the words on the grace stay.
+    // The client cannot tell this from an outage with one outdated endpoint, so the words on the grace period stay.
     for (guard, on_grace) in [(lock, "outage_grace"), (permit, "outage_grace"), (with_grace, "within its outage grace")]
     {
         let error = guard.lost().await;

@@ -17,14 +17,14 @@ pub struct GuardKey {
     pub token: FencingToken,
     /// The mode for the user. The session may hold the lock in a stronger one.
     pub mode: Mode,
-    /// The lease term in which the guard was made. Without a grace, it dies with that term.
+    /// The lease term in which the guard was made. Without a grace period, it dies with that term.
     pub term: u64,
     /// The longest outage that the guard survives.
     pub grace: Grace,
 }
 
 impl GuardKey {
-    /// A guard without a grace.
+    /// A guard without a grace period.
     #[inline]
     pub const fn new(token: FencingToken, mode: Mode, term: u64) -> Self {
         GuardKey { token, mode, term, grace: Grace::NONE }

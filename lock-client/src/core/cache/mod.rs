@@ -303,14 +303,15 @@ impl<W> CachedLock<W> {
         };
         let is_exclusive_user_alone = !self.exclusive || self.users == 1;
 
-        // Each outage grace belongs to one user. Only a close stops counting the users while their graces remain.
+        // Each outage grace belongs to one user. Only a close stops counting the users while their grace periods
+        // remain.
         let has_grace_without_user = self.graces.len() > self.users as usize;
         if has_grace_without_user && !self.closed {
             return false;
         }
 
-        // Users become stale when their lease term ends. Only those with a grace stay in `users` then, and the lock
-        // serves no new user until the stale ones are gone.
+        // Users become stale when their lease term ends. Only those with a grace period stay in `users` then, and the
+        // lock serves no new user until the stale ones are gone.
         let has_user_without_grace = self.users as usize > self.graces.len();
         if has_user_without_grace && self.stale.is_some() {
             return false;

@@ -11,7 +11,7 @@ use lock_protocol::FencingToken;
 use super::{CachedLock, GuardKey, State};
 use crate::mutant::{self, Mutant};
 
-/// Users whose guards are invalid, and who may still rely on a promise. Those without a grace belong
+/// Users whose guards are invalid, and who may still rely on a promise. Those without a grace period belong
 /// to one lease term, because the lock serves no new user before they have stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleUsers {

@@ -1,11 +1,11 @@
 //! The users of a lock when the lease runs out (L10, C14).
 //!
-//! A user without a grace is lost. It did not know when it lost the lock, so its grant serves no later
+//! A user without a grace period is lost. It did not know when it lost the lock, so its grant serves no later
 //! exclusive user. The client gives the grant back when the lease is in force again, and no user relies on
 //! it.
 //!
-//! A user with a grace still counts, so the client keeps its grant as for a valid guard. When the grace is
-//! over, that user is lost in the same way. A close treats it like a user without a grace.
+//! A user with a grace period still counts, so the client keeps its grant as for a valid guard. When the grace period
+//! is over, that user is lost in the same way. A close treats it like a user without a grace period.
 
 use super::{CachedLock, GuardKey, State};
 use crate::core::grace::Grace;
@@ -14,7 +14,7 @@ use crate::core::grace::Grace;
 const NO_TERM: u64 = u64::MAX;
 
 impl<W> CachedLock<W> {
-    /// Gives a guard without a grace this one. Returns `None` if the guard is lost.
+    /// Gives a guard without a grace period this one. Returns `None` if the guard is lost.
     pub(crate) fn begin_grace(&mut self, guard: GuardKey, grace: Grace) -> Option<GuardKey> {
         if !self.is_alive(guard) || self.closed {
             return None;
@@ -23,7 +23,7 @@ impl<W> CachedLock<W> {
         Some(GuardKey { grace, ..guard })
     }
 
-    /// Whether a user with a grace counts, be it valid or suspended.
+    /// Whether a user with a grace period counts, be it valid or suspended.
     #[inline]
     pub(crate) fn has_graces(&self) -> bool {
         !self.graces.is_empty() && !self.closed
@@ -54,7 +54,7 @@ impl<W> CachedLock<W> {
         self.term = term;
     }
 
-    /// Loses the suspended users whose grace is over. `is_over` gets the first lease term and the grace.
+    /// Loses the suspended users whose grace period is over. `is_over` gets the first lease term and the grace period.
     pub(crate) fn end_graces(&mut self, is_over: impl Fn(u64, Grace) -> bool) {
         let lost = self.graces.extract_if(.., |(began, grace)| *began < self.term && is_over(*began, *grace)).count();
         self.lose_users(lost as u32);

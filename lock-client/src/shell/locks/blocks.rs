@@ -33,7 +33,7 @@ impl RunningBlock {
         RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_lost_block }
     }
 
-    /// Whether its lease term or its grace has ended. If that happened before it began, the grant may be gone.
+    /// Whether its lease term or its grace period has ended. If that happened before it began, the grant may be gone.
     pub fn is_lost(&self) -> bool {
         self.lock.has_lost(&self.key, self.lock.0.lease().term())
     }
@@ -97,7 +97,7 @@ impl BlockedLock {
     /// Whether the guard of a block is lost. That can be so before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
         let list = self.0.uses.lock();
-        // Without a grace, no block is lost before the oldest.
+        // Without a grace period, no block is lost before the oldest.
         let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
         let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
         drop(list);

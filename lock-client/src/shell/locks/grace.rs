@@ -9,9 +9,9 @@ use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::validity::{Loss, Standing};
 
 impl LockGuard {
-    /// Lets the guard survive outages that end less than `grace` after the end of the lease. A grace above
+    /// Lets the guard survive outages that end less than `grace` after the end of the lease. A grace period above
     /// [`crate::OUTAGE_GRACE_MAX`] is cut to it. Call this directly after the acquire. The call does nothing if
-    /// the guard is lost or has a grace.
+    /// the guard is lost or has a grace period.
     ///
     /// When the lease runs out, the guard is *suspended*: it is invalid, but not [lost](LockGuard::lost). It is valid
     /// again, with the same token, when a primary confirms that its grant has never ended.

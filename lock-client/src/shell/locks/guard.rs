@@ -255,7 +255,7 @@ impl LockGuard {
         }
     }
 
-    /// Resolves when the guard is lost: the lease or its grace ended, the session was lost or closed,
+    /// Resolves when the guard is lost: the lease or its grace period ended, the session was lost or closed,
     /// or an operator took the lock by force. [`LockGuard::is_valid`] can report this earlier, because
     /// this future must be polled.
     ///

@@ -1,7 +1,7 @@
 //! The futures and handles around the permits of a session. They need no thread and no timer.
 //!
 //! Like a guard, a permit belongs to the lease term in which its user got it, and is invalid when
-//! that term or its grace ends. The mutex of the permits is taken before that of the outbox.
+//! that term or its grace period ends. The mutex of the permits is taken before that of the outbox.
 
 pub(crate) mod held;
 

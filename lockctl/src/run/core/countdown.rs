@@ -175,7 +175,7 @@ impl Countdown {
         None
     }
 
-    /// Returns SIGKILL when the grace is over or the lease is about to end.
+    /// Returns SIGKILL when the grace period is over or the lease is about to end.
     fn after_sigterm(&mut self, cause: Cause, now: Duration, valid_for: Duration) -> Option<Step> {
         if self.until_kill(now, valid_for).is_zero() {
             return Some(self.kill(now, cause));
@@ -266,7 +266,7 @@ impl Countdown {
         self.linger_end = self.linger_end.map(|end| end.min(now));
     }
 
-    /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a grace.
+    /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a grace period.
     pub(crate) fn on_lost(&mut self, now: Duration) -> Option<Step> {
         if self.has_killed_all() {
             return self.on_time(now, Duration::ZERO, || false);

@@ -43,7 +43,7 @@
 //!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends them, too.
 //!   ([`countdown`])
 //! - **P2.** Only daemons run after the release. After the first process has ended, the others *linger* under the lock
-//!   for a limited time. The *leftovers* then get SIGTERM, and SIGKILL after the grace. ([`countdown`])
+//!   for a limited time. The *leftovers* then get SIGTERM, and SIGKILL after the grace period. ([`countdown`])
 //! - **P3.** A signal turns no worker into a daemon. It can end a wrapper such as `su`, so a session that has its
 //!   parent at the time of a signal never counts as a daemon. ([`daemons`])
 //! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such

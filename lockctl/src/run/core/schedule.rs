@@ -7,7 +7,7 @@
 //! The local deadline lies before the moment from which the server may grant the lock to another
 //! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
 //! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
-//! SIGTERM back, and SIGKILL follows after the grace. The end of the maximum hold begins the same steps.
+//! SIGTERM back, and SIGKILL follows after the grace period. The end of the maximum hold begins the same steps.
 
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ impl Schedule {
         (self.lease / 10).min(PAUSING_MAX)
     }
 
-    /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`
+    /// Part of the lease that remains after the safety margins, the grace period and two renewals. `None`
     /// if the lease is too short for them.
     fn spare(&self) -> Option<Duration> {
         let before_end =

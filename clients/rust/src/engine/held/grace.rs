@@ -14,7 +14,7 @@ const GRACE_IS_OVER: &str = "is lost: no primary has renewed its lease within it
 const UNCONFIRMED: &str = "is lost: the program has seen it invalid during an outage and has not confirmed it since, \
     so its work may be incomplete";
 
-/// What the library knows of the work under a use with a grace.
+/// What the library knows of the work under a use with a grace period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Work {
     #[default]
@@ -95,7 +95,7 @@ impl Held {
     /// The result that [`Held::release`] would have.
     ///
     /// # Errors
-    /// The use is lost. Or it has a grace, and is suspended or unconfirmed without a [`Held::confirm_end`].
+    /// The use is lost. Or it has a grace period, and is suspended or unconfirmed without a [`Held::confirm_end`].
     pub fn check_end(&self) -> Result<(), Error> {
         let state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         self.check_end_in(&state, self.cause_in(&state))

@@ -258,8 +258,8 @@ impl Held {
         checked
     }
 
-    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a grace,
-    /// call [`Held::confirm_step`] first.
+    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a grace
+    /// period, call [`Held::confirm_step`] first.
     ///
     /// # Errors
     /// The lock is invalid or cannot be transferred. The use has not ended then.

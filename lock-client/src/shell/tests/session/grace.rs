@@ -17,7 +17,7 @@ impl Script {
         self.guards.get_mut(&user).expect("a guard")[0].set_outage_grace(GRACE);
     }
 
-    /// User 'a' has the lock with token 5 and a grace.
+    /// User 'a' has the lock with token 5 and a grace period.
     fn use_with_grace(&mut self) {
         self.use_lock(5);
         self.give_grace('a');

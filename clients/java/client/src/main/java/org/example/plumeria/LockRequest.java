@@ -109,7 +109,7 @@ public final class LockRequest extends Request<Guard> {
      * primary, unless it has a timeout above zero.
      *
      * <p>A client that is cut off cannot tell that another holder has begun. So work that continues without
-     * {@link Hold#confirm()} or a {@link Fence} can overlap that holder for as long as the grace.
+     * {@link Hold#confirm()} or a {@link Fence} can overlap that holder for as long as the grace period.
      *
      * @param grace the longest suspension, from 1 s to 24 h; zero means none
      * @return a new request

@@ -39,7 +39,7 @@ final class OutageGrace {
     private final long length;
     /** Completes when the hold is valid again or lost. Null unless it is suspended. */
     private volatile @Nullable Promise<Boolean> suspension;
-    /** End of the grace, by the monotonic clock and by the wall-clock time. The earlier one counts. */
+    /** End of the grace period, by the monotonic clock and by the wall-clock time. The earlier one counts. */
     private long endMono;
 
     private long endWall;
@@ -60,7 +60,7 @@ final class OutageGrace {
         return suspension != null;
     }
 
-    /** The grace counts from the end of the lease, which can be long ago after a pause of the JVM. */
+    /** The grace period counts from the end of the lease, which can be long ago after a pause of the JVM. */
     void suspend(long sinceLeaseEnd) {
         suspension = new Promise<>();
         endWall = clerk.wall + length - sinceLeaseEnd;

@@ -164,7 +164,7 @@ final class Route {
 
     /**
      * Words for the report of a lost lease if the last attempt at a member has failed in TLS. They follow the advice
-     * on the grace, because the cause can also be an outage and one outdated endpoint.
+     * on the grace period, because the cause can also be an outage and one outdated endpoint.
      */
     Optional<String> lastRefusal() {
         return failures.entrySet().stream()
