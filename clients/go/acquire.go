@@ -126,7 +126,7 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 //
 // While work runs on after the end of its lease, the client does not give the lock back, and calls of Do on other
 // goroutines wait for it. A call that begins after the loss waits for at most a lease.
-// [Client.Acquire] passes the lost block: the client releases its grant, and asks for a new one.
+// [Client.Acquire] passes the stale critical section: the client releases its grant, and asks for a new one.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {

@@ -51,9 +51,9 @@ type hold struct {
 
 	// Why the hold has ended, or nil. It never becomes valid again (L10).
 	err error
-	// Entry in the session's list of holds. Nil when the hold is neither a user nor a lost block.
+	// Entry in the session's list of holds. Nil when the hold is neither a user nor a stale critical section.
 	entry *list.Element
-	// Nil unless the hold is a lost block. It is closed when that ends.
+	// Nil unless the hold is a stale critical section. It is closed when that ends.
 	stopped chan struct{}
 	// The program's handle, until it has a finalizer.
 	handle handle
@@ -254,7 +254,7 @@ func (h *hold) release() {
 	h.retire()
 }
 
-// retire stops counting an invalid hold as a user. The session forgets it, unless it is a lost block.
+// retire stops counting an invalid hold as a user. The session forgets it, unless it is a stale critical section.
 func (h *hold) retire() {
 	s := h.session
 	if h.entry == nil {
@@ -272,7 +272,7 @@ func (h *hold) retire() {
 		}
 	}
 	s.touched = append(s.touched, h.locks...)
-	// A lost block stays in the list of holds until openGate ends its time as one.
+	// A stale critical section stays in the list of holds until openGate ends its time as one.
 	if h.stopped != nil {
 		return
 	}

@@ -92,7 +92,7 @@ type grant struct {
 	waited time.Duration
 	// The grant serves no further user.
 	isSpent bool
-	// The client has logged that the grant goes back under a lost block.
+	// The client has logged that the grant goes back under a stale critical section.
 	hasWarned bool
 	// The hook has succeeded, and the grant must become shared.
 	mustDowngrade bool
@@ -341,7 +341,7 @@ func (l *lock) giveBack() {
 	if l.isFlushing || g.mustDowngrade {
 		return
 	}
-	// A lost block still runs under the grant (C11), or a lock set needs it and waits for its other locks.
+	// A stale critical section still runs under the grant (C11), or a lock set needs it and waits for its other locks.
 	if l.isKept() || w != nil && l.isAssembling(w) {
 		return
 	}

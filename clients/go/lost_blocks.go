@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// A lost block is work that still runs after its lease or session has ended (C11). Two invariants apply:
+// A stale critical section is a block that still runs after its lease or session has ended (C11). Two invariants apply:
 //
 //   - The session keeps the block's grant while the lock has no local waiter.
 //   - Only waiters that may pass the block are in the lock's queue. All others wait outside, at a gate.
 //
-// A bare acquire and a nested block may pass, because the lost block can be waiting for them.
+// A bare acquire and a nested block may pass, because the stale critical section can be waiting for them.
 
-// gate has the state of one call that lost blocks can delay. It outlasts a session.
+// gate has the state of one call that stale critical sections can delay. It outlasts a session.
 type gate struct {
-	// Whether the call has met a lost block.
+	// Whether the call has met a stale critical section.
 	isMet bool
 	// Monotonic time from which the call may pass. Go cannot tell whether work waits for another goroutine.
 	opens time.Duration
@@ -47,7 +47,8 @@ func (s *session) loseAll(reason string, promised time.Duration, selects func(*h
 	})
 }
 
-// closeGate makes the hold a lost block, and sends the waiters that may not pass it from the queues to the gate.
+// closeGate makes the hold a stale critical section, and sends the waiters that may not pass it from the queues to the
+// gate.
 func (h *hold) closeGate() {
 	lost := h.session.lostBlocks
 	h.stopped = make(chan struct{})
@@ -70,7 +71,7 @@ func (h *hold) closeGate() {
 	}
 }
 
-// openGate ends the hold's time as a lost block, if it is one. The caller must retire or dismiss the hold.
+// openGate ends the hold's time as a stale critical section, if it is one. The caller must retire or dismiss the hold.
 func (h *hold) openGate() {
 	if h.stopped == nil {
 		return
@@ -100,7 +101,7 @@ func (h *hold) hasGrantOf(l *lock) bool {
 	return h.uses(l) && l.grant != nil && l.grant.token == h.token
 }
 
-// isKept reports whether the grant must stay for a lost block.
+// isKept reports whether the grant must stay for a stale critical section.
 func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderLostBlock() }
 
 func (l *lock) isUnderLostBlock() bool {
@@ -121,7 +122,7 @@ func (l *lock) warnIfUnderLostBlock() {
 	}
 }
 
-// forceLostBlocks ends the lost blocks of a grant that an operator took.
+// forceLostBlocks ends the stale critical sections of a grant that an operator took.
 func (l *lock) forceLostBlocks(token uint64) {
 	for _, h := range append([]*hold(nil), l.session.lostBlocks[l.name]...) {
 		if h.session == l.session && h.token == token {
@@ -131,7 +132,7 @@ func (l *lock) forceLostBlocks(token uint64) {
 	}
 }
 
-// lostBlockBefore returns a lost block for which the caller must wait, and the name of the lock, or nil.
+// lostBlockBefore returns a stale critical section for which the caller must wait, and the name of the lock, or nil.
 func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, name string) {
 	if g.mayPass {
 		return nil, ""
@@ -139,12 +140,12 @@ func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, 
 	var stack ownStack
 	for _, one := range wanted {
 		for _, h := range s.lostBlocks[one.name] {
-			// A call inside the work of the lost block would wait for itself.
+			// A call inside the work of the stale critical section would wait for itself.
 			if !g.isMet && stack.runs(h) {
 				g.mayPass = true
 				return nil, ""
 			}
-			// Even a waiter without a conflict would make the session give back the lost block's grant.
+			// Even a waiter without a conflict would make the session give back the stale critical section's grant.
 			if h.conflictsWith(one) || h.hasGrantOf(s.locks[one.name]) {
 				blocker, name = h, one.name
 			}
@@ -153,7 +154,7 @@ func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, 
 	return blocker, name
 }
 
-// awaitLostBlock waits until the lost block h or the session ends, or the caller may pass.
+// awaitLostBlock waits until the stale critical section h or the session ends, or the caller may pass.
 // It unlocks the session while it waits. If it returns nil, the caller must check everything again.
 func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {

@@ -49,7 +49,7 @@ type session struct {
 	// Transfers that are not sent yet, and claims without a result. They are rare, so a lock has no field for them.
 	transfers map[*lock]*transfer
 	claims    map[*lock][]*claim
-	// Holds that count as users, and lost blocks. The values are of type *hold.
+	// Holds that count as users, and stale critical sections. The values are of type *hold.
 	holds list.List
 	// Number of waiters so far, and of values and marks.
 	waiters, writes uint64
@@ -88,7 +88,7 @@ type session struct {
 type lineage struct {
 	// The mutex of each session.
 	mu sync.Mutex
-	// Lost blocks by the name of each of their locks (C11).
+	// Stale critical sections by the name of each of their locks (C11).
 	lostBlocks map[string][]*hold
 	// Greatest token or session id so far. The cluster takes both from one counter.
 	greatestToken uint64

@@ -23,7 +23,7 @@ type waiter struct {
 	arrived time.Duration
 	// Number of the request for the whole set, or 0.
 	number uint64
-	// Whether the waiter may start beside a lost block (C11).
+	// Whether the waiter may start beside a stale critical section (C11).
 	mayPass bool
 	// The latest claim of a waiter with a [Ticket], or nil.
 	claim *claim

@@ -30,8 +30,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 H = TypeVar("H", bound=_native.Held)
 
 # This task and its nearest ancestors, if they have entered a block. The native module
-# reads it to find out whether a lost block may be waiting for the caller.
-# A lost block is an `async with` block that has lost its lock and still runs (C11).
+# reads it to find out whether a stale critical section may be waiting for the caller.
+# A stale critical section is an `async with` block that has lost its lock and still
+# runs (C11).
 _block_tasks: ContextVar[tuple[int, ...]] = ContextVar("block_tasks", default=())
 _ANCESTORS_MAX = 16
 

@@ -4,8 +4,9 @@
 //! wherever a signal handler raises.
 //!
 //! - A *hold* is the client's record of one successful acquire of one lock.
-//! - A *block* is the code under a `with` statement, or a run-once job. A *lost block* still runs after the loss of its
-//!   lock. The argument `block` is the place that enters a block, or `None` for a call of `acquire()`.
+//! - A *block* is the code under a `with` statement, or a run-once job. A *stale critical section* is a block that
+//!   still runs after the loss of its lock. The argument `block` is the place that enters a block, or `None` for a call
+//!   of `acquire()`.
 //! - A *ticket* obtains a lock that its holder has transferred (C13). With an *outage grace*, the end of the lease only
 //!   *suspends* a use for some time, instead of ending it (C14).
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
@@ -91,8 +92,8 @@ pub(crate) fn take(
         return Ok(None);
     }
 
-    // The fast path need not find out whether this block is nested in a lost block. If a lost block is in the way,
-    // `acquire_cached_for` returns `None`, and the slow path decides.
+    // The fast path need not find out whether this block is nested in a stale critical section. If a stale critical
+    // section is in the way, `acquire_cached_for` returns `None`, and the slow path decides.
     let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
     let Some(lock) = client.client.acquire_cached_for(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
@@ -169,7 +170,7 @@ pub(crate) fn begin_once(
     }))
 }
 
-/// Decides how a new block treats lost blocks of its locks (C11).
+/// Decides how a new block treats stale critical sections of its locks (C11).
 ///
 /// A plain `Block` waits until they end. That would deadlock inside such a block, so a `NestedBlock` does not wait.
 /// If the nesting is only possible, the result is `MaybeNestedBlock`, which waits for at most one lease.
@@ -191,7 +192,7 @@ fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     purpose
 }
 
-/// Like [`purpose_of_block`], for one lock that has a lost block.
+/// Like [`purpose_of_block`], for one lock that has a stale critical section.
 fn purpose_beside_lost_block(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Purpose {
     let py = this.py();
     let mut purpose = Purpose::Block;
@@ -413,7 +414,8 @@ fn holds_that_outlast_call(this: &Bound<'_, Request>, name: &LockName, caller: C
         if !belongs_to_caller {
             continue;
         }
-        // A maximum hold frees the lock by itself, and a nested acquire does not wait for a lost block (C11).
+        // A maximum hold frees the lock by itself, and a nested acquire does not wait for a stale critical section
+        // (C11).
         if Request::of(py, hold).request.max_hold.is_none() && !hold.lock().is_lost() {
             holds.push(hold.clone_ref(py));
         }

@@ -58,7 +58,8 @@ impl<F: Form> Guard<F> {
         Guard { using: Some(Use::Held(Box::new(held))), block: None, examination, form: PhantomData }
     }
 
-    /// Turns the guard of a cached lock into that of a block. Returns `None` if a lost block may be in the way.
+    /// Turns the guard of a cached lock into that of a block. Returns `None` if a stale critical section may be in the
+    /// way.
     #[inline]
     pub(crate) fn for_block(mut self, sessions: &Sessions) -> Option<Self> {
         let Some(Use::Plain(guard)) = &self.using else { return None };

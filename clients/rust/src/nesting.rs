@@ -1,4 +1,4 @@
-//! Which blocks enclose the calling code. A block inside a lost block must not wait for it (C11).
+//! Which blocks enclose the calling code. A block inside a stale critical section must not wait for it (C11).
 
 use std::cell::RefCell;
 use std::future::poll_fn;

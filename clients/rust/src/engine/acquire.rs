@@ -1,8 +1,9 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 //!
 //! - A *block* is code that the library runs under a lock. A *bare guard* is released by the program itself.
-//! - A *lost block* still runs after it has lost its lock. A new block of the same client waits for its end (C11). An
-//!   acquire that may be inside the lost block would deadlock, so it *passes* that block instead. See [`Purpose`].
+//! - A *stale critical section* is a block that still runs after it has lost its lock. A new block of the same client
+//!   waits for its end (C11). An acquire that may be inside the stale critical section would deadlock, so it *passes*
+//!   that block instead. See [`Purpose`].
 //! - With an *outage grace*, the end of the lease only suspends a use for some time, instead of ending it (C14).
 //! - A transfer *parks* a lock and returns a *ticket*. A *claim* presents the ticket and obtains that lock (C13).
 
@@ -31,7 +32,7 @@ impl Sessions {
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
         let held = Held::new(Hold::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
 
-        // A lost block may be in the way, and only `acquire` can wait for it (C11).
+        // A stale critical section may be in the way, and only `acquire` can wait for it (C11).
         let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block));
         if !may_begin {
             return None;
@@ -62,7 +63,7 @@ impl Sessions {
             limits = limits.with_ticket();
         }
 
-        // All attempts together warn of a lost block at most once.
+        // All attempts together warn of a stale critical section at most once.
         let warning = Once::new();
         let attempt = |session| self.acquire_in_session(session, request, ticket, purpose, &limits, &warning);
         let call = pin!(self.call_within(limits, attempt));
@@ -70,7 +71,8 @@ impl Sessions {
     }
 
     /// The part of [`Sessions::acquire`] that runs in one session. It acquires until it gets a grant that is usable.
-    /// All sessions of one call share `warning`, so that the call reports a lost block in its way only once.
+    /// All sessions of one call share `warning`, so that the call reports a stale critical section in its way only
+    /// once.
     async fn acquire_in_session(
         &self,
         session: Arc<Session>,
@@ -96,16 +98,17 @@ impl Sessions {
                 if purpose == Purpose::Block {
                     self.after_lost_blocks(&request.locks, wait, started, warning).await?;
 
-                    // Another block of this client can become a lost block during the wait, and delay this acquire.
-                    // `after_losses` adds no wait. Once the lease has run out, it calls the closure, and again at each
-                    // change of the lease.
+                    // Another block of this client can become a stale critical section during the wait, and delay this
+                    // acquire. `after_losses` adds no wait. Once the lease has run out, it calls the closure, and again
+                    // at each change of the lease.
                     let warn_of_lost_block = || {
                         self.warn_if_excluded(&request.locks, warning);
                     };
                     after_losses(&session.client, warn_of_lost_block, acquire).await?
                 } else {
-                    // A nested block or a bare guard may be inside a lost block. The session normally keeps the lock
-                    // for that block, so a plain acquire could wait forever. `passing` lifts that rule meanwhile.
+                    // A nested block or a bare guard may be inside a stale critical section. The session normally keeps
+                    // the lock for that block, so a plain acquire could wait forever. `passing` lifts that rule
+                    // meanwhile.
                     self.passing(&session, &request.locks, acquire).await?
                 }
             };
@@ -127,7 +130,7 @@ impl Sessions {
     }
 
     /// Registers new uses as a running block, unless they are bare guards. Returns false if the block must not begin,
-    /// because it has already lost a lock, or must wait for another lost block (C11).
+    /// because it has already lost a lock, or must wait for another stale critical section (C11).
     fn admit_uses(&self, uses: &[Held], request: &Request, purpose: Purpose) -> bool {
         if purpose == Purpose::Guard {
             return true;
@@ -229,7 +232,8 @@ impl Sessions {
         Ok(true)
     }
 
-    /// Waits for lost blocks, but for at most one lease, because a [`Purpose::MaybeNestedBlock`] may be inside one.
+    /// Waits for stale critical sections, but for at most one lease, because a [`Purpose::MaybeNestedBlock`] may be
+    /// inside one.
     async fn after_lost_blocks_or_lease(
         &self,
         session: &Session,

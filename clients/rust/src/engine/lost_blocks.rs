@@ -1,7 +1,7 @@
 //! Blocks of one client exclude each other, also after their lease or session has ended (C11).
 //!
-//! A new block looks for lost blocks before its request, and again after its grant. It holds nothing while it
-//! waits for them, so the acquires that may pass a lost block can overtake it.
+//! A new block looks for stale critical sections before its request, and again after its grant. It holds nothing while
+//! it waits for them, so the acquires that may pass a stale critical section can overtake it.
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,11 +19,11 @@ const GOES_BACK: &str = "a new acquire makes the lock go back, although a block 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// A bare guard. It passes a lost block, because it may be acquired inside that block.
+    /// A bare guard. It passes a stale critical section, because it may be acquired inside that block.
     Guard,
-    /// A block, which waits for lost blocks.
+    /// A block, which waits for stale critical sections.
     Block,
-    /// A block that is certainly inside a lost block of one of its locks. It passes that block.
+    /// A block that is certainly inside a stale critical section of one of its locks. It passes that block.
     NestedBlock,
     /// A block that may be inside such a block. It waits for one lease, and then passes.
     MaybeNestedBlock,
@@ -82,12 +82,13 @@ impl Sessions {
         !block.is_lost() && !block.follows_lost_block() && self.former.named(name).is_empty()
     }
 
-    /// One of these locks that has a conflicting lost block, and the wanted mode.
+    /// One of these locks that has a conflicting stale critical section, and the wanted mode.
     pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(BlockedLock, Mode)> {
         locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
     }
 
-    /// Runs an acquire that passes lost blocks. Meanwhile, the session keeps none of these locks for such a block.
+    /// Runs an acquire that passes stale critical sections. Meanwhile, the session keeps none of these locks for such a
+    /// block.
     pub(super) async fn passing<T>(
         &self,
         session: &Session,
@@ -112,7 +113,7 @@ impl Sessions {
         }
     }
 
-    /// Waits until no lost block conflicts with these locks.
+    /// Waits until no stale critical section conflicts with these locks.
     pub(super) async fn after_lost_blocks(
         &self,
         locks: &[(LockName, Mode)],

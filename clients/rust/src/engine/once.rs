@@ -1,8 +1,9 @@
 //! Jobs that run once per period.
 //!
 //! A run takes the job's lock without waiting. The cluster *marks* the period, so that no other client runs the job in
-//! it. A *lost block* is code of this client that still runs after losing its lock. It can be an earlier run of the
-//! job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long a use tolerates an outage.
+//! it. A *stale critical section* is code of this client that still runs after losing its lock. It can be an earlier
+//! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long a use tolerates
+//! an outage.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ impl Sessions {
         let lock = [(job.name.clone(), Mode::Exclusive)];
         let may_pass = may_pass_lost_blocks(purpose);
         if !may_pass {
-            // A job does not wait, so a lost block counts as a run that is still active.
+            // A job does not wait, so a stale critical section counts as a run that is still active.
             let warning = std::sync::Once::new();
             let is_excluded = self.after_lost_blocks(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
             if is_excluded {
@@ -117,7 +118,7 @@ impl Sessions {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
         let call = Box::pin(session.caching(Some(false)).run_once_with(job.name.as_str(), request));
-        // During the call, the session does not keep these locks for their lost blocks.
+        // During the call, the session does not keep these locks for their stale critical sections.
         let passed_locks: &[_] = if may_pass { &lock } else { &[] };
         let answer = self.passing(&session, passed_locks, call).await;
         match answer {
@@ -149,7 +150,8 @@ impl Sessions {
     }
 }
 
-/// Whether a run may begin beside a lost block. A nested block is inside that block, and a bare guard may be.
+/// Whether a run may begin beside a stale critical section. A nested block is inside that block, and a bare guard may
+/// be.
 fn may_pass_lost_blocks(purpose: Purpose) -> bool {
     matches!(purpose, Purpose::Guard | Purpose::NestedBlock)
 }

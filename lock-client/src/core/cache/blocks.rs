@@ -1,14 +1,14 @@
 //! A grant stays under a block that has lost its lease (C11).
 //!
-//! A *lost block* still runs, but its lease term has ended. It counts as a user while the lock is Held
-//! with its grant. So only a forced release or the end of the session takes the grant from it.
+//! A *stale critical section* is a block that still runs, although its lease term has ended. It counts as a user while
+//! the lock is Held with its grant. So only a forced release or the end of the session takes the grant from it.
 
 use lock_protocol::FencingToken;
 
 use super::{CachedLock, State};
 
 impl<W> CachedLock<W> {
-    /// Sets the greatest token that a lost block keeps, or 0. Call [`CachedLock::settle`] if it has fallen.
+    /// Sets the greatest token that a stale critical section keeps, or 0. Call [`CachedLock::settle`] if it has fallen.
     pub(crate) fn set_lost_block(&mut self, token: FencingToken) {
         // The field stays `None` after the close, which does not wait for blocks.
         if self.lost_block.is_some() {

@@ -156,7 +156,7 @@ pub struct CachedLock<W> {
     promised_ns: u64,
     /// Users whose guards are invalid, but who may still rely on a promise (L28).
     stale: Option<StaleUsers>,
-    /// Greatest fencing token under which a lost block runs, or 0. `None` after the close, which does
+    /// Greatest fencing token under which a stale critical section runs, or 0. `None` after the close, which does
     /// not wait for blocks.
     lost_block: Option<FencingToken>,
     waiters: VecDeque<LocalWaiter<W>>,

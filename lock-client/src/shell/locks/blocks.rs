@@ -104,7 +104,7 @@ impl BlockedLock {
         keys.into_iter().any(|key| self.0.standing(key, !self.0.valid_for(key).is_zero()) == Standing::Lost)
     }
 
-    /// Whether a lost block conflicts with this mode. A block does not count after a forced release.
+    /// Whether a stale critical section conflicts with this mode. A block does not count after a forced release.
     pub fn excludes(&self, mode: Mode) -> bool {
         let term = self.0.lease().term();
         let conflicts =
@@ -118,7 +118,7 @@ impl BlockedLock {
         self.0.lease().until(|| !self.excludes(mode)).await;
     }
 
-    /// Lets the session release the grant of a lost block, until the result is dropped.
+    /// Lets the session release the grant of a stale critical section, until the result is dropped.
     pub fn pass(self) -> Pass {
         self.0.uses.lock().passes += 1;
         self.0.step(CachedLock::settle);
@@ -131,7 +131,8 @@ impl BlockedLock {
 pub struct Pass(BlockedLock);
 
 impl Pass {
-    /// The name of the lock, if the session now releases it under a lost block. Each grant is reported once.
+    /// The name of the lock, if the session now releases it under a stale critical section. Each grant is reported
+    /// once.
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(BlockedLock(local)) = self;
         let (term, _) = local.lease().live_term().filter(|_| !local.look(CachedLock::has_graces))?;

@@ -16,9 +16,9 @@ pub(super) struct Uses(Mutex<List>);
 pub(super) struct List {
     /// The guards of the running blocks, oldest first.
     pub(super) running: Vec<GuardKey>,
-    /// Number of acquires that may pass a lost block.
+    /// Number of acquires that may pass a stale critical section.
     pub(super) passes: u32,
-    /// Greatest token of a lost block that such an acquire has passed.
+    /// Greatest token of a stale critical section that such an acquire has passed.
     pub(super) passed: Option<FencingToken>,
     /// The grant of the latest receipt, and the number of its uses.
     pub(super) latest: Option<(FencingToken, Arc<AtomicU64>)>,
@@ -29,7 +29,7 @@ impl Uses {
         unpoisoned(self.0.lock())
     }
 
-    /// Greatest token that a lost block keeps, or 0.
+    /// Greatest token that a stale critical section keeps, or 0.
     pub(super) fn kept(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
         let list = self.lock();
         let lost = list.running.iter().filter(|key| is_lost(key) && list.passes == 0);

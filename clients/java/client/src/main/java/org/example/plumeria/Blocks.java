@@ -7,14 +7,17 @@ import java.util.Map;
 import java.util.Set;
 
 /**
- * The blocks that still run after their lease or session has ended (C11). Such a lost block keeps its grant if the
- * session resumes, and excludes the client's other blocks in any case.
+ * The blocks that still run after their lease or session has ended (C11). Such a stale critical section keeps its grant
+ * if the session resumes, and excludes the client's other blocks in any case.
  */
 final class Blocks {
     private final Clerk clerk;
-    /** Each lost block, with the timer that ends it. */
+    /** Each stale critical section, with the timer that ends it. */
     private final Map<HoldState, Timer> lost = new HashMap<>();
-    /** Waiters that a lost block excludes. They are in no queue of a lock, so other waiters can overtake them. */
+    /**
+     * Waiters that a stale critical section excludes. They are in no queue of a lock, so other waiters can overtake
+     * them.
+     */
     private final Set<LockWaiter> excluded = new LinkedHashSet<>();
 
     Blocks(Clerk clerk) {
@@ -52,7 +55,7 @@ final class Blocks {
         excluded.remove(waiter);
     }
 
-    /** Does nothing unless the hold is a lost block. */
+    /** Does nothing unless the hold is a stale critical section. */
     void end(HoldState block) {
         Timer timer = lost.isEmpty() ? null : lost.remove(block);
         if (timer == null) {
@@ -73,7 +76,7 @@ final class Blocks {
         }
     }
 
-    /** Whether a lost block has a grant of the current session. */
+    /** Whether a stale critical section has a grant of the current session. */
     boolean keepAnyGrant() {
         return lost.keySet().stream().flatMap(block -> block.locks.stream()).anyMatch(LocalLock::isUnderLostBlock);
     }

@@ -150,7 +150,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 && lostBlocks.stream().anyMatch(block -> block.token == held.token);
     }
 
-    /** A program that acquires again after a loss gets a new grant, even inside its lost block. */
+    /** A program that acquires again after a loss gets a new grant, even inside its stale critical section. */
     private boolean isKeptForLostBlock() {
         return isUnderLostBlock() && waiters.stream().noneMatch(LockWaiter::passesLostBlocks);
     }
