@@ -108,7 +108,7 @@ func (s *session) stopUsers(limit time.Duration) {
 		h.lose(ErrClosed, ErrClosed.Error())
 	}
 	s.settle()
-	// A block can use bare guards, so they count until the blocks have ended.
+	// A block can use manual guards, so they count until the blocks have ended.
 	s.waitUntil(limit, func() bool { return s.firstUser(isBlock) == nil })
 	for _, h := range valid {
 		if !h.isBlock {

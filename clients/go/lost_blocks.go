@@ -11,7 +11,7 @@ import (
 //   - The session keeps the block's grant while the lock has no local waiter.
 //   - Only waiters that may pass the block are in the lock's queue. All others wait outside, at a gate.
 //
-// A bare acquire and a nested block may pass, because the stale critical section can be waiting for them.
+// A manual acquire and a nested block may pass, because the stale critical section can be waiting for them.
 
 // gate has the state of one call that stale critical sections can delay. It outlasts a session.
 type gate struct {

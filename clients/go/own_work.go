@@ -31,7 +31,7 @@ func (o *ownStack) runs(h *hold) bool {
 	return strings.Contains(o.trace, fmt.Sprintf("\n%s(%p, ", function, h))
 }
 
-// stopOwnWork makes bare guards of the blocks that run on the calling goroutine, because a close cannot
+// stopOwnWork makes manual guards of the blocks that run on the calling goroutine, because a close cannot
 // wait for its own caller (C5). If the trace omits a frame, the close waits for that block as for any other.
 func (s *session) stopOwnWork() {
 	var stack ownStack

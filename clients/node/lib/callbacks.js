@@ -50,7 +50,7 @@ class Callbacks {
 
   /**
    * Lets the process end, even if a callback never does. The callbacks that await the result of this call cannot end
-   * before the close, so their locks become bare guards.
+   * before the close, so their locks become manual guards.
    */
   async close() {
     if (this.#running > 0 && !this.#isClosed) keepAlive(-1);

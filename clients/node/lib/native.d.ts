@@ -7,7 +7,7 @@ declare const result: unique symbol;
 /** Key of a call that can wait, for `Operations`. */
 export type Operation<T> = number & { [result]?: T };
 
-/** A bare guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
+/** A manual guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
 export type Purpose = 0 | 1 | 2 | 3;
 
 /** By the program, by the library before one of its steps, or at the end of a block. */

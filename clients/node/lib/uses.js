@@ -22,7 +22,7 @@ class Uses {
   #events;
   #caches;
   /**
-   * The bare guards of this turn of the event loop. Most are released in it, and need no finalizer.
+   * The manual guards of this turn of the event loop. Most are released in it, and need no finalizer.
    * @type {{ lock: Held, key: number }[]}
    */
   #recent = [];

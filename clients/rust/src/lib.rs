@@ -13,7 +13,7 @@
 //! | to get | call |
 //! |---|---|
 //! | a block that reports the loss of its lock | [`Client::with_lock`] |
-//! | a bare guard, whose drop releases the lock | [`Client::lock`], [`Client::try_lock`] |
+//! | a manual guard, whose drop releases the lock | [`Client::lock`], [`Client::try_lock`] |
 //! | a shared lock, a timeout, a maximum hold | the same methods with a [`Lock`] |
 //! | work that survives an outage | [`Lock::outage_grace`], [`Guard::confirm`] |
 //! | several locks in one step | the same methods with a [`LockSet`] |

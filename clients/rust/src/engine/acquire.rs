@@ -1,6 +1,6 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 //!
-//! - A *block* is code that the library runs under a lock. A *bare guard* is released by the program itself.
+//! - A *block* is code that the library runs under a lock. A *manual guard* is released by the program itself.
 //! - A *stale critical section* is a block that still runs after it has lost its lock. A new block of the same client
 //!   waits for its end (C11). An acquire that may be inside the stale critical section would deadlock, so it *passes*
 //!   that block instead. See [`Purpose`].
@@ -106,8 +106,8 @@ impl Sessions {
                     };
                     after_losses(&session.client, warn_of_lost_block, acquire).await?
                 } else {
-                    // A nested block or a bare guard may be inside a stale critical section. The session normally keeps
-                    // the lock for that block, so a plain acquire could wait forever. `passing` lifts that rule
+                    // A nested block or a manual guard may be inside a stale critical section. The session normally
+                    // keeps the lock for that block, so a plain acquire could wait forever. `passing` lifts that rule
                     // meanwhile.
                     self.passing(&session, &request.locks, acquire).await?
                 }
@@ -129,7 +129,7 @@ impl Sessions {
         }
     }
 
-    /// Registers new uses as a running block, unless they are bare guards. Returns false if the block must not begin,
+    /// Registers new uses as a running block, unless they are manual guards. Returns false if the block must not begin,
     /// because it has already lost a lock, or must wait for another stale critical section (C11).
     fn admit_uses(&self, uses: &[Held], request: &Request, purpose: Purpose) -> bool {
         if purpose == Purpose::Guard {
@@ -147,7 +147,7 @@ impl Sessions {
         may_pass_lost_blocks || self.excluding(&request.locks).is_none()
     }
 
-    /// Like [`Sessions::acquire`], for the bare guard of one lock. The result is no [`Held`], so it has no maximum
+    /// Like [`Sessions::acquire`], for the manual guard of one lock. The result is no [`Held`], so it has no maximum
     /// hold and no grace period, and the client must have no listener.
     pub(crate) async fn acquire_plain(
         &self,

@@ -19,7 +19,7 @@ const GOES_BACK: &str = "a new acquire makes the lock go back, although a block 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// A bare guard. It passes a stale critical section, because it may be acquired inside that block.
+    /// A manual guard. It passes a stale critical section, because it may be acquired inside that block.
     Guard,
     /// A block, which waits for stale critical sections.
     Block,

@@ -127,7 +127,7 @@ impl Sessions {
         }
     }
 
-    /// Registers a granted run as a block, unless it is a bare guard, and checks that it may begin (C11).
+    /// Registers a granted run as a block, unless it is a manual guard, and checks that it may begin (C11).
     ///
     /// The period may be marked, so a run that must not begin is an error and not a skip.
     fn admit_run(&self, job: &Job, purpose: Purpose, held: &Held) -> Result<(), Error> {
@@ -150,7 +150,7 @@ impl Sessions {
     }
 }
 
-/// Whether a run may begin beside a stale critical section. A nested block is inside that block, and a bare guard may
+/// Whether a run may begin beside a stale critical section. A nested block is inside that block, and a manual guard may
 /// be.
 fn may_pass_lost_blocks(purpose: Purpose) -> bool {
     matches!(purpose, Purpose::Guard | Purpose::NestedBlock)

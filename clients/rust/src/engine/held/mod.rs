@@ -229,7 +229,7 @@ impl Held {
         self.while_held(|state| state.running.as_ref().map(RunningBlock::lock_id))?
     }
 
-    /// Makes the use a bare guard again.
+    /// Makes the use a manual guard again.
     pub fn end_block(&self) {
         self.while_held(State::end_block);
     }

@@ -9,7 +9,7 @@ import org.jspecify.annotations.Nullable;
  * The client's state of one use. The program has the {@link Hold}. They are two objects, so that the garbage collector
  * can find a hold that the program has dropped.
  *
- * <p>Times are in ns. A step is code that runs under the clerk's mutex. A bare hold is one outside a block, which the
+ * <p>Times are in ns. A step is code that runs under the clerk's mutex. A manual hold is one outside a block, which the
  * program must close itself. A hold is in one of three states:
  *
  * <ul>
@@ -72,7 +72,9 @@ final class HoldState {
     /** The result of {@link #ended}. Null until its first call. */
     private @Nullable Promise<Loss> end;
 
-    /** A bare hold until its first check. A weak reference from the start would slow down each use of a cached lock. */
+    /**
+     * A manual hold until its first check. A weak reference from the start would slow down each use of a cached lock.
+     */
     private @Nullable Hold unwatched;
 
     private @Nullable WeakReference<Hold> watched;
@@ -101,7 +103,7 @@ final class HoldState {
     }
 
     /**
-     * Warns once if the garbage collector has freed a bare hold that no timer will end. The client checks this
+     * Warns once if the garbage collector has freed a manual hold that no timer will end. The client checks this
      * periodically. It releases nothing, because the program may still rely on the lock.
      */
     void warnIfDropped() {

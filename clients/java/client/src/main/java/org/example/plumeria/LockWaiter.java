@@ -128,7 +128,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    /** Whether this is a bare acquire, or a block that counts as nested in a lost one. */
+    /** Whether this is a manual acquire, or a block that counts as nested in a lost one. */
     boolean passesLostBlocks() {
         return use == Use.BARE
                 || isNested

@@ -64,7 +64,7 @@ final class Run {
         } else if (!hasSucceeded && (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED)))) {
             guard.checked(mark(guard.nextWrite(), false));
         }
-        // The program can go on under a bare guard that is still valid.
+        // The program can go on under a manual guard that is still valid.
         if (!hasSucceeded && wasValid && (state.use != Use.BARE || !state.isValid())) {
             state.isFinished = true;
         }
