@@ -111,8 +111,7 @@ impl<V: Decree> Node<V> {
         if round > MAX_ROUND {
             return Err(ProposeError::NotEligible);
         }
-        // A node that has lost its store can repeat a round, so the incarnation keeps its ballots distinct. A mutant is
-        // an injected bug that a test can switch on.
+        // A node that has lost its store can repeat a round, so the incarnation keeps its ballots distinct.
         let incarnation = if mutant::is(Mutant::ReusesBallotAfterRebirth) { 0 } else { self.incarnation };
         let ballot = Ballot { round, proposer: self.node, incarnation };
 

@@ -1,5 +1,8 @@
 //! The list of a crate's injected bugs, which tests switch on one at a time.
 //!
+//! A *mutant* is a bug that we inject on purpose, to check that the tests catch it. The code that implements one is
+//! guarded by `mutant::is`, which always returns false in a normal build.
+//!
 //! Each crate with cores has a module `mutant` with such a list. A switch exists only in tests and
 //! with that crate's feature `mutants`. It has an effect on one thread, so a simulator on one thread
 //! switches a bug on for all of its members, and other tests are not affected.

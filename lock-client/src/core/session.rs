@@ -157,8 +157,8 @@ impl Session {
         // Only later keep-alives can extend the lease further.
         self.sent = self.sent.split_off(&(stamp + 1));
 
-        // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two injected bugs,
-        // which only tests switch on, count from the answer instead.
+        // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two injected bugs
+        // count from the answer instead.
         let has_bug = mutant::is(Mutant::LeaseFromAnswer) || (!self.live && mutant::is(Mutant::GraceIgnoresExpiry));
         let sent = if has_bug { now } else { sent };
         debug_assert!(sent.boot_ns <= now.boot_ns, "a lease must not begin in the future (L2)");

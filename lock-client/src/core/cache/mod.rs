@@ -452,7 +452,6 @@ impl<W> CachedLock<W> {
 
             // A lock that yields serves only a few more users. The limit does not apply to a user that has claimed
             // this grant with a ticket, because the ticket cannot obtain another one.
-            // A mutant is an injected bug that only a test switches on.
             let is_limited = front.want != Want::Claimed && !mutant::is(Mutant::AdmitsForEver);
             if is_limited && let Some(yielding) = yielding {
                 if !yielding.admits(front.id, step.now_ns) {

@@ -65,7 +65,6 @@ impl<W> CachedLock<W> {
                 self.confirm(token, step);
                 true
             }
-            // A mutant is an injected bug that only a test switches on.
             State::Unknown if !mutant::is(Mutant::IgnoresUnknownGrant) => {
                 // With `None`, the release does not ask for the lock again.
                 self.release(token, None, step);

@@ -12,7 +12,7 @@
 //! A late removal is harmless. The mark of a job with a schedule stays, so that the job can be overdue.
 //!
 //! `owner` is the client identity for whose quota a mark counts, or empty if the op names none. `quota` is the most
-//! marks that this identity may have. A mutant is an injected bug that only a test switches on.
+//! marks that this identity may have.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;

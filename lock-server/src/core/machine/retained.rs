@@ -115,7 +115,6 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
         return None;
     }
 
-    // A mutant is an injected bug that only a test switches on.
     if mutant::is(Mutant::FreesUnrecovered) || (recovery.is_none() && mutant::is(Mutant::IgnoresDelay)) {
         return None;
     }

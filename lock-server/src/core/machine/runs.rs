@@ -4,7 +4,7 @@
 //! exactly while its grant does. So no path that ends a grant can forget the run.
 //!
 //! A job's *mark* is the stored record of its latest run and of that run's period. A run is identified by its session
-//! and by a `number` within that session. A mutant is an injected bug that only a test switches on.
+//! and by a `number` within that session.
 
 use lock_protocol::{EndRun, FencingToken, Job, LockName, Mark, Mode, Period, RunOutcome, Schedule, SessionId};
 use serde::{Deserialize, Serialize};

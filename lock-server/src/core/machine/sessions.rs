@@ -322,7 +322,6 @@ impl Sessions {
     ///
     /// `floor` is the client's lowest request number without an answer. The outcomes below it are forgotten.
     pub(super) fn renew(&mut self, op: u64, id: SessionId, floor: RequestNumber, now: ServiceTime) -> bool {
-        // A mutant is an injected bug that only a test switches on.
         if mutant::is(Mutant::Revives) {
             self.revive(id);
         }

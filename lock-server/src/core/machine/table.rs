@@ -403,7 +403,7 @@ pub(super) fn pass_on(
 /// Returns the first waiter that does not belong to a lock set, with its place in the queue. Returns `None` if there is
 /// no such waiter, or if an earlier set blocks it. A shared set blocks only exclusive waiters.
 fn next_single(lock: &FullLock) -> Option<(u64, Waiter)> {
-    // Each `mutant` is an injected bug that only tests switch on. These two break the order of arrival.
+    // These two injected bugs break the order of arrival.
     let singles = || lock.queue.iter().map(|(place, waiter)| (place, *waiter)).filter(|(_, waiter)| !waiter.is_set);
     if mutant::is(Mutant::LastComeFirst) {
         return singles().last();

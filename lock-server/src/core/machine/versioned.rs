@@ -151,7 +151,6 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
             } else if let Some(object) = object
                 && (object.changed() <= frozen.op || mutant::is(Mutant::SnapshotTears))
             {
-                // The `mutant` is an injected bug that only tests switch on.
                 object.write(&key, frozen.format, bytes);
             } else {
                 // The object did not exist when the snapshot began.

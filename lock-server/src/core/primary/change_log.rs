@@ -179,7 +179,6 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     /// Looks for changes of a prefix from a position on. Answers [`Logged::LOST`] if the log may lack some of them.
     pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Fetched<N, E::Answer> {
         let (first, next) = (self.first, self.next());
-        // Each `mutant` is an injected bug that only tests switch on.
         let ignores_loss = mutant::is(Mutant::WatchSkipsLost);
 
         // A prefix gets a new watch number in each term, and after it was forgotten. The log may lack the changes since

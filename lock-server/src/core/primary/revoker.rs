@@ -125,7 +125,6 @@ impl Revoker {
     /// Records the work that an event causes. [`Revoker::next_action`] returns that work.
     pub fn on_event(&mut self, now: Duration, event: RevokerEvent) {
         match event {
-            // These two arms are injected bugs, which only tests switch on.
             RevokerEvent::Serving | RevokerEvent::Lost if mutant::is(Mutant::LostRevoke) => {}
             RevokerEvent::Connected(_) if mutant::is(Mutant::LostRevoke) || mutant::is(Mutant::RevokesOnce) => {}
 

@@ -345,7 +345,6 @@ impl Store {
     fn commit(&mut self, id: MountId, number: u64, mut records: Vec<Record>, is_replay: bool) -> Result<Done, Denial> {
         let last = match self.head.mounts.get(&id) {
             Some(mount) => mount.last_record,
-            // A mutant is a deliberate bug that a test turns on. Outside of tests, `mutant::is` is always false.
             None if mutant::is(Mutant::AcceptsRemoved) => number - 1,
             None => return Err(Denial::Fenced),
         };
