@@ -39,6 +39,15 @@ pub(crate) enum StoreError {
     OldRelease,
 }
 
+/// What happens to unused extents while a reader reads the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extents {
+    /// No extent is deleted until the reader ends.
+    Pinned,
+    /// The store keeps deleting them.
+    Unpinned,
+}
+
 /// Finds the primary, and sends requests to it.
 #[derive(Debug)]
 pub(crate) struct StoreClient {
@@ -179,8 +188,8 @@ impl StoreClient {
     }
 
     /// Begins to read a state that includes all changes that were executed before the request.
-    /// With `pins`, no extent is deleted until the reader ends.
-    pub(crate) async fn read_state(&self, pins: bool) -> Result<Reader, StoreError> {
+    pub(crate) async fn read_state(&self, extents: Extents) -> Result<Reader, StoreError> {
+        let pins = extents == Extents::Pinned;
         let begin =
             move |client: StoreServiceClient, context| async move { client.read_state(context, pins).await }.boxed();
         let (id, member) = self.call_for(ANSWER_TIMEOUT, Needs::Recent, begin).await?;

@@ -7,6 +7,7 @@ use rustix::io::Errno;
 
 use super::edit::Edit;
 use super::kernel_cache::Attributes;
+use super::open_files::Reference;
 use super::privileges::Caller;
 use super::session::Session;
 use crate::model::inode::{Ino, Inode, Name, Time};
@@ -84,14 +85,13 @@ impl Session {
         Ok(inode)
     }
 
-    /// Returns the state of an inode for the kernel, and how long the kernel may keep it. `refers` must
-    /// be set if the answer gives the kernel a reference to the inode.
-    pub(crate) async fn lend(&self, ino: Ino, refers: bool) -> Result<Attributes, Errno> {
+    /// Returns the state of an inode for the kernel, and how long the kernel may keep it.
+    pub(crate) async fn lend(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
         self.pages.dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
         let (inode, filled_bytes) = (held.inode(), self.filled_bytes(&held).await?);
         held.check()?;
-        self.open_files.look_up(&held, refers)?;
+        self.open_files.look_up(&held, reference)?;
         Ok(Attributes { ino, inode, filled_bytes, valid_for: self.kernel.lend(ino) })
     }
 

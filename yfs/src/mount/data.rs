@@ -15,6 +15,7 @@ use rustix::io::Errno;
 use super::clearing::Clearing;
 use super::edit::Edit;
 use super::held::Held;
+use super::loading::ReadAhead;
 use super::privileges::Caller;
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
@@ -54,7 +55,7 @@ impl Session {
         }
         let (first, last) = (block_of(offset), block_of(end - 1));
         let data = loop {
-            self.load_blocks(&held, first, last, true).await?;
+            self.load_blocks(&held, first, last, ReadAhead::On).await?;
             // Another operation may have dropped the blocks from the cache again.
             if let Some(data) = copy_blocks(&held, offset, end) {
                 break data;
@@ -129,7 +130,7 @@ impl Session {
         for edge in [offset, end] {
             let block = block_of(edge);
             if !is_start(edge) && held.cache().blocks.must_load(block, self.copies.has_patches()) {
-                self.load_blocks(held, block, block, false).await?;
+                self.load_blocks(held, block, block, ReadAhead::Off).await?;
             }
         }
         Ok(())
@@ -171,7 +172,7 @@ impl Session {
         let first = block_of(filled - WINDOW_BYTES);
         // Another mount may have written some of these blocks. Only a store with a database is tidied later.
         if !self.copies.has_database()
-            && self.load_blocks(held, first, first + EXTENT_MAX_BLOCKS - 1, false).await.is_err()
+            && self.load_blocks(held, first, first + EXTENT_MAX_BLOCKS - 1, ReadAhead::Off).await.is_err()
         {
             return;
         }
@@ -193,7 +194,7 @@ impl Session {
         let before = held.cache().inode.size;
         self.clear_later_steps(held, size, before, Clearing::Truncate).await?;
         let is_cut = size < held.cache().inode.size && !is_start(size);
-        if is_cut { self.load_blocks(held, block_of(size), block_of(size), false).await } else { Ok(()) }
+        if is_cut { self.load_blocks(held, block_of(size), block_of(size), ReadAhead::Off).await } else { Ok(()) }
     }
 
     /// Reserves or clears a part of a file. Reserving only checks the free space and makes the file
@@ -223,9 +224,8 @@ impl Session {
             // below names the whole part, but finds data only in the first step and in a partial last block.
             self.clear_later_steps(&held, from, clear_end, Clearing::PunchHole).await?;
             // The blocks at both ends may keep some of their bytes, so the edit needs them.
-            let reads_ahead = false;
-            self.load_blocks(&held, block_of(from), block_of(from), reads_ahead).await?;
-            self.load_blocks(&held, block_of(clear_end - 1), block_of(clear_end - 1), reads_ahead).await?;
+            self.load_blocks(&held, block_of(from), block_of(from), ReadAhead::Off).await?;
+            self.load_blocks(&held, block_of(clear_end - 1), block_of(clear_end - 1), ReadAhead::Off).await?;
         }
         held.check()?;
 

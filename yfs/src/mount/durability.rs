@@ -12,6 +12,7 @@ use super::handles::HandleId;
 use super::held::INTERRUPTED;
 use super::keeper::Mount;
 use super::names::New;
+use super::open_files::Reference;
 use super::session::Session;
 use crate::model::inode::{Ino, Inode, Name};
 
@@ -39,7 +40,7 @@ impl Mount {
         let create = |session: Arc<Session>| async move {
             let held = session.create_or_find(dir, name, new.clone(), flags).await?;
             // The file stays usable if another mount removes its name before it is open.
-            session.open_files.look_up(&held, false).map(|()| held.ino())
+            session.open_files.look_up(&held, Reference::NotAdded).map(|()| held.ino())
         };
         let ino = Box::pin(self.run_and_store(thread, create)).await?;
         self.run(|session| async move { session.open_created(&session.hold(ino, Mode::Shared).await?, flags) }).await

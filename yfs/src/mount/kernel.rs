@@ -27,6 +27,7 @@ use super::file_locks::Range;
 use super::handles::HandleId;
 use super::losses;
 use super::names::{New, Remove};
+use super::open_files::Reference;
 use super::privileges::Caller;
 use super::rename::Existing;
 use super::replies::{AttributeData, DOTS, Listed, OpenDirectory, OpenFile, Reply, Space};
@@ -76,7 +77,7 @@ impl Filesystem for FileSystem {
 
     fn getattr(&self, request: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         self.mount.kernel.lookups.forget(request.pid());
-        self.resolve(request, reply, ino(number), async |session, ino| session.lend(ino, false).await);
+        self.resolve(request, reply, ino(number), async |session, ino| session.lend(ino, Reference::NotAdded).await);
     }
 
     fn setattr(

@@ -34,6 +34,13 @@ pub(super) enum Urgency {
     Background,
 }
 
+/// Whether a load also fetches later blocks for a program that reads in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadAhead {
+    On,
+    Off,
+}
+
 /// The blocks that one attempt loads.
 struct LoadPlan {
     /// First needed block that is not cached.
@@ -45,10 +52,16 @@ struct LoadPlan {
 }
 
 impl Session {
-    /// Loads the blocks from `first` to `last` that are not cached. With `reads_ahead`, it also loads later blocks for
-    /// a program that reads in order. Damage in these later blocks does not fail it.
-    pub(super) async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
-        let (grant, mut reads_ahead) = (held.grant(), reads_ahead);
+    /// Loads the blocks from `first` to `last` that are not cached. Damage in blocks that are only read ahead does not
+    /// fail it.
+    pub(super) async fn load_blocks(
+        &self,
+        held: &Held,
+        first: u32,
+        last: u32,
+        read_ahead: ReadAhead,
+    ) -> Result<(), Errno> {
+        let (grant, mut reads_ahead) = (held.grant(), read_ahead == ReadAhead::On);
         // Another operation can drop the cached blocks during a load, so this repeats until none is missing.
         while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;

@@ -11,6 +11,7 @@ use super::edit::Edit;
 use super::held::Held;
 use super::kernel_cache::Attributes;
 use super::lookups::Thread;
+use super::open_files::Reference;
 use super::session::Session;
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
 use crate::model::limits::{LINKS_MAX, NAME_MAX_BYTES, TARGET_MAX_BYTES};
@@ -78,7 +79,7 @@ impl Session {
             if let Some(earlier) = earlier {
                 self.check_both_names(thread, &earlier, (dir, name)).await?;
             }
-            match self.lend(ino, true).await {
+            match self.lend(ino, Reference::Added).await {
                 // The inode was removed after the entry was read. Look the name up again, but give up if it still
                 // has the same inode.
                 Err(Errno::STALE) if gone.replace(ino) != Some(ino) => {}
@@ -136,8 +137,7 @@ impl Session {
             // The lock may have been lost during the waits above.
             held.check()?;
             // The answer gives the kernel a reference to the inode, which the mount has to count.
-            let adds_reference = true;
-            let is_gone = self.open_files.look_up(&held, adds_reference).is_err();
+            let is_gone = self.open_files.look_up(&held, Reference::Added).is_err();
             if is_gone {
                 continue;
             }

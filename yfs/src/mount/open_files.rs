@@ -25,6 +25,13 @@ use crate::model::inode::Ino;
 /// Time for which an inode is in use after the kernel has asked for it.
 const LOOKED_UP_FOR: Duration = Duration::from_secs(5);
 
+/// Whether an answer gives the kernel a further reference to its inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reference {
+    Added,
+    NotAdded,
+}
+
 /// The inodes in use. They outlive the sessions of the mount.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
@@ -60,12 +67,11 @@ impl OpenFiles {
         self.add_use(held, |used| used.handles += 1)
     }
 
-    /// The kernel gets the attributes of an inode, and a further reference if `refers` is set. Fails
-    /// like [`OpenFiles::open`].
-    pub(crate) fn look_up(&self, held: &Held, refers: bool) -> Result<(), Errno> {
+    /// The kernel gets the attributes of an inode. Fails like [`OpenFiles::open`].
+    pub(crate) fn look_up(&self, held: &Held, reference: Reference) -> Result<(), Errno> {
         self.add_use(held, |used| {
             used.looked_up = Some(Instant::now());
-            if refers {
+            if reference == Reference::Added {
                 self.kernel.refer(held.ino());
             }
         })

@@ -33,7 +33,7 @@ use super::progress::Progress;
 use super::{PROGRAM, check, verify_backup};
 use crate::client::bucket::ReadError;
 use crate::client::copies::Copies;
-use crate::client::primary::StoreClient;
+use crate::client::primary::{Extents, StoreClient};
 use crate::client::reader::Reader;
 use crate::model::change::ExtentId;
 use crate::model::limits::OPERATION_TIMEOUT;
@@ -93,7 +93,7 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
     copies.use_bucket(flags.credentials.read()?.as_ref())?;
     copies.check_bucket().await?;
     let (_lock, earlier) = claim(dir, id).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let reader = store.read_state(true).await.map_err(|error| error.to_string())?;
+    let reader = store.read_state(Extents::Pinned).await.map_err(|error| error.to_string())?;
     let saved = save(dir, earlier, &reader, &copies, &store).await;
     reader.end().await;
     saved

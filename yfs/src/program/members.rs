@@ -13,7 +13,7 @@ use super::progress::Progress;
 use super::{PROGRAM, check};
 use crate::client::copies::Copies;
 use crate::client::member::{Member, context};
-use crate::client::primary::StoreClient;
+use crate::client::primary::{Extents, StoreClient};
 use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL, VERIFIED_MAX};
@@ -108,8 +108,7 @@ async fn prove_other_copies(
     let (_, tls) = access.store()?;
     let bucket = copies.wait_for_details(store).await?.bucket;
     // The rows of the store's database list the extents. The store may keep deleting unused ones during this check.
-    let pins_extents = false;
-    let reader = store.read_state(pins_extents).await.map_err(|error| error.to_string())?;
+    let reader = store.read_state(Extents::Unpinned).await.map_err(|error| error.to_string())?;
 
     // The extents without a known good copy, each with its file. Those in the bucket depend on no member.
     let mut unproven: BTreeMap<ExtentId, Ino> = check::check_rows(reader).await?.extents().into_iter().collect();

@@ -5,7 +5,7 @@
 use lock_protocol::{FencingToken, Mode, Outcome, RequestNumber, Requeued};
 
 use super::notices::may_keep;
-use super::{AcquireRefusal, CachedLock, Effect, Grant, LocalWaiter, State, Step};
+use super::{AcquireRefusal, CachedLock, Effect, FirstTurn, Grant, LocalWaiter, State, Step};
 use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
@@ -24,9 +24,9 @@ impl<W> CachedLock<W> {
             && revoked == token
             && !may_keep(target, mode)
         {
-            Some(self.yielding(target, step.now_ns, true))
+            Some(self.yielding(target, step.now_ns, FirstTurn::Owed))
         } else if others_waiting {
-            Some(self.yielding(None, step.now_ns, true))
+            Some(self.yielding(None, step.now_ns, FirstTurn::Owed))
         } else {
             None
         };
@@ -89,7 +89,7 @@ impl<W> CachedLock<W> {
             return self.on_unknown_to_server(grant);
         }
 
-        let yielding = if revoked { Some(self.yielding(None, now_ns, false)) } else { None };
+        let yielding = if revoked { Some(self.yielding(None, now_ns, FirstTurn::NotOwed)) } else { None };
         self.state = State::Held { grant, yielding };
     }
 

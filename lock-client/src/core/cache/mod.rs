@@ -114,6 +114,14 @@ struct Yielding {
     revoked_ns: u64,
 }
 
+/// Whether a yielding grant serves its first waiter even after its time for new users has passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FirstTurn {
+    /// The grant has just arrived, so no waiter has had a chance yet.
+    Owed,
+    NotOwed,
+}
+
 impl Yielding {
     /// Whether the grant may still serve this waiter at this boot time, ns (L14).
     fn admits(&self, waiter: WaiterId, now_ns: u64) -> bool {
@@ -496,7 +504,7 @@ impl<W> CachedLock<W> {
     }
 
     /// The state of a grant that begins to yield at `now_ns`. It serves only users that wait already.
-    fn yielding(&self, to: Option<Mode>, now_ns: u64, owes_first: bool) -> Yielding {
+    fn yielding(&self, to: Option<Mode>, now_ns: u64, first_turn: FirstTurn) -> Yielding {
         // If there was no waiter yet, this value does not matter.
         let last_waiter = WaiterId(self.next_waiter.saturating_sub(1));
         Yielding {
@@ -504,14 +512,14 @@ impl<W> CachedLock<W> {
             last_waiter,
             starts_left: YIELD_STARTS_MAX,
             starts_until_ns: now_ns.saturating_add(YIELD_STARTS_NS),
-            owes_first,
+            owes_first: first_turn == FirstTurn::Owed,
             revoked_ns: now_ns,
         }
     }
 
     /// The state of a grant that serves no further user.
     fn given_up(&self) -> Yielding {
-        Yielding { starts_left: 0, ..self.yielding(None, 0, false) }
+        Yielding { starts_left: 0, ..self.yielding(None, 0, FirstTurn::NotOwed) }
     }
 
     /// The number and mode of a queued acquire.

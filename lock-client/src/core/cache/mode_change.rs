@@ -10,7 +10,7 @@
 use lock_protocol::{Command, Mode, Outcome};
 
 use super::notices::may_keep;
-use super::{CachedLock, Effect, Grant, GuardKey, State, Step, Upgrade, Upgrader};
+use super::{CachedLock, Effect, FirstTurn, Grant, GuardKey, State, Step, Upgrade, Upgrader};
 use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
@@ -81,12 +81,12 @@ impl<W> CachedLock<W> {
     fn hold(&mut self, grant: Grant, revoked: bool, now_ns: u64) {
         let early_revoke = self.remembered.take();
         let yielding = if revoked {
-            Some(self.yielding(None, now_ns, false))
+            Some(self.yielding(None, now_ns, FirstTurn::NotOwed))
         } else if let Some((token, target)) = early_revoke
             && token == grant.token
             && !may_keep(target, grant.mode)
         {
-            Some(self.yielding(target, now_ns, false))
+            Some(self.yielding(target, now_ns, FirstTurn::NotOwed))
         } else {
             None
         };

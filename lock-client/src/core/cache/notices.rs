@@ -5,7 +5,7 @@
 
 use lock_protocol::{FencingToken, Mode, RequestNumber};
 
-use super::{CachedLock, State, Step, Yielding};
+use super::{CachedLock, FirstTurn, State, Step, Yielding};
 use crate::mutant::{self, Mutant};
 
 /// Whether a revoke with this target lets the session keep a grant in this mode.
@@ -19,8 +19,7 @@ impl<W> CachedLock<W> {
     pub fn on_revoke(&mut self, token: FencingToken, target: Option<Mode>, step: &mut Step<'_, W>) -> bool {
         // A revoked lock *yields*: it serves a few more local waiters for a short time, and is then given back (L14).
         // Only a grant that has just arrived owes its first waiter a turn beyond that time.
-        let owes_first = false;
-        let requested = self.yielding(target, step.now_ns, owes_first);
+        let requested = self.yielding(target, step.now_ns, FirstTurn::NotOwed);
         let token = self.revoked_token(token);
         let is_news = match &mut self.state {
             State::Held { grant, yielding } if grant.token == token => {

@@ -10,6 +10,7 @@ use rsm::{RunningHash, SnapshotPart, StateMachine};
 
 use super::JobFault;
 use super::effects::Effects;
+use super::eviction::Evict;
 use super::limits::Limits;
 use super::marks::Marks;
 use super::op::{AddedOp, Op, Reply, ReservationReply};
@@ -183,7 +184,7 @@ impl Machine {
             Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark.into(), "", None, None)),
             Op::BeginRun { run, owner, quota } => self.on_begin_run(run, &owner, quota, None),
             Op::EndRun(end) => Reply::Recorded(self.on_end_run(&end)),
-            Op::Evict { session, now } => self.on_evict(session, now),
+            Op::Evict { session, now } => self.on_evict(session, if now { Evict::Now } else { Evict::WhenSafe }),
             Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied, nesting)),
             Op::DeleteMarks { prefix, after } => Reply::DeletedMarks(self.on_delete_marks(&prefix, after.as_ref())),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),

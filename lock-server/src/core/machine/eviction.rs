@@ -18,6 +18,15 @@ use super::sweep::SWEEP_MAX_STEPS;
 use super::time::ServiceTime;
 use crate::mutant::{self, Mutant};
 
+/// When an evicted session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evict {
+    /// At once, even if its client may still rely on its locks.
+    Now,
+    /// At once if that is safe, and otherwise when its lease ends.
+    WhenSafe,
+}
+
 impl Sessions {
     /// Whether the session may be chosen for a lock, a permit or a recovery.
     ///
@@ -30,9 +39,10 @@ impl Sessions {
 }
 
 impl Machine {
-    /// Ends a session for an operator: at once if that is safe or `now` is set, and otherwise when its lease ends. In
-    /// the reply, `more` asks for another such op, because the session may still be in some queues.
-    pub(super) fn on_evict(&mut self, session: SessionId, now: bool) -> Reply {
+    /// Ends a session for an operator. In the reply, `more` asks for another such op, because the session may still be
+    /// in some queues.
+    pub(super) fn on_evict(&mut self, session: SessionId, when: Evict) -> Reply {
+        let now = when == Evict::Now;
         // A reservation waits for the time promised to its holder instead of a lease (L42).
         let answer_for_reservation = self.evict_reservation(session, now);
         if let Some(answer) = answer_for_reservation {

@@ -25,6 +25,7 @@ use lock_protocol::{
 };
 
 use super::effects::Effect;
+use super::eviction::Evict;
 use super::lock::Grant;
 use super::op::Reply;
 use super::sessions::Sessions;
@@ -128,8 +129,7 @@ impl Machine {
         if let Some(parked) = self.parked_lock(name)
             && parked.token == token
         {
-            let at_once = true;
-            self.on_evict(parked.session, at_once);
+            self.on_evict(parked.session, Evict::Now);
             return Reply::Forced(vec![ForcedGrant { session: parked.session, withheld_ms: None }]);
         }
 

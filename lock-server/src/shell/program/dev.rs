@@ -20,7 +20,7 @@ use wire::{Endpoint, Hello, Role};
 
 use crate::shell::options::flags::DevFlags;
 use crate::shell::program::PROGRAM;
-use crate::shell::program::open_port::OpenPort;
+use crate::shell::program::open_port::{OpenPort, Upstream};
 use crate::shell::program::web_page::WebPage;
 
 /// Longest wait until a member serves.
@@ -119,8 +119,7 @@ impl Cluster {
 
         if let Some(open_port) = open_port {
             let members = self.endpoints.clone();
-            let leads_to_members = true;
-            open_port.forward(leads_to_members, move || socket_of_primary(members.clone()));
+            open_port.forward(Upstream::Member, move || socket_of_primary(members.clone()));
         }
 
         if flags.control {

@@ -18,6 +18,13 @@ pub(crate) struct OpenPort {
     pub(crate) number: u16,
 }
 
+/// The kind of server to which a port forwards its connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Upstream {
+    Member,
+    WebPage,
+}
+
 impl OpenPort {
     /// Listens for IPv6 and IPv4, or for IPv4 alone on a host without IPv6. 0 selects any free port.
     pub(crate) async fn bind(number: u16) -> io::Result<OpenPort> {
@@ -30,15 +37,14 @@ impl OpenPort {
 
     /// Forwards each connection to the socket that `choose` returns for it, until the process ends.
     /// Closes the connection if `choose` returns `None` or the socket cannot be reached.
-    /// `leads_to_members` is false for another kind of server.
-    pub(crate) fn forward<F>(self, leads_to_members: bool, choose: impl Fn() -> F + Send + 'static)
+    pub(crate) fn forward<F>(self, upstream: Upstream, choose: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = Option<Endpoint>> + Send + 'static,
     {
         tokio::spawn(async move {
             loop {
                 match self.listener.accept().await {
-                    Ok(client) => drop(tokio::spawn(relay(client, leads_to_members, choose()))),
+                    Ok(client) => drop(tokio::spawn(relay(client, upstream, choose()))),
                     Err(error) => {
                         PROGRAM.warn(&format!("port {} cannot accept a connection: {error}", self.number));
                         tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -50,8 +56,9 @@ impl OpenPort {
 }
 
 /// A client on this host can reach the members' sockets, so it gets their addresses.
-async fn relay(client: Connection, is_member: bool, server: impl Future<Output = Option<Endpoint>>) -> Option<()> {
+async fn relay(client: Connection, upstream: Upstream, server: impl Future<Output = Option<Endpoint>>) -> Option<()> {
     let is_local = client.peer().parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().to_canonical().is_loopback());
+    let is_member = upstream == Upstream::Member;
     let server = forwarding::connect(&server.await?, is_member && !is_local, HELLO_TIMEOUT).await.ok()?;
     forwarding::relay(client, server).await;
     Some(())

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use wire::Endpoint;
 
 use crate::shell::options::flags::DevFlags;
-use crate::shell::program::open_port::OpenPort;
+use crate::shell::program::open_port::{OpenPort, Upstream};
 
 /// Usual port of `lockctl serve`.
 const PORT: u16 = 7180;
@@ -92,8 +92,7 @@ impl WebPage {
             page.token = std::fs::read_to_string(token_path).map_err(|error| error.to_string())?.trim().to_owned();
             // A cluster member must learn that a connection is forwarded from another host. The web service is no
             // member, so it gets only the bytes that the client sends.
-            let leads_to_members = false;
-            open_port.forward(leads_to_members, move || ready(Some(Endpoint::Unix(socket.clone()))));
+            open_port.forward(Upstream::WebPage, move || ready(Some(Endpoint::Unix(socket.clone()))));
         }
         Ok(page)
     }

@@ -54,6 +54,13 @@ const EARLIER_TIMEOUT: u64 = 2;
 /// After n failed attempts a candidate waits up to 2^n rank delays longer, with n up to this limit.
 const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 
+/// Whether a retired primary that still waits for answers repeats its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ask {
+    Again,
+    NotYet,
+}
+
 impl<M: StateMachine> Replica<M> {
     /// The periodic work of a backup: it judges the primary, and repeats its report until the view has started.
     pub(super) fn tick_backup(&mut self, now: Micros, out: &mut Output) {
@@ -203,7 +210,8 @@ impl<M: StateMachine> Replica<M> {
         let is_time_to_ask = candidacy.asked_at.is_none_or(|at| now >= at + timing.rank_delay);
         if let Role::Retired { successor } = self.role {
             // This member is the primary that is to be replaced, so it needs no prevotes (S15).
-            return self.propose_successor(now, successor, is_time_to_ask, out);
+            let ask = if is_time_to_ask { Ask::Again } else { Ask::NotYet };
+            return self.propose_successor(now, successor, ask, out);
         }
         if is_time_to_ask {
             candidacy.asked_at = Some(now);
@@ -231,8 +239,8 @@ impl<M: StateMachine> Replica<M> {
     /// have answered, the wait is limited. Otherwise it is not, because the next view could not
     /// start without the syncing members.
     ///
-    /// The next primary is `successor`, or else this member. While it waits, it sends requests if `is_time_to_ask`.
-    fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, is_time_to_ask: bool, out: &mut Output) {
+    /// The next primary is `successor`, or else this member.
+    fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, ask: Ask, out: &mut Output) {
         let newcomer_timeout = NEWCOMER_TIMEOUT * self.settings.timing.rank_delay;
         let (Some(view), Some(candidacy)) = (self.view().cloned(), &mut self.election.candidacy) else { return };
         let me = self.identity.member;
@@ -255,7 +263,7 @@ impl<M: StateMachine> Replica<M> {
             let promoted = ready_newcomers(&view, &candidacy.answers);
             // The `promoted` members become in sync. The empty list says that no member gets a new store.
             self.propose(now, successor.unwrap_or(me), &promoted, &[], out);
-        } else if is_time_to_ask {
+        } else if ask == Ask::Again {
             // The answer to a request for a prevote also says whether a syncing member has caught up.
             candidacy.asked_at = Some(now);
             for member in self.others() {
@@ -316,8 +324,8 @@ impl<M: StateMachine> Replica<M> {
         candidacy.answers.insert(from, answer);
         if let Role::Retired { successor } = self.role {
             // A retired primary needs no agreement, but may have waited for this answer.
-            let is_time_to_ask = false; // Only `tick_candidacy` repeats the request.
-            return self.propose_successor(now, successor, is_time_to_ask, out);
+            // Only `tick_candidacy` repeats the request.
+            return self.propose_successor(now, successor, Ask::NotYet, out);
         }
 
         let answers = candidacy.answers.clone();

@@ -11,8 +11,8 @@
 use lock_protocol::history::{Ended, Kind, Record};
 use lock_protocol::{FencingToken, LockName, Resource};
 
-use super::Recorder;
 use super::blockers::Hold;
+use super::{Importance, Recorder};
 use crate::core::history::{Moment, Use};
 use crate::core::machine::Machine;
 use crate::core::machine::lock::{FullLock, Grant};
@@ -67,7 +67,8 @@ impl Recorder {
         } else {
             true
         };
-        if !self.admit(&resource, is_minor) {
+        let importance = if is_minor { Importance::Minor } else { Importance::Major };
+        if !self.admit(&resource, importance) {
             return None;
         }
 
@@ -172,8 +173,7 @@ impl Machine {
 
         let resource = Resource::Semaphore(permit.name.clone());
         if permit.state == PermitState::Waiting {
-            let is_minor = false;
-            let has_room = self.effects.history.admit(&resource, is_minor);
+            let has_room = self.effects.history.admit(&resource, Importance::Major);
             if has_room {
                 let wait = self.permit_wait(token, permit, self.moment());
                 self.effects.history.end_wait(&self.sessions, wait, usual);

@@ -24,6 +24,13 @@ use runs::Running;
 /// Most uses that wait for [`Machine::take_uses`]. Minor ones may fill only half of the room.
 const USES_MAX: usize = 2048;
 
+/// How much of the room for uses a record may fill. See [`USES_MAX`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Importance {
+    Minor,
+    Major,
+}
+
 /// The uses that have ended since they were last taken.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recorder {
@@ -54,8 +61,8 @@ impl Recorder {
     }
 
     /// Whether there is room for one more use. If not, it counts as dropped.
-    fn admit(&mut self, resource: &Resource, is_minor: bool) -> bool {
-        let has_room = self.uses.len() < if is_minor { USES_MAX / 2 } else { USES_MAX };
+    fn admit(&mut self, resource: &Resource, importance: Importance) -> bool {
+        let has_room = self.uses.len() < if importance == Importance::Minor { USES_MAX / 2 } else { USES_MAX };
         if !has_room {
             self.dropped.add(resource.name().as_str());
         }

@@ -3,7 +3,7 @@
 use lock_protocol::history::{Ended, Kind, Record};
 use lock_protocol::{EndRun, FencingToken, LockName, LockValue, Mode, Resource, RunOutcome, SessionId};
 
-use super::Recorder;
+use super::{Importance, Recorder};
 use crate::core::history::{Moment, Use};
 use crate::core::machine::Machine;
 use crate::core::machine::marks::StoredMark;
@@ -50,7 +50,7 @@ impl Recorder {
             None if running.reports_end => (Ended::Lost, None),
             None | Some(RunOutcome::Running | RunOutcome::Unknown) => (Ended::Started, None),
         };
-        if self.admit(&run.record.resource, false) {
+        if self.admit(&run.record.resource, Importance::Major) {
             self.uses.push(run);
         }
     }
