@@ -282,7 +282,8 @@ impl Connection {
         }
     }
 
-    /// Boot time of the next status call, ns. One is sent halfway to a silence, to tell a slow server from a silent one.
+    /// Boot time of the next status call, ns. One is sent halfway to a silence, to tell a slow server from a silent
+    /// one.
     fn next_members_ns(&self) -> Option<u64> {
         if self.members_ns.is_some() {
             return None;

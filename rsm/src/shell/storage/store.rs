@@ -375,8 +375,8 @@ pub(crate) fn start_error(refusal: Refusal, dir: PathBuf, member: MemberId) -> S
     }
 }
 
-/// Logs what the store holds, unless it is new. The default log filter of `rsm-service` selects this line by the path of
-/// this module.
+/// Logs what the store holds, unless it is new. The default log filter of `rsm-service` selects this line by the path
+/// of this module.
 pub(crate) fn report(dir: &Path, opened: &StoreContents) {
     if opened.outcome == Outcome::Fresh {
         return;
