@@ -104,6 +104,7 @@ final class Search {
             pause(route.roundPause(rounds, session != null));
             round();
             if (isOn()) {
+                route.endpoints().forEach(this::noteWelcome);
                 clerk.step(this::onFailedRound);
                 if (clerk.get(this::moveIfReplaced)) {
                     break;
@@ -180,13 +181,17 @@ final class Search {
         if (isOn()) {
             silences++;
             route.onFailure(endpoint, Route.silence());
-            // A connection that has long been silent says nothing about the host that now has this address.
-            pool.connection(endpoint)
-                    .filter(connection ->
-                            connection.quietTime() < 2 * (route.welcomeTimeout() + timeout + ELECTION_WAIT))
-                    .ifPresent(connection -> welcomes.put(endpoint, connection.cluster()));
         }
         return false;
+    }
+
+    /** A member has answered in this round even if only its welcome has arrived so far (C4). */
+    private void noteWelcome(Endpoint endpoint) {
+        // A connection that has long been silent says nothing about the host that now has this address.
+        long quietMax = 2 * (route.welcomeTimeout() + timeout() + ELECTION_WAIT);
+        pool.connection(endpoint)
+                .filter(connection -> connection.quietTime() < quietMax)
+                .ifPresent(connection -> welcomes.put(endpoint, connection.cluster()));
     }
 
     private void onResult(Result<Session> result) {
