@@ -70,7 +70,7 @@ func (m *peer) refresh() (failure error) {
 	}
 	if m.conn != nil && m.conn.Err() != nil {
 		// A connection can end before its first call, which would otherwise report the cause.
-		if failure == nil {
+		if failure == nil && m.dial == nil {
 			failure = m.conn.Err()
 		}
 		m.dropConn(nil)

@@ -130,7 +130,7 @@ func (e *keeper) search(ctx context.Context, left *link, hasWaited bool) *wire.C
 		errand: newErrand(e.others, s.prove), session: s, left: left.conn, spread: pace.spread,
 		isLargeCluster: pace.needsSpare(),
 	}
-	attaches.silence = silence + pace.spread
+	attaches.silence = silence
 	found, err := attaches.run(ctx)
 	if err == nil {
 		return found.conn
