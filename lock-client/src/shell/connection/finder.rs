@@ -102,7 +102,7 @@ impl<T> Finder<T> {
             match timeout(wait, poll_fn(|context| self.sockets.poll(context, false))).await {
                 Ok((endpoint, Happened::Event(event))) => {
                     if event == PoolEvent::Welcomed {
-                        self.first_welcome.get_or_insert(self.started.elapsed());
+                        self.on_welcome(&endpoint);
                     }
                     self.search.on_event(self.now_ns(), &endpoint, event);
                 }
@@ -112,6 +112,14 @@ impl<T> Finder<T> {
                 }
                 Err(_) => {}
             }
+        }
+    }
+
+    fn on_welcome(&mut self, endpoint: &Endpoint) {
+        self.first_welcome.get_or_insert(self.started.elapsed());
+        // A connection that wins a race repeats the call. If the cluster is slow to commit, that call needs more time.
+        if self.search.pool.is_open(endpoint) {
+            self.search.pace.silence = self.search.pace.silence.saturating_mul(2);
         }
     }
 
