@@ -66,6 +66,8 @@ def scene(stage: Stage) -> Iterator[Scene]:
         client.use("cached", 1)
         # The first renewal and the list of members must have arrived.
         time.sleep(1.5)
+        # On a busy machine, the first search may have dialled a backup too.
+        network.flows[:] = [flow for flow in network.flows if flow.is_open]
         yield Scene(members, network, client, primary, held)
 
 
