@@ -58,6 +58,10 @@ impl DataDir {
         self.flag
     }
 
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_temporary
+    }
+
     pub(crate) fn program(&self) -> &Program {
         &self.program
     }

@@ -50,6 +50,8 @@ pub struct Processes {
     dir: PathBuf,
     /// Flag with which the user chooses another directory.
     flag: &'static str,
+    /// Whether the directory is removed when this process exits.
+    is_temporary: bool,
     processes: Vec<Process>,
     /// Handles SIGCHLD. Otherwise the kernel discards the exit status of the processes if the
     /// caller of this program ignores SIGCHLD.
@@ -84,6 +86,7 @@ impl Processes {
             own: *dir.program(),
             dir: dir.path().to_owned(),
             flag: dir.flag(),
+            is_temporary: dir.is_temporary(),
             processes: Vec::new(),
             _children: children,
         })
@@ -147,6 +150,16 @@ impl Processes {
         let Some((index, how)) = ended else { return Ok(()) };
         let last = last_line(&self.log(index));
         Err(format!("{} {how} before it served: {last}", self.processes[index].name))
+    }
+
+    /// Tells the reader of a fatal error how to get at the logs, which a temporary directory takes with it.
+    #[doc(hidden)]
+    pub fn advice_on_logs(&self) -> String {
+        if self.is_temporary {
+            format!("to keep the logs, run it again with {} DIR", self.flag)
+        } else {
+            format!("see the logs in {}", self.dir.display())
+        }
     }
 
     /// Returns the shell command that starts a process again. The first process has index 0.

@@ -164,7 +164,7 @@ impl Dev {
         while !self.mounts.iter().all(|mount| is_mounted(mount)) {
             processes.check()?;
             if began.elapsed() > START_TIMEOUT {
-                return Err(format!("the file system is not usable; see the logs in {}", self.dir.display()));
+                return Err(format!("the file system is not usable; {}", processes.advice_on_logs()));
             }
             tokio::time::sleep(LOOK).await;
         }

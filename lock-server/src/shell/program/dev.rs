@@ -253,7 +253,7 @@ impl Cluster {
                 return Ok(status);
             }
             if Instant::now() > deadline {
-                return Err(format!("the cluster does not serve; see the logs in {}", self.dir.display()));
+                return Err(format!("the cluster does not serve; {}", self.processes.advice_on_logs()));
             }
             sleep(POLL).await;
         }
