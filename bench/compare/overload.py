@@ -11,7 +11,7 @@ import os
 import signal
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -24,7 +24,7 @@ from crowd import CLIENTS_EACH, SPACING_US, spawn
 from hangs import acquire, answered
 from holders import Holders, SecureCluster, SecureEtcd, SecurePlumeria
 from overload_report import Load
-from pauses import GRACE_S, SETTLE_S, primary_first, progress
+from pauses import GRACE_S, SETTLE_S, our_clusters, primary_first, progress
 from report import markdown
 from workers import TIMEOUT_S
 
@@ -204,14 +204,9 @@ def crowd(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
     )
 
 
-def our_clusters(options: Options) -> Iterator[SecurePlumeria]:
-    for directory in options.folders:
-        yield SecurePlumeria(Path(tempfile.gettempdir()), directory.resolve())
-
-
 def compare_arrivals(options: Options) -> None:
     """The quotas keep the systems apart, so they run side by side."""
-    clusters: list[SecureCluster] = list(our_clusters(options))
+    clusters: list[SecureCluster] = list(our_clusters(options.folders))
     if not options.no_etcd:
         data = Path(tempfile.gettempdir())
         clusters.append(SecureEtcd(data, options.peers, options.folders[0].resolve()))
@@ -231,7 +226,7 @@ def take_turns(cases: dict[str, Measure], options: Options) -> None:
     rows = []
     for _ in range(options.rounds):
         for name, measure in cases.items():
-            for cluster in our_clusters(options):
+            for cluster in our_clusters(options.folders):
                 with ExitStack() as stack:
                     stack.enter_context(cluster)
                     result = measure(stack, cluster)

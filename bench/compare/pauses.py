@@ -167,7 +167,7 @@ class Disturbance:
                 yield cluster.name, self.measure(stack, cluster, options)
 
     def clusters(self, options: Options) -> Iterator[SecureCluster]:
-        yield from our_clusters(options)
+        yield from our_clusters(options.folders)
         if self.with_etcd and not options.no_etcd:
             data = Path(tempfile.gettempdir())
             yield SecureEtcd(data, options.peers, options.folders[0].resolve())
@@ -189,7 +189,7 @@ class Failover:
         """Yields the name and the result of each system."""
         with ExitStack() as stack:
             clients: dict[SecurePlumeria, Holders] = {}
-            for cluster in our_clusters(options):
+            for cluster in our_clusters(options.folders):
                 start(stack, cluster, case, options)
                 Holders(stack, cluster, "held", options.holders or HOLDERS)
                 clients[cluster] = Holders(stack, cluster, "measured")
@@ -290,8 +290,8 @@ CASES: dict[str, Disturbance | Failover] = {
 }
 
 
-def our_clusters(options: Options) -> Iterator[SecurePlumeria]:
-    for directory in options.folders:
+def our_clusters(directories: list[Path]) -> Iterator[SecurePlumeria]:
+    for directory in directories:
         yield SecurePlumeria(Path(tempfile.gettempdir()), directory.resolve())
 
 
