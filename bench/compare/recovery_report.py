@@ -60,7 +60,7 @@ def tables(results: list[Result], has_slow_disks: bool) -> str:
 
     parts = [table("time until in sync, s", results, case, lambda r: r.seconds)]
     if has_slow_disks:
-        one, many = "acquire and release, ms", "uses per second"
+        one, many = "acquire and release, ms", "acquisitions per second"
         seconds, rate = 1e-3, 1.0
     else:
         parts += [
@@ -70,7 +70,7 @@ def tables(results: list[Result], has_slow_disks: bool) -> str:
         # `bench/run compare` measures the default mode and etcd on this disk.
         warm = [r for r in warm if r.system != "etcd"]
         default = next(r for r in warm if r.system == DEFAULT_MODE)
-        one, many = "time of a use, relative", "uses per second, relative"
+        one, many = "latency, relative", "acquisitions per second, relative"
         seconds, rate = default.use_seconds, default.uses_per_second
     parts += [
         table("one task", warm, lambda _: one, lambda r: r.use_seconds / seconds),
