@@ -3,6 +3,7 @@
 `bench/run compare` calls it. As a program, it draws the chart from the page as it is.
 """
 
+import re
 from html import escape
 from pathlib import Path
 
@@ -16,8 +17,10 @@ LABEL_WIDTH, PANEL_WIDTH, BAR_WIDTH_MAX = 115, 145, 88
 HEAD_HEIGHT, ROW_HEIGHT, BAR_HEIGHT = 76, 22, 14
 STYLE = """
 text { fill: #24292f } .dim { fill: #57606a } .head { font-weight: 600 }
-rect { fill: #8c959f } .ours { fill: #0969da }
-@media (prefers-color-scheme: dark) { text { fill: #e6edf3 } .dim { fill: #9198a1 } }
+rect { fill: #8c959f } .ours { fill: #0969da } path { stroke: #24292f }
+@media (prefers-color-scheme: dark) {
+text { fill: #e6edf3 } .dim { fill: #9198a1 } path { stroke: #e6edf3 }
+}
 """
 
 
@@ -28,13 +31,21 @@ def cells(page: str) -> list[list[str]]:
     return [line.strip("| ").split(" | ") for line in lines]
 
 
+def numbers(cell: str) -> list[float]:
+    """The median, followed by its range if the cell has one."""
+    return [float(it.replace(",", "")) for it in re.findall(r"[\d,.]+", cell)]
+
+
 def text(x: float, y: int, content: str, style: str = "") -> str:
     attribute = f' class="{style}"' if style else ""
     return f'<text{attribute} x="{x:.0f}" y="{y}">{escape(content)}</text>'
 
 
 def draw(page: str) -> str:
-    """An SVG picture with a panel for each library, and a bar for each system."""
+    """An SVG picture with a panel for each library, and a bar for each system.
+
+    A line across the end of a bar shows the range of its rounds.
+    """
     (_, *systems), *rows = cells(page)
     lines = [HEAD_HEIGHT + ROW_HEIGHT * number for number in range(len(systems))]
     shapes = [text(0, 14, f"{TITLE}. Each language has its own scale.", "head")]
@@ -43,13 +54,15 @@ def draw(page: str) -> str:
         x = LABEL_WIDTH + PANEL_WIDTH * number
         workers, _, peer = library.removesuffix(")").partition(" (")
         shapes += [text(x, 40, workers), text(x, 56, f"Valkey: {peer}", "dim")]
-        rates = [float(figure.replace(",", "")) for figure in figures]
-        for y, name, figure, rate in zip(lines, systems, figures, rates, strict=True):
-            width = BAR_WIDTH_MAX * rate / max(rates)
+        scale = BAR_WIDTH_MAX / max(max(numbers(figure)) for figure in figures)
+        for y, name, figure in zip(lines, systems, figures, strict=True):
+            widths = [scale * rate for rate in numbers(figure)]
             style = ' class="ours"' if name.startswith("Plumeria") else ""
-            size = f'width="{width:.1f}" height="{BAR_HEIGHT}"'
+            size = f'width="{widths[0]:.1f}" height="{BAR_HEIGHT}"'
             shapes.append(f'<rect{style} x="{x}" y="{y - BAR_HEIGHT + 3}" {size}/>')
-            shapes.append(text(x + width + 4, y, figure))
+            least, most = x + min(widths), x + max(widths)
+            shapes.append(f'<path d="M{least:.1f} {y - 4}H{most:.1f}"/>')
+            shapes.append(text(most + 4, y, figure.split()[0]))
     box = f"0 0 {LABEL_WIDTH + PANEL_WIDTH * len(rows)} {lines[-1] + 10}"
     head = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{box}" role="img" '

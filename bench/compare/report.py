@@ -44,10 +44,10 @@ def overall(rounds: list[Values], figure: str) -> float:
     return median(rounds, figure)
 
 
-def with_range(values: list[float], unit: str) -> str:
+def with_range(values: list[float], unit: str = "") -> str:
     """The median, followed by the least and the greatest value."""
-    middle = short(statistics.median(values))
-    return f"{middle} {unit} ({short(min(values))} to {short(max(values))})"
+    middle = f"{short(statistics.median(values))} {unit}".rstrip()
+    return f"{middle} ({short(min(values))} to {short(max(values))})"
 
 
 def ratios(ours: list[Values], other: list[Values], figure: str) -> list[float]:
@@ -89,6 +89,16 @@ def table(title: str, rows: dict[str, Columns], figure: str) -> str:
     return markdown([title, *head], cells)
 
 
+def rates_with_ranges(title: str, rows: dict[str, Columns]) -> str:
+    """A table from which the chart can also draw the noise."""
+    head = list(next(iter(rows.values())))
+    cells = [
+        [name, *(with_range([it["rate"] for it in row[c]]) for c in head)]
+        for name, row in rows.items()
+    ]
+    return markdown([title, *head], cells)
+
+
 def sections(about: str, parts: Parts) -> dict[str, str]:
     """The text for each marker of the pages."""
     figures = ("rate", "primary_us", "servers_us")
@@ -98,31 +108,36 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
         if not name.startswith(FORMER)
     ]
     cached = {n: 1e6 / median(r[OURS], "rate") for n, r in parts["cached"].items()}
-    libraries = table("uses per second", parts["libraries"], "rate")
+    libraries = rates_with_ranges("acquisitions per second", parts["libraries"])
     single, killed = parts["services"][cases.SINGLE], parts["failover"][cases.KILLED]
     use = {c: with_range([1e3 / v["rate"] for v in r], "ms") for c, r in single.items()}
     gap = {c: with_range([v["gap_ms"] for v in r], "ms") for c, r in killed.items()}
     fastest, slowest = min(cached, key=cached.__getitem__), max(cached.values())
     summary = [
-        f"{about.partition(' Peers:')[0]} A figure is the median of several rounds, "
-        "with their range in parentheses.\n",
-        f"- Acquiring and releasing a lock takes {use[OURS]}, against "
-        f"{use[ETCD]} with etcd. A single Valkey takes {use[ALONE]}, but "
-        "loses its locks in a crash. Plumeria's client does not wait for the answer "
-        "to a release, but the other clients do.",
-        f"- With a cached lock, that takes {short(cached[fastest])} µs in {fastest}, "
+        f"{about.partition(' Peers:')[0]} Each result is the median of several "
+        "rounds, with the range in parentheses.\n",
+        f"- Acquiring and releasing a lock takes {use[OURS]}, compared with "
+        f"{use[ETCD]} for etcd. A single Valkey server takes {use[ALONE]}, but "
+        "loses its locks if it crashes. Unlike the other clients, Plumeria's does "
+        "not wait for a release to be acknowledged.",
+        f"- If the lock is cached, it takes {short(cached[fastest])} µs in {fastest}, "
         f"and at most {short(slowest)} µs in the other languages.",
-        f"- After a crash of the primary, a client waits {gap[OURS]}, against "
-        f"{gap[ETCD]} with etcd.",
+        f"- When the primary crashes, a client waits {gap[OURS]}, compared with "
+        f"{gap[ETCD]} for etcd.",
     ]
-    server_head = ["system", "uses per second", "primary, µs", "all servers, µs"]
+    server_head = [
+        "system",
+        "acquisitions per second",
+        "primary, µs",
+        "all servers, µs",
+    ]
     return {
         "figures": "\n".join(summary),
         "run": about,
         "libraries": libraries,
         "cached": markdown(["", *cached], [["µs", *map(short, cached.values())]]),
-        "services": table("uses per second", parts["services"], "rate"),
-        "latency": table("99th percentile of a use, ms", parts["services"], "p99_ms"),
+        "services": table("acquisitions per second", parts["services"], "rate"),
+        "latency": table("99th percentile latency, ms", parts["services"], "p99_ms"),
         "failover": table("ms without a grant", parts["failover"], "gap_ms"),
         "server": markdown(server_head, server),
     }
