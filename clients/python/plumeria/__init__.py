@@ -1,4 +1,4 @@
-"""Locks between processes and hosts, from a Plumeria cluster.
+"""Distributed locks for processes and hosts, backed by a Plumeria cluster.
 
     import plumeria
 
@@ -6,9 +6,9 @@
     with client.lock("orders/42", timeout=5):
         ship(order)
 
-`AsyncClient` has the same methods for asyncio. `plumeria.sql.fenced` keeps a holder
-that has lost its lock out of a database. `plumeria.testing.Cluster` starts a cluster
-for your tests.
+`AsyncClient` offers the same methods for asyncio. `plumeria.sql.fenced` protects a
+database from holders that have lost their lock, and `plumeria.testing.Cluster` starts a
+cluster for your tests.
 """
 
 # First, because on a repeated import it restores the classes in `plumeria.errors`.

@@ -38,10 +38,11 @@ R = TypeVar("R")
 
 
 class AsyncClient(BaseClient):
-    """Like `Client`, for asyncio. A blocked event loop does not stop the renewal.
+    """The asyncio version of `Client`.
 
-    `on_revoke` and `on_session_lost` may be coroutine functions. They run in the event
-    loop, so close such a client before the loop ends.
+    The lease is renewed even while the event loop is blocked. `on_revoke` and
+    `on_session_lost` may be coroutine functions. They run on the event loop, so if you
+    use them, close the client before the loop stops.
     """
 
     _hook_runner = HookTask
@@ -86,7 +87,7 @@ class AsyncClient(BaseClient):
         allow: Allow = None,
         ticket: str | None = None,
     ) -> AsyncLock | AsyncLockDecorator:
-        """Like `Client.lock`, for `async with`."""
+        """Async version of `Client.lock`."""
         options = (timeout, cache, max_hold, outage_grace, allow)
         if ticket is not None:
             check_claim(ticket, options)
@@ -112,7 +113,7 @@ class AsyncClient(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> AsyncLockSet:
-        """Like `Client.lock_all`, for `async with`."""
+        """Async version of `Client.lock_all`."""
         pairs = name_pairs(names, shared)
         options = (timeout, cache, max_hold, outage_grace, allow)
         try:
@@ -130,13 +131,13 @@ class AsyncClient(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> AsyncLock:
-        """Like `Client.claim`, for `async with`."""
+        """Async version of `Client.claim`."""
         options = (timeout, None, max_hold, outage_grace, allow)
         check_claim(ticket, options)
         return AsyncClaim(self._session, ticket, options)
 
     async def cancel_ticket(self, ticket: str) -> bool:
-        """Like `Client.cancel_ticket`."""
+        """Async version of `Client.cancel_ticket`."""
         check_ticket(ticket)
         self._session.prepare(takes_lock=True)
         return await wait_async(self._session.cancel_ticket(ticket))
@@ -152,7 +153,7 @@ class AsyncClient(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> AsyncSemaphore:
-        """Like `Client.semaphore`, for `async with`."""
+        """Async version of `Client.semaphore`."""
         options = (timeout, False, max_hold, outage_grace, allow)
         return AsyncSemaphore(self._session, name, limit, weight, options)
 
@@ -170,7 +171,7 @@ class AsyncClient(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> OnceResult[R]:
-        """Like `Client.run_once`, for a coroutine function."""
+        """Like `Client.run_once`, but takes a coroutine function."""
         check_job(job)
         periods = periods_of(period, offset, start, end)
         lock = self.lock(
@@ -197,21 +198,21 @@ class AsyncClient(BaseClient):
         return OnceResult(status, value)
 
     async def inspect(self, name: str) -> LockState:
-        """Like `Client.inspect`."""
+        """Async version of `Client.inspect`."""
         self._session.prepare()
         return lock_state(await wait_async(self._session.inspect(name)))
 
     def watch(self, name: str, *, prefix: bool = False) -> AsyncWatch:
-        """Like `Client.watch`, for `async for`."""
+        """Like `Client.watch`, but for `async for`."""
         return AsyncWatch(self._session, name, prefix)
 
     async def connect(self) -> None:
-        """Like `Client.connect`."""
+        """Async version of `Client.connect`."""
         self._session.prepare()
         await wait_async(self._session.connect())
 
     async def close(self) -> None:
-        """Like `Client.close`."""
+        """Async version of `Client.close`."""
         self._session.check_not_in_hook()
         self._session.prepare()
         self._session.free_own_locks(current_task(), not self._has_other_tasks())

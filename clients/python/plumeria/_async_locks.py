@@ -38,7 +38,7 @@ _ANCESTORS_MAX = 16
 
 
 class AsyncHeld(_native.Held):
-    """The use of a lock by one block or acquire, until it is released or lost."""
+    """The asyncio version of `Held`."""
 
     __slots__ = ()
 
@@ -142,7 +142,7 @@ class Awaiting(_native.Request, Generic[H]):
     def acquire(
         self, blocking: bool = True, timeout: float | None = None
     ) -> Coroutine[Any, Any, bool]:
-        """Like `Lock.acquire`. A cancelled task leaves the queue."""
+        """Like `Lock.acquire`. Cancelling the task removes it from the queue."""
         # The calling task is the one that will read `held` and release. The coroutine
         # can run in another one, for example in `asyncio.wait_for`.
         return self._acquire_for(current_task(), blocking, timeout)
@@ -160,11 +160,11 @@ class Awaiting(_native.Request, Generic[H]):
         return True
 
     def release(self) -> None:
-        """Like `Lock.release`. As with `asyncio.Lock`, this is no coroutine."""
+        """Like `Lock.release`. As with `asyncio.Lock`, do not await this method."""
         self._release_soon(current_task())
 
     def locked(self) -> bool:
-        """Like `Lock.locked`, for the tasks of this process."""
+        """Like `Lock.locked`, but for this process's tasks."""
         return self._is_locked()
 
     async def __aenter__(self) -> object:
@@ -187,7 +187,7 @@ class Awaiting(_native.Request, Generic[H]):
     def __call__(
         self, function: Callable[P, Awaitable[R]]
     ) -> Callable[P, Coroutine[Any, Any, R]]:
-        """Decorates a coroutine function, so that each call holds the lock."""
+        """Decorates a coroutine function so that each call runs under the lock."""
         check_is_coroutine(function)
         warn_of_template(self._names, function)
 
@@ -203,7 +203,7 @@ class Awaiting(_native.Request, Generic[H]):
 
 
 class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
-    """Like `Lock`, for `async with`. Tasks can share this object."""
+    """Like `Lock`, but for `async with`. Tasks can share this object."""
 
     __slots__ = ()
     _empty = AsyncHeld
@@ -219,24 +219,24 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
 
     @property
     def held(self) -> AsyncHeld | Any:
-        """Like `Lock.held`, for this task."""
+        """Like `Lock.held`, but for the current task."""
         return self._held(current_task())
 
 
 class AsyncClaim(_native.ClaimRequest, AsyncLock):
-    """A parked lock, from `AsyncClient.claim`."""
+    """A parked lock, as returned by `AsyncClient.claim`."""
 
     __slots__ = ()
 
 
 class AsyncTicketLock(_native.TicketRequest, AsyncLock):
-    """A lock with a ticket, from `AsyncClient.lock`."""
+    """A lock with a ticket, as returned by `AsyncClient.lock`."""
 
     __slots__ = ()
 
 
 class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
-    """Like `LockSet`, for `async with`."""
+    """Like `LockSet`, but for `async with`."""
 
     __slots__ = ()
     _empty = AsyncHeld
@@ -246,5 +246,5 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
         return {held.name: held for held in locks}
 
     async def confirm(self) -> None:
-        """Like `LockSet.confirm`, for this task."""
+        """Like `LockSet.confirm`, but for the current task."""
         await confirmed_async(self._confirm(current_task()))

@@ -31,10 +31,10 @@ R = TypeVar("R")
 
 
 class Client(BaseClient):
-    """A client of the lock service. One is enough for all threads of a program.
+    """A client for the lock service, which all your threads can share.
 
-    It opens its session at the first use, and a new one after a loss or a `fork()`. It
-    gives its locks back when it is closed or the program ends.
+    It opens a session on first use, and a new one after a lost session or a `fork()`.
+    Its locks are released when you close it or the process exits.
     """
 
     _hook_runner = HookThread
@@ -79,32 +79,33 @@ class Client(BaseClient):
         allow: Allow = None,
         ticket: str | None = None,
     ) -> Lock | LockDecorator:
-        """Returns an object for a `with` block, a decorator or `acquire`.
+        """Returns a lock object for a `with` block, a decorator or `acquire`.
 
         Args:
-            name: 1 to 255 bytes of UTF-8 without control characters. For a decorator,
-                it can be a function that makes the name from the call's arguments.
-            shared: Whether other shared users can hold the lock at the same time.
-            timeout: Longest wait in seconds. With 0, the client waits only for the
-                cluster's answer. Default: no limit. This is `blocking_timeout` in
-                redis-py, whose `timeout` is `max_hold` here.
-            cache: Like the client's option, for this lock. Default: as the client.
-            max_hold: Seconds after which the lock becomes invalid and goes back, even
-                if the program hangs. Default: no limit.
-            outage_grace: Seconds for which the lock is only suspended after its lease
-                has run out: 1 s to 24 hours. `Held.confirm` and the end of a block
-                then wait for the cluster. Another client may have the lock meanwhile,
-                so confirm it before each step, or use a fence. Default: none.
-            allow: Warnings that this use causes on purpose: "no-table",
-                "release-before-commit" or "event-loop". The client does not report
-                them, even if it is strict.
-            ticket: The result of `Held.transfer`. If it is good, the acquire claims the
-                lock ahead of all waiters. Otherwise it waits as usual. `Held.claimed`
-                says which happened.
+            name: 1 to 255 bytes of UTF-8 without control characters. A decorator also
+                accepts a function that builds the name from the call's arguments.
+            shared: Whether other shared holders may hold the lock at the same time.
+            timeout: Maximum wait in seconds. With 0, the client waits only for the
+                cluster's response. Default: no limit. This is redis-py's
+                `blocking_timeout`; its `timeout` corresponds to `max_hold`.
+            cache: Overrides the client's `cache` option for this lock.
+            max_hold: Seconds after which the lock becomes invalid and is released, even
+                if your code hangs. Default: no limit.
+            outage_grace: Grace period in seconds (1 s to 24 hours) during which the
+                lock is suspended rather than lost once its lease runs out.
+                `Held.confirm` and leaving the block then wait for the cluster. Another
+                client may hold the lock meanwhile, so confirm it before each step, or
+                use a fence. Default: none.
+            allow: Warnings to suppress, even in a strict client: "no-table",
+                "release-before-commit" or "event-loop".
+            ticket: A ticket from `Held.transfer`. A valid ticket claims the lock ahead
+                of all waiters; otherwise, you wait as usual. `Held.claimed` tells you
+                which happened.
 
         Raises:
-            InvalidArgument: The ticket is damaged, or belongs to another lock. For a
-                ticket of another cluster name, the block or `acquire` raises this.
+            InvalidArgument: The ticket is damaged or belongs to another lock. If it is
+                from a cluster with a different name, `with` or `acquire` raises this
+                instead.
         """
         options = (timeout, cache, max_hold, outage_grace, allow)
         if ticket is not None:
@@ -157,7 +158,7 @@ class Client(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> RLock | LockDecorator:
-        """Like `lock`, but the thread that holds the lock can acquire it again."""
+        """Like `lock`, but reentrant: the holding thread can acquire it again."""
         options = (timeout, cache, max_hold, outage_grace, allow)
         try:
             return RLock(self._session, name, shared, options)
@@ -180,10 +181,10 @@ class Client(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> LockSet:
-        """Like `lock`, for several locks that are acquired in one step.
+        """Like `lock`, but acquires several locks atomically.
 
         The client holds none of them while it waits, so their order cannot cause a
-        deadlock. `names` are exclusive, and `shared` are further, shared locks.
+        deadlock. `names` lists the exclusive locks, and `shared` the shared ones.
         """
         pairs = name_pairs(names, shared)
         options = (timeout, cache, max_hold, outage_grace, allow)
@@ -202,27 +203,28 @@ class Client(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> Lock:
-        """Like `lock` with a ticket, for a job that must start at most once.
+        """Like `lock` with a ticket, but for a job that must start at most once.
 
-        The `with` block or `acquire` gets the lock ahead of all waiters, with a new
-        token. It raises `TicketSpent` if the ticket was used or has expired. After a
-        timeout, the ticket may be spent, and the client then releases the lock.
+        `with` or `acquire` takes the lock ahead of all waiters, with a new token, or
+        raises `TicketSpent` if the ticket has been used or has expired. A claim that
+        times out may still spend the ticket, in which case the client releases the
+        lock.
 
         Raises:
-            InvalidArgument: The ticket is damaged. For a ticket of another cluster,
-                the block or `acquire` raises this.
+            InvalidArgument: The ticket is damaged. If it is from another cluster,
+                `with` or `acquire` raises this instead.
         """
         options = (timeout, None, max_hold, outage_grace, allow)
         check_claim(ticket, options)
         return Claim(self._session, ticket, options)
 
     def cancel_ticket(self, ticket: str) -> bool:
-        """Frees the lock that `Held.transfer` has parked. A queued job still runs.
+        """Frees a lock parked by `Held.transfer`. This does not stop a queued job.
 
-        Returns False if the ticket was used or has expired.
+        Returns False if the ticket has been used or has expired.
 
         Raises:
-            Unavailable: No primary answered. The lock is free at its deadline.
+            Unavailable: No primary responded. The lock is freed at its deadline.
         """
         check_ticket(ticket)
         self._session.prepare(takes_lock=True)
@@ -239,12 +241,12 @@ class Client(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> Semaphore:
-        """Like `lock`, for a permit of a semaphore. Waiters are served in order.
+        """Like `lock`, but for a semaphore permit. Waiters are served in order.
 
         Args:
-            name: Name of the semaphore. A lock with the same name is unrelated.
-            limit: Most units that all holders may have together.
-            weight: Units that each permit of this object takes.
+            name: The semaphore's name. A lock with the same name is unrelated.
+            limit: Maximum number of units across all holders.
+            weight: Number of units in each permit acquired through this object.
         """
         options = (timeout, False, max_hold, outage_grace, allow)
         return Semaphore(self._session, name, limit, weight, options)
@@ -263,24 +265,24 @@ class Client(BaseClient):
         outage_grace: float | None = None,
         allow: Allow = None,
     ) -> OnceResult[R]:
-        """Calls `job`, unless the current period has had its run or a run is active.
+        """Calls `job`, unless it has already run in this period or is still running.
 
-        The job holds the lock `name`. Its exception ends this call.
+        The job runs under the lock `name`, and its exceptions propagate to the caller.
 
         Args:
-            period: Length of a period in seconds, at most 366 days.
-            offset: Start of the first period, in seconds since 1970 in UTC.
-            start: With `end`, one period of any length, instead of `period`. Both need
-                a time zone.
-            retry: With False, a period has at most one start. With True, a later call
-                starts the job again until it has succeeded, so it can run twice.
+            period: Length of each period in seconds, at most 366 days.
+            offset: Start of the first period, in seconds since the Unix epoch.
+            start: Together with `end`, defines a single period of any length, instead
+                of `period`. Both must be timezone-aware.
+            retry: If False, the job starts at most once per period. If True, later
+                calls restart it until it succeeds, so it may run twice.
             max_hold: See `lock`.
-            outage_grace: See `lock`. The call also waits this long for a primary.
-                A period that ends meanwhile ends the wait.
+            outage_grace: See `lock`. The call also waits this long for a primary, but
+                not past the end of the period.
 
         Raises:
             LockLost: The job's lock was lost.
-            Unavailable: No primary answered. The period may count as done.
+            Unavailable: No primary responded. The period may still count as done.
         """
         check_job(job)
         check_runs_at_once(job)
@@ -314,33 +316,33 @@ class Client(BaseClient):
         return OnceResult(status, value)
 
     def inspect(self, name: str) -> LockState:
-        """Returns the holders and waiters of a lock, with the published values."""
+        """Returns a lock's holders, waiters and published values."""
         self._session.prepare()
         return lock_state(wait(self._session.inspect(name)))
 
     def watch(self, name: str, *, prefix: bool = False) -> Watch:
-        """Follows one lock, or with `prefix` all locks that begin with `name`."""
+        """Watches a lock or, with `prefix`, all locks whose names start with `name`."""
         return Watch(self._session, name, prefix)
 
     def connect(self) -> None:
-        """Opens the session, to find a wrong setting before the first lock is needed.
+        """Opens the session now, so that configuration errors surface early.
 
         Raises:
-            Unavailable: No primary answered within `connect_timeout`.
+            Unavailable: No primary responded within `connect_timeout`.
         """
         self._session.prepare()
         wait(self._session.connect())
 
     def close(self) -> None:
-        """Makes all held locks invalid, runs the revoke hook, and gives them back.
+        """Invalidates all held locks, runs the revoke hook, and releases them.
 
-        It first waits until the blocks of other threads have ended, for at most a lease
-        or 15 s. A lock that is still in a block then stays taken, as after a crash.
-        A closed client stays closed.
+        The call first waits for other threads to leave their `with` blocks, for at most
+        one lease or 15 s. Any lock still in a block after that remains held, as it
+        would after a crash. A closed client cannot be reopened.
 
         Raises:
-            Unavailable: No primary confirmed it. The locks end with the lease.
-            PlumeriaError: The hook did not succeed. You can call `close` again.
+            Unavailable: No primary confirmed the release. Locks expire with the lease.
+            PlumeriaError: The revoke hook failed. You can call `close` again.
         """
         self._session.check_not_in_hook()
         self._session.free_own_locks(threading.get_ident(), not has_other_threads())

@@ -18,7 +18,7 @@ R = TypeVar("R")
 
 
 class LockDecorator:
-    """The result of `Client.lock` for a function that makes the name."""
+    """The decorator that `Client.lock` returns if the name is a function."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class LockDecorator:
 
 
 class AsyncLockDecorator:
-    """Like `LockDecorator`, for a coroutine function."""
+    """Like `LockDecorator`, but for coroutine functions."""
 
     def __init__(
         self,

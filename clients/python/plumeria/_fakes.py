@@ -26,7 +26,7 @@ class _Fake(_native.Held):
     claimed = False
     _has_grace = False
     value: str | None = None
-    """The text that the program has published last."""
+    """The most recently published value."""
 
     def __new__(cls, *args: object, **kwargs: object) -> Self:
         return super().__new__(cls)
@@ -42,12 +42,12 @@ class _Fake(_native.Held):
         self._is_lost = threading.Event()
 
     def lose(self) -> None:
-        """Makes the lock invalid for good."""
+        """Invalidates the lock permanently."""
         self._is_lost.set()
 
     @property
     def valid(self) -> bool:
-        """Whether `lose` was not called."""
+        """True until you call `lose`."""
         return not self._is_lost.is_set()
 
     @property
@@ -71,9 +71,9 @@ class _Fake(_native.Held):
 
 
 class FakeHeld(_Fake, Held):
-    """A `Held` with a chosen name, which `fenced` accepts.
+    """A fake `Held` with a name of your choice, which `fenced` accepts.
 
-    Without a chosen token, it has the token 1, and no fence refuses it.
+    If you omit the token, it defaults to 1 and the lock passes every fence.
     """
 
     def confirm(self) -> None:
@@ -81,29 +81,29 @@ class FakeHeld(_Fake, Held):
         self.check()
 
     def publish(self, value: str) -> None:
-        """Sets the attribute `value`."""
+        """Sets the `value` attribute."""
         self.check()
         self.value = value
 
     def wait_lost(self, timeout: float | None = None) -> bool:
-        """Waits for `lose`."""
+        """Waits until `lose` is called."""
         return self._is_lost.wait(timeout)
 
 
 class FakeAsyncHeld(_Fake, AsyncHeld):
-    """Like `FakeHeld`, for asyncio."""
+    """The asyncio version of `FakeHeld`."""
 
     async def confirm(self) -> None:
         """Like `check`."""
         self.check()
 
     async def publish(self, value: str) -> None:
-        """Sets the attribute `value`."""
+        """Sets the `value` attribute."""
         self.check()
         self.value = value
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
-        """Waits for `lose`, which any thread can call."""
+        """Waits until `lose` is called, which any thread may do."""
         began = time.monotonic()
         while self.valid and (timeout is None or time.monotonic() - began < timeout):
             await asyncio.sleep(_POLL_S)

@@ -26,14 +26,14 @@ _FAILURE_INTERVAL_S = 60.0
 
 @dataclasses.dataclass(frozen=True)
 class UseEvent:
-    """A use has ended, or a call has failed to begin it.
+    """Reports the end of an acquisition, or a failed acquire call.
 
     Attributes:
-        name: Name of the lock, semaphore or job. Each lock of a set has its own event.
-        kind: What the call has asked for.
-        wait: Seconds from the call to its grant or failure.
-        hold: Seconds from the grant to the end of the use. 0 without a grant.
-        outcome: Only "released", "transferred" and "lost" follow a grant.
+        name: Name of the lock, semaphore or job. A lock set emits one event per lock.
+        kind: What the call requested.
+        wait: Seconds from the call until it succeeded or failed.
+        hold: Seconds for which the lock was held, or 0 if it was never granted.
+        outcome: Only "released", "transferred" and "lost" mean that it was granted.
     """
 
     name: str
@@ -54,7 +54,7 @@ class UseEvent:
 
 @dataclasses.dataclass(frozen=True)
 class StateEvent:
-    """The state of the client has changed."""
+    """Reports a change in the client's state."""
 
     change: Literal[
         "connected", "disconnected", "suspended", "resumed", "lost", "closed"

@@ -30,42 +30,42 @@ H = TypeVar("H", bound=_native.Held)
 
 
 class Held(_native.Held):
-    """The use of a lock by one block or acquire, until it is released or lost."""
+    """A guard for one acquisition of a lock, until it is released or lost."""
 
     __slots__ = ()
 
     def confirm(self) -> None:
         """Waits while the lock is suspended; see `outage_grace` in `Client.lock`.
 
-        If the lock is valid, the call returns at once and sends no request.
+        If the lock is valid, this returns immediately without sending a request.
 
         Raises:
-            LockLost: The lock is lost.
-            Unavailable: The call would wait inside a fenced transaction.
+            LockLost: The lock has been lost.
+            Unavailable: The call would have to wait inside a fenced transaction.
         """
         confirmed(self._confirm())
 
     def publish(self, value: str) -> None:
-        """Shows a text of at most 1 KiB to watchers, until the lock is released.
+        """Publishes a string of up to 1 KiB to watchers, until the lock is released.
 
         Raises:
             LockLost: The lock is invalid.
-            Unavailable: No primary answered. The value may have been published.
+            Unavailable: No primary responded. The value may have been published.
         """
         wait(self._publish(value))
 
     def transfer(self, within: float) -> str:
-        """Ends this use, parks the lock, and returns the ticket for `Client.lock`.
+        """Gives up the lock, parks it, and returns a ticket for `Client.lock`.
 
-        The end of the block then has no effect, and an `acquire` needs no `release`.
+        Leaving the block afterwards has no effect, and you need not call `release`.
 
         Args:
-            within: Seconds for which the lock waits for its claim, at most 3600.
+            within: Seconds that the recipient has to claim the lock, at most 3600.
 
         Raises:
             InvalidArgument: `within` is out of range, or the lock is shared, reentrant,
-                or part of a set or of `run_once`. The lock stays valid.
-            TransferUnknown: The lock may be parked. The exception has the ticket.
+                or belongs to a lock set or `run_once`. The lock remains valid.
+            TransferUnknown: The lock may be parked. The exception carries the ticket.
             PlumeriaError: After any other error, the lock is neither parked nor valid.
         """
         confirmed(self._confirm_step())
@@ -143,16 +143,16 @@ class Blocking(_native.Request, Generic[H]):
         return locks
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Acquires the lock. Returns False if it was in use until the timeout.
+        """Acquires the lock. Returns False if it is still busy at the timeout.
 
         Args:
-            blocking: With False, waits only for the cluster's answer.
-            timeout: Longest wait in seconds, or -1 for no limit. Default: the timeout
-                of this object.
+            blocking: If False, waits only for the cluster's response.
+            timeout: Maximum wait in seconds, or -1 for no limit. Default: this object's
+                timeout.
 
         Raises:
-            Unavailable: No primary answered, so the lock may be free. At the end of a
-                timeout, the error is also a `LockTimeout`.
+            Unavailable: No primary responded, so the lock may be free. If the timeout
+                expired, the exception is also a `LockTimeout`.
         """
         timeout = timeout_of(self, blocking, timeout)
         locks = [self._empty()]
@@ -168,18 +168,20 @@ class Blocking(_native.Request, Generic[H]):
             raise
 
     def release(self) -> None:
-        """Ends this thread's hold, or else one that `acquire` made in any thread.
+        """Releases the lock.
+
+        If this thread does not hold it, the call releases another thread's `acquire`.
 
         Raises:
-            LockLost: The lock had become invalid. It counts as released.
-            NotHeld: The lock is not held, or only by the block of another thread.
+            LockLost: The lock had already become invalid. It still counts as released.
+            NotHeld: The lock is not held, or only by another thread's `with` block.
         """
         self._release(threading.get_ident())
 
     def locked(self) -> bool:
-        """Whether a thread of this process holds the lock through this object.
+        """Whether any thread in this process holds the lock through this object.
 
-        A suspended lock counts as held, so this does not replace `Held.valid`.
+        A suspended lock counts as held, so this is no substitute for `Held.valid`.
         """
         return self._is_locked()
 
@@ -189,7 +191,7 @@ class Blocking(_native.Request, Generic[H]):
         raise NotImplementedError
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
-        """Decorates a function, so that each call holds the lock."""
+        """Decorates a function so that each call runs under the lock."""
         check_runs_at_once(function)
         warn_of_template(self._names, function)
 
@@ -205,10 +207,10 @@ class Blocking(_native.Request, Generic[H]):
 
 
 class Lock(_native.LockRequest, Blocking[Held]):
-    """A lock of the cluster, from `Client.lock`. Threads can share this object.
+    """A distributed lock, as returned by `Client.lock`. Threads can share it.
 
-    Entering a `with` block returns a `Held`, or raises `LockTimeout`. Leaving it raises
-    `LockLost` if the lock was lost. A block may end on another thread.
+    Entering a `with` block returns a `Held` or raises `LockTimeout`. Leaving it raises
+    `LockLost` if the lock was lost. You may leave the block on a different thread.
     """
 
     __slots__ = ()
@@ -232,20 +234,21 @@ class Lock(_native.LockRequest, Blocking[Held]):
 
     @property
     def held(self) -> Held | Any:
-        """This thread's use of the lock, or else the only one, or None.
+        """The guard for the current thread's acquisition.
 
-        Type checkers accept `lock.held.token` without a test for None.
+        Falls back to this object's only guard, or None. Type checkers accept
+        `lock.held.token` without a None check.
         """
         return self._held(threading.get_ident())
 
 
 class RLock(_native.ReentrantRequest, Lock):
-    """A lock that its thread can acquire again, from `Client.rlock`.
+    """A reentrant lock, as returned by `Client.rlock`.
 
-    The thread may use any `RLock` of the same client and name for that. Only this
-    thread can release the lock. A nested acquire raises `LockLost` if the lock was
-    lost, and `Deadlock` if it is exclusive inside a shared one. It has the
-    `outage_grace` of the outermost use, and waits while that is suspended.
+    The holding thread can re-enter it through any `RLock` with the same client and
+    name, and only that thread can release it. A nested acquire raises `LockLost` if the
+    lock was lost, or `Deadlock` if it would upgrade a shared lock. It inherits the
+    outermost acquisition's `outage_grace`, and waits while the lock is suspended.
     """
 
     __slots__ = ()
@@ -267,21 +270,21 @@ class RLock(_native.ReentrantRequest, Lock):
 
 
 class Claim(_native.ClaimRequest, Lock):
-    """A parked lock, from `Client.claim`."""
+    """A parked lock, as returned by `Client.claim`."""
 
     __slots__ = ()
 
 
 class TicketLock(_native.TicketRequest, Lock):
-    """A lock with a ticket, from `Client.lock`."""
+    """A lock with a ticket, as returned by `Client.lock`."""
 
     __slots__ = ()
 
 
 class LockSet(_native.SetRequest, Blocking[Held]):
-    """Several locks that are acquired in one step, from `Client.lock_all`.
+    """Several locks that are acquired atomically, as returned by `Client.lock_all`.
 
-    Entering a `with` block returns the `Held` of each name.
+    Entering a `with` block returns a `Held` for each name.
     """
 
     __slots__ = ()
@@ -297,5 +300,5 @@ class LockSet(_native.SetRequest, Blocking[Held]):
             raise
 
     def confirm(self) -> None:
-        """Like `Held.confirm`, for all locks of this thread's use, or the only one."""
+        """Like `Held.confirm`, for the set that this thread holds, or the only one."""
         confirmed(self._confirm(threading.get_ident()))

@@ -62,7 +62,7 @@ _warned: dict[tuple[str, str | None], float] = {}
 
 
 class UnsafeTransaction(PlumeriaError):
-    """A fence would not protect this transaction. The message names the remedy."""
+    """A fence cannot protect this transaction. The message explains the fix."""
 
     __module__ = "plumeria.sql"
 

@@ -69,20 +69,20 @@ class Held:
         """Name of the lock."""
     @property
     def token(self) -> int:
-        """Fencing token of the grant. A later grant has a greater token."""
+        """Fencing token of the grant. Later grants have higher tokens."""
     @property
     def shared(self) -> bool:
         """Whether the lock is held in shared mode."""
     @property
     def claimed(self) -> bool:
-        """Whether a ticket has obtained the lock, so no other user came in between."""
+        """Whether the lock was claimed with a ticket, with no holder in between."""
     @property
     def _is_strict(self) -> bool: ...
     @property
     def _allowed(self) -> int: ...
     @property
     def valid(self) -> bool:
-        """Whether the lock is still held. Only a suspended lock becomes valid again."""
+        """Whether the lock is still held. Only a suspended lock can recover."""
     @property
     def valid_for(self) -> float:
         """Seconds for which the lock stays valid even if the lease is not renewed."""
@@ -202,7 +202,7 @@ class Revocation:
         """Whether the client keeps the lock in shared mode."""
     @property
     def valid_for(self) -> float:
-        """Seconds for which the hook may write. Read it before each write."""
+        """Seconds for which the hook may write. Check it before each write."""
     def _end(self, has_succeeded: bool) -> None: ...
 
 @final

@@ -24,23 +24,23 @@ class _Run(_native.Held):
 
     @property
     def period_start(self) -> datetime.datetime:
-        """Start of the period of this run, in UTC."""
+        """Start of this run's period, in UTC."""
         return _EPOCH + datetime.timedelta(milliseconds=self._period_ms[0])
 
     @property
     def period_end(self) -> datetime.datetime:
-        """End of the period of this run, in UTC."""
+        """End of this run's period, in UTC."""
         return _EPOCH + datetime.timedelta(milliseconds=self._period_ms[1])
 
 
 class Run(Held, _Run):
-    """The lock of a job, while the job runs."""
+    """The lock that a job holds while it runs."""
 
     __slots__ = ()
 
 
 class AsyncRun(AsyncHeld, _Run):
-    """Like `Run`, for asyncio."""
+    """The asyncio version of `Run`."""
 
     __slots__ = ()
 
@@ -50,12 +50,12 @@ class OnceResult(Generic[R]):
     """The result of `run_once`.
 
     Attributes:
-        status: "ran" if this call ran the job, "done" if the period has had its run, or
-            "active" if another run has not ended. That run can be of an earlier period.
-        value: What the job returned, if this call ran it.
-        client: Client name of the other run, if the cluster has reported it.
-        host: Host of the other run.
-        pid: Process id of the other run.
+        status: "ran" if this call ran the job, "done" if it already ran in this period,
+            or "active" if another run, possibly from an earlier period, is in progress.
+        value: The job's return value, if this call ran it.
+        client: Name of the other run's client, if the cluster reported it.
+        host: The other run's host.
+        pid: The other run's process ID.
     """
 
     status: Literal["ran", "done", "active"]

@@ -18,15 +18,15 @@ class _Permit(_native.Held):
 
     @property
     def slot(self) -> int:
-        """The lowest number, from 0, that no other permit had at the grant.
+        """The lowest number, starting at 0, that was free when the permit was granted.
 
-        Several permits are valid at once, so compare only tokens of the same slot.
+        Several permits can be valid at once, so only compare tokens within a slot.
         """
         return self._slot
 
 
 class Permit(_Permit):
-    """The use of a semaphore by one block or acquire, until it is released or lost."""
+    """A guard for one acquisition of a semaphore, until it is released or lost."""
 
     __slots__ = ()
 
@@ -40,7 +40,7 @@ class Permit(_Permit):
 
 
 class AsyncPermit(_Permit):
-    """Like `Permit`, for asyncio."""
+    """The asyncio version of `Permit`."""
 
     __slots__ = ()
 
@@ -54,9 +54,9 @@ class AsyncPermit(_Permit):
 
 
 class Semaphore(_native.PermitRequest, Blocking[Permit]):
-    """A semaphore of the cluster, from `Client.semaphore`. Threads can share it.
+    """A distributed semaphore from `Client.semaphore`. Threads can share it.
 
-    Entering a `with` block returns a `Permit`, or raises `LockTimeout`. Leaving it
+    Entering a `with` block returns a `Permit` or raises `LockTimeout`. Leaving it
     raises `LockLost` if the permit was lost.
     """
 
@@ -73,12 +73,14 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
             raise
 
     def release(self, permit: Permit | None = None) -> None:
-        """Releases `permit`. Default: this thread's newest, or the oldest of `acquire`.
+        """Releases a permit.
+
+        The default is this thread's newest permit, or else the oldest from `acquire`.
 
         Raises:
-            LockLost: The permit had become invalid. It counts as released.
-            NotHeld: The permit is not held. Or other threads have acquired several,
-                and the program has told them apart by reading `held`.
+            LockLost: The permit had already become invalid. It counts as released.
+            NotHeld: The permit is not held, or the call is ambiguous because other
+                threads acquired several permits and your code has read `held`.
         """
         if permit is None:
             self._release(threading.get_ident())
@@ -87,12 +89,12 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
 
     @property
     def held(self) -> Permit | Any:
-        """This thread's newest permit, or else the only one, or None."""
+        """This thread's newest permit. Falls back to the only one held, or None."""
         return self._held(threading.get_ident())
 
 
 class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
-    """Like `Semaphore`, for `async with`."""
+    """Like `Semaphore`, but for `async with`."""
 
     __slots__ = ()
     _empty = AsyncPermit
@@ -102,7 +104,7 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
         return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
 
     def release(self, permit: AsyncPermit | None = None) -> None:
-        """Like `Semaphore.release`. This is no coroutine."""
+        """Like `Semaphore.release`. Do not await this method."""
         if permit is None:
             self._release_soon(current_task())
         else:
@@ -110,5 +112,5 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
 
     @property
     def held(self) -> AsyncPermit | Any:
-        """Like `Semaphore.held`, for this task."""
+        """Like `Semaphore.held`, but for the current task."""
         return self._held(current_task())

@@ -163,43 +163,43 @@ class BaseClient:
         strict: bool = False,
         listener: Listener | None = None,
     ) -> None:
-        """Checks the settings. The client connects at its first use.
+        """Validates the settings. The client connects on first use.
 
         Args:
-            endpoints: Addresses of the members as `HOST:PORT` or `unix:PATH`, in a
-                list or separated by commas. Default: the variable `LOCK_ENDPOINTS`,
-                or the ports of `lock-server dev`.
-            name: Name that operators see as the holder. Default: the script's name.
-            lease: Seconds for which the locks of a dead or unreachable client stay
-                taken, from 0.5 to 3600. Default: 15.
-            lock_delay: Further seconds for which the exclusive locks of such a client
-                stay closed. Default: 0.
-            connect_timeout: Longest search for a primary in seconds. Default: the
-                timeout or outage grace of the call, or else 10.
-            credentials: The line in the file `credentials` from `lock-server setup`,
-                with the endpoints and all that TLS needs. Default: `LOCK_CREDENTIALS`.
-            tls_cert: Certificate of the client. Default: `LOCK_TLS_CERT`.
-            tls_key: Private key of the client. Default: `LOCK_TLS_KEY`.
-            tls_ca: CA of the members' certificates. Default: `LOCK_TLS_CA`.
+            endpoints: Member addresses (`HOST:PORT` or `unix:PATH`), as a list or a
+                comma-separated string. Default: the `LOCK_ENDPOINTS` environment
+                variable, or the ports of `lock-server dev`.
+            name: The holder name that operators see. Default: the script's name.
+            lease: Seconds for which a dead or unreachable client keeps its locks, from
+                0.5 to 3600. Default: 15.
+            lock_delay: Extra seconds after the lease expires before the client's
+                exclusive locks can be granted again. Default: 0.
+            connect_timeout: Maximum seconds to look for a primary. Default: the call's
+                timeout or grace period, or else 10.
+            credentials: The line in the `credentials` file from `lock-server setup`,
+                containing the endpoints and TLS settings. Default: `LOCK_CREDENTIALS`.
+            tls_cert: The client's certificate. Default: `LOCK_TLS_CERT`.
+            tls_key: The client's private key. Default: `LOCK_TLS_KEY`.
+            tls_ca: The CA for the members' certificates. Default: `LOCK_TLS_CA`.
             tls_cluster: Cluster name in the members' certificates. Default:
                 `LOCK_TLS_CLUSTER`, or "plumeria".
-            on_revoke: Writes out what a lock protects, before another client gets the
-                lock. If it raises an exception, the client keeps the lock and calls
-                it again. It runs for one lock at a time and must not acquire locks.
-            cache: With True, the client keeps each lock until another client wants it,
-                and the uses of one grant share its token. With False, it gives a lock
-                back after each use. Default: True with `on_revoke`. Otherwise it keeps
-                a lock only while it is used in a tight loop.
-            on_session_lost: Called once for each lost session, with the cause. All
-                locks of that session are invalid. The next call opens a new one.
-            strict: For tests. With True, a transaction that its lock does not protect
-                raises `plumeria.sql.UnsafeTransaction`. Otherwise that is a warning.
-            listener: Gets each `UseEvent` and `StateEvent`, on a thread of its own.
-                `plumeria.otel.Listener` is one. If it has a method `waiting(name,
-                kind)`, the context manager from it encloses each wait of a caller.
+            on_revoke: A hook that flushes the protected data before a lock passes to
+                another client. If it raises, the client keeps the lock and calls it
+                again. It runs for one lock at a time and must not acquire locks.
+            cache: If True, the client keeps each lock until another client wants it,
+                and acquisitions under the same grant share a token. If False, it gives
+                the lock back every time. Default: True if `on_revoke` is set;
+                otherwise, only locks acquired in a tight loop are cached.
+            on_session_lost: Called with the cause, once per lost session. All of that
+                session's locks are invalid, and the next call opens a new session.
+            strict: For tests. If True, a transaction that its lock does not protect
+                raises `plumeria.sql.UnsafeTransaction` instead of causing a warning.
+            listener: Receives every `UseEvent` and `StateEvent` on a dedicated thread;
+                see `plumeria.otel.Listener`. If it has a `waiting(name, kind)` method,
+                each wait runs inside the context manager that the method returns.
 
         Raises:
-            InvalidArgument: An argument, a variable or a TLS file is wrong.
+            InvalidArgument: An argument, environment variable or TLS file is invalid.
         """
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
@@ -247,9 +247,9 @@ class BaseClient:
 
     @property
     def state(self) -> Literal["idle", "connected", "disconnected", "closed"]:
-        """The state of the session, for a health check. Reading it never waits.
+        """The session's state, for health checks. Reading it never blocks.
 
-        It is "idle" without a session, and "disconnected" while no primary answers.
+        It is "idle" if there is no session, and "disconnected" if no primary responds.
         """
         return self._session.state
 

@@ -27,19 +27,19 @@ _NO_TRANSACTION = (
 
 
 class Adapter:
-    """Stands for the connection of another library in `fenced` and `create_table`.
+    """Lets you use `fenced` and `create_table` with another database library.
 
-    `with fenced(adapter, held) as transaction` gives the block its transaction.
+    `with fenced(adapter, held) as transaction` yields the library's transaction.
 
     Args:
-        dialect: The database.
-        transaction: Returns a context manager, which can be asynchronous. It begins the
-            outermost transaction, commits it, and rolls it back after an exception.
-        run: Gets the value of that context manager, a statement and its values. It
-            returns a list of rows, or for an `UPDATE` the number of changed rows. With
-            an asynchronous context manager, the result must be awaitable.
-        placeholder: Stands for a value in a statement. `{}` is its position from 1.
-            Default: `?` for SQLite, and otherwise `%s`.
+        dialect: The database's SQL dialect.
+        transaction: Returns a sync or async context manager that begins the outermost
+            transaction, commits it on success, and rolls it back on an exception.
+        run: Called with that context manager's value, a statement and its parameters.
+            Returns a list of rows or, for an `UPDATE`, the number of changed rows. If
+            the context manager is asynchronous, the result must be awaitable.
+        placeholder: The parameter marker in statements, where `{}` is the 1-based
+            position. Default: `?` for SQLite, otherwise `%s`.
     """
 
     def __init__(

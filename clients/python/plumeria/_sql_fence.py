@@ -20,7 +20,7 @@ Dialect = Literal["postgresql", "mysql", "sqlite"]
 
 
 class StaleToken(LockLost):
-    """The lock is invalid, and a later holder has passed the fence."""
+    """The lock is invalid, and the fence has already seen a later holder."""
 
     __module__ = "plumeria.sql"
     name: str
@@ -29,7 +29,7 @@ class StaleToken(LockLost):
 
 
 class TokenRegressed(PlumeriaError):
-    """The fence has a greater token than a valid lock. An operator must act."""
+    """The fence has seen a higher token than a valid lock's. An operator must act."""
 
     __module__ = "plumeria.sql"
     name: str

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True)
 class Waiter:
-    """A client that waits for a lock."""
+    """A client that is waiting for a lock."""
 
     client: str
     host: str
@@ -26,7 +26,7 @@ class Waiter:
 
 @dataclasses.dataclass(frozen=True)
 class Holder:
-    """A client that uses a lock or keeps it cached."""
+    """A client that is using or caching a lock."""
 
     client: str
     host: str
@@ -38,7 +38,7 @@ class Holder:
 
 @dataclasses.dataclass(frozen=True)
 class LockState:
-    """A lock with at most 1,000 holders and 1,000 waiters, each oldest first."""
+    """A lock's state, with up to 1,000 holders and 1,000 waiters, oldest first."""
 
     name: str
     holders: tuple[Holder, ...] = ()
@@ -46,7 +46,7 @@ class LockState:
 
     @property
     def value(self) -> str | None:
-        """What the oldest holder has published, or None without such a value."""
+        """The value published by the oldest holder, or None if there is none."""
         return self.holders[0].value if self.holders else None
 
 
@@ -62,15 +62,15 @@ def lock_state(row: LockRow) -> LockState:
 
 @dataclasses.dataclass(frozen=True)
 class WatchEvent:
-    """What a watch reports.
+    """An event reported by a watch.
 
     Attributes:
-        kind: "state" comes first, and again if the watch has missed changes. A change
-            is "granted", "downgraded", "published", "released", "lost", "waiting" or
-            "left". "silent" means that no primary answers, so the state may be out of
-            date until "resumed".
-        lock: The watched lock after this event. For a prefix it is the lock that has
-            changed, or None if the event is not a change.
+        kind: "state" is sent first, and again whenever the watch has missed changes.
+            Changes are "granted", "downgraded", "published", "released", "lost",
+            "waiting" or "left". "silent" means that no primary is responding, so the
+            state may be stale until "resumed".
+        lock: The watched lock after this event. In a prefix watch, this is the lock
+            that changed, or None if the event is not a change.
     """
 
     kind: Kind
@@ -104,7 +104,7 @@ class _Watching:
 
 
 class Watch(_Watching):
-    """An endless iterator of `WatchEvent`, from `Client.watch`."""
+    """An infinite iterator of `WatchEvent`, as returned by `Client.watch`."""
 
     def __iter__(self) -> Watch:
         return self
@@ -121,7 +121,7 @@ class Watch(_Watching):
 
 
 class AsyncWatch(_Watching):
-    """Like `Watch`, for `async for`. A cancelled wait loses no event."""
+    """Like `Watch`, but for `async for`. Cancelling a wait never drops an event."""
 
     def __aiter__(self) -> AsyncWatch:
         return self

@@ -1,22 +1,22 @@
-"""The exceptions of this library. The message of each names its cause."""
+"""The library's exceptions. Each one's message explains the cause."""
 
 
 class PlumeriaError(Exception):
-    """Base class of all exceptions of this library.
+    """Base class for all exceptions raised by this library.
 
     Attributes:
-        name: The lock, semaphore or job that the error is about, or None. For a set,
-            it is one of the locks.
+        name: The affected lock, semaphore or job, or None. For a lock set, this is one
+            of its locks.
     """
 
     name: str | None = None
 
 
 class LockTimeout(PlumeriaError, TimeoutError):
-    """A `with` block did not get its lock within the timeout.
+    """A `with` block did not acquire its lock within the timeout.
 
-    This includes `UnavailableTimeout`. To skip only a lock that is in use, catch
-    `Unavailable` first.
+    This includes `UnavailableTimeout`, so to skip only busy locks, catch `Unavailable`
+    first.
     """
 
 
@@ -25,38 +25,38 @@ class LockLost(PlumeriaError):
 
 
 class Unavailable(PlumeriaError, ConnectionError):
-    """No primary answered. The call can be repeated."""
+    """No primary responded. You can retry the call."""
 
 
 class UnavailableTimeout(LockTimeout, Unavailable):
-    """A timed wait ended while no primary answered. The lock may be free."""
+    """The timeout expired while no primary was responding. The lock may be free."""
 
 
 class TransferUnknown(Unavailable):
-    """A transfer got no answer, so the lock may be parked.
+    """A transfer received no response, so the lock may be parked.
 
     Attributes:
-        ticket: Pass it to the job, or to `cancel_ticket` of the same client. The
-            message does not contain it.
+        ticket: Pass this to the job, or to `cancel_ticket` on the same client. It is
+            not included in the message.
     """
 
     ticket: str
 
 
 class TicketSpent(PlumeriaError):
-    """The ticket was already used, has expired, or was ended by an operator."""
+    """The ticket has been used, has expired, or was invalidated by an operator."""
 
 
 class Denied(PlumeriaError, PermissionError):
-    """The cluster refused the session, or its access rules do not allow the call."""
+    """The cluster rejected the session, or its access rules forbid the call."""
 
 
 class LimitReached(PlumeriaError):
-    """A limit of the cluster or of the client is reached."""
+    """A cluster or client limit has been reached."""
 
 
 class UnavailableLimit(LimitReached, Unavailable):
-    """A limit kept the primary busy until the timeout. Catch one of its bases."""
+    """A limit kept the primary busy until the timeout. Catch either base class."""
 
 
 class Closed(PlumeriaError):
@@ -64,12 +64,12 @@ class Closed(PlumeriaError):
 
 
 class Deadlock(PlumeriaError, RuntimeError):
-    """A call would wait forever for a lock that an enclosing block holds."""
+    """The call would wait forever for a lock held by an enclosing `with` block."""
 
 
 class NotHeld(PlumeriaError, RuntimeError):
-    """A release has no acquire, or the lock is in the block of another thread."""
+    """The release has no matching acquire, or another thread's block holds the lock."""
 
 
 class InvalidArgument(PlumeriaError, ValueError):
-    """An argument, an environment variable or a TLS file is wrong."""
+    """An argument, environment variable or TLS file is invalid."""

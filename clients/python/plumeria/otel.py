@@ -1,4 +1,4 @@
-"""Metrics and spans for OpenTelemetry. It needs the package `opentelemetry-api`.
+"""OpenTelemetry metrics and spans. Requires the `opentelemetry-api` package.
 
 client = plumeria.Client(listener=plumeria.otel.Listener(prefixes=["orders/"]))
 """
@@ -18,13 +18,13 @@ _BUCKETS_S = [0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 300]
 
 
 class Listener:
-    """The `listener` of a client.
+    """A client `listener` that records metrics and spans.
 
     Args:
-        prefixes: Values of the attribute `plumeria.prefix`. A use gets the longest one
-            with which its name begins, or else "other".
-        meter_provider: Default: the global one.
-        tracer_provider: Default: the global one.
+        prefixes: Values for the `plumeria.prefix` attribute. Each acquisition is
+            labelled with the longest prefix that matches its name, or "other".
+        meter_provider: Default: the global provider.
+        tracer_provider: Default: the global provider.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Listener:
         return type(self), (self._prefixes,)
 
     def __call__(self, event: UseEvent | StateEvent) -> None:
-        """Records the metrics of an event."""
+        """Records an event's metrics."""
         if isinstance(event, StateEvent):
             self._changes.add(1, {"plumeria.change": event.change})
             return
@@ -87,7 +87,7 @@ class Listener:
 
     @contextlib.contextmanager
     def waiting(self, name: str, kind: str) -> Iterator[object]:
-        """The span of a wait, in the caller's trace. A lock in use is no error."""
+        """Adds a wait span to the caller's trace. A busy lock is not an error."""
         attributes = {"plumeria.name": name, "plumeria.kind": kind}
         tracer, in_use = self._tracer, None
         with tracer.start_as_current_span("plumeria.wait", attributes=attributes) as it:

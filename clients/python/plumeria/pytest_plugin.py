@@ -1,4 +1,4 @@
-"""Fixtures for pytest, which finds this module through an entry point."""
+"""pytest fixtures, loaded automatically through an entry point."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _TLS_VARIABLES = ["LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA", "LOCK_TLS_CLUS
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Registers the setting."""
+    """Registers the `plumeria_scope` option."""
     meaning = "scope of the fixture plumeria_cluster, such as module or session"
     parser.addini("plumeria_scope", meaning, default="function")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Registers the marker."""
+    """Registers the `plumeria` marker."""
     marker = "plumeria(members=1): the size of the fixture plumeria_cluster"
     config.addinivalue_line("markers", marker)
 
@@ -36,10 +36,10 @@ def _scope(fixture_name: str, config: pytest.Config) -> Any:
 
 @pytest.fixture(scope=_scope)
 def plumeria_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """A `Cluster`. Clients that the test makes without endpoints use it.
+    """A `Cluster`, used by any client that the test creates without endpoints.
 
-    It has one member, or as many as `@pytest.mark.plumeria(members=3)` asks for. Each
-    test gets a new one, unless the setting `plumeria_scope` names a wider scope.
+    It has one member, unless you set a size with `@pytest.mark.plumeria(members=3)`.
+    Each test gets a new cluster, unless the `plumeria_scope` option sets a wider scope.
     """
     marker = request.node.get_closest_marker("plumeria")
     with (
@@ -58,7 +58,7 @@ def plumeria_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 @pytest.fixture
 def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
-    """A `Client` of `plumeria_cluster`."""
+    """A `Client` for `plumeria_cluster`."""
     with contextlib.suppress(Unavailable), Client(plumeria_cluster.endpoints) as client:
         yield client
         if not plumeria_cluster._is_complete():

@@ -1,12 +1,12 @@
-"""Lets a SQL database refuse the holder of a lock that has passed to another client.
+"""Lets a SQL database reject a holder whose lock has passed to another client.
 
     with client.lock("orders/42") as held, fenced(db, held):
         ...  # read, then write
 
-The table `plumeria_fences` has one row for each lock and each slot of a semaphore. Each
-holder raises its column `seen` to its token, and writers also raise `written`. A writer
-needs a token of at least `seen`, and a reader one of at least `written`. The row stays
-locked until the transaction ends, so fenced transactions run in the order of grants.
+The `plumeria_fences` table has one row per lock or semaphore slot. Every holder raises
+the row's `seen` column to its token, and writers also raise `written`. A writer's token
+must be at least `seen`, and a reader's at least `written`. The row stays locked until
+the transaction ends, so fenced transactions run in grant order.
 """
 
 from __future__ import annotations
@@ -66,33 +66,32 @@ _AUTOCOMMIT = (
 
 
 class fenced:
-    """Runs a block as one transaction that no other holder of the locks can disturb.
+    """Runs a block in a transaction that is protected from the locks' other holders.
 
-    Use `with`, or `async with` for an asynchronous connection. The transaction has the
-    isolation level of the connection. It commits at the end of the block, also if the
-    block only reads. After an exception it rolls back, and the values that the block
-    has read have no protection. Under a shared lock, the block must not change the
-    data of that lock. If a lock is suspended, the transaction waits for its
-    confirmation before it begins.
+    Use `with`, or `async with` for an asynchronous connection. The transaction uses the
+    connection's isolation level, and commits when the block ends, even if it only
+    reads. On an exception it rolls back, and any values that the block read are
+    unprotected. Under a shared lock, the block must not modify the data that the lock
+    protects. If a lock is suspended, the transaction begins only once it is confirmed.
 
     Args:
-        connection: A connection of psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient,
-            sqlite3, Django or Tortoise, a connection or session of SQLAlchemy, or an
-            `Adapter`. The block must use this connection. With `async with` or an
-            `Adapter`, use the `tx` of `fenced(db, held) as tx` instead, which
-            Tortoise's models do by themselves. Except with an `Adapter`, it refuses
-            the statements of tasks that outlive the block. The objects of a session
-            expire, so that it reads them again. Those of Django and Tortoise do not,
-            so load them in the block.
-        held: A lock, a permit, a run, or the argument of a revoke hook.
-        others: Further locks.
+        connection: A psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient, sqlite3, Django or
+            Tortoise connection, a SQLAlchemy connection or session, or an `Adapter`.
+            The block must use this connection. With `async with` or an `Adapter`, use
+            the `tx` from `fenced(db, held) as tx` instead, as Tortoise models do
+            automatically. Except with an `Adapter`, `tx` rejects statements from tasks
+            that outlive the block. A session's objects are expired so that it reloads
+            them, but Django and Tortoise objects are not, so load those inside the
+            block.
+        held: A lock, permit or run, or a revoke hook's argument.
+        others: Additional locks.
 
     Raises:
-        LockLost: A lock is invalid. It is a `StaleToken` if the database refused it.
-        TokenRegressed: The database refused a lock that is still valid.
-        UnsafeTransaction: A transaction is already open, the block has ended its
-            transaction, or the fence would not protect it for another reason.
-        TypeError: The connection is of an unknown kind.
+        LockLost: A lock is invalid. This is a `StaleToken` if the database rejected it.
+        TokenRegressed: The database rejected a lock that is still valid.
+        UnsafeTransaction: A transaction is already open, the block ended its
+            transaction, or the fence cannot protect it for another reason.
+        TypeError: The connection type is not recognised.
     """
 
     _is_unused = False
@@ -230,37 +229,37 @@ def fence(
     *others: Held | Revocation,
     dialect: Dialect | None = None,
 ) -> None:
-    """Protects the rest of the current transaction from all other holders of the locks.
+    """Protects the rest of the current transaction from the locks' other holders.
 
-    Deprecated: it can lose updates inside an enclosing transaction. Use `fenced`, which
-    checks the following rules.
+    Deprecated, because updates can be lost inside an enclosing transaction. Use
+    `fenced`, which enforces the following rules.
 
-    Call this function first in the outermost transaction, and commit inside the lock,
-    also after reads. It protects no values that the program has read without a fence.
-    A commit or rollback ends the protection, also a rollback to an earlier savepoint.
-    Roll back if this call raises.
-    Under a shared lock, the transaction must not change the data of that lock.
+    Call this function first in the outermost transaction, and commit while you hold the
+    lock, even if you only read. Values read without a fence are not protected. The
+    protection ends at a commit or rollback, including a rollback to an earlier
+    savepoint. Roll back if this call raises. Under a shared lock, the transaction must
+    not modify the data that the lock protects.
 
     Args:
-        connection: A connection of psycopg 2 or 3, PyMySQL, mysqlclient, sqlite3 or
-            Django, or a `Connection` or `Session` of SQLAlchemy. The objects of a
-            `Session` expire, so that it reads them again, also if you pass its
-            connection. One call fences one database. If a `Session` has several, or
-            chooses them in its own `get_bind`, pass each of its connections.
-        held: A lock, a permit, a run, or the argument of a revoke hook.
-        others: Further locks. Pass all in one call, which orders them to avoid
-            deadlocks in the database.
-        dialect: The database behind a DB-API connection of another driver. The driver
-            must accept `%s` as a placeholder, or `?` for SQLite.
+        connection: A psycopg 2 or 3, PyMySQL, mysqlclient, sqlite3 or Django
+            connection, or a SQLAlchemy `Connection` or `Session`. A `Session`'s objects
+            are expired so that it reloads them, even if you pass its connection. Each
+            call fences one database, so if a `Session` uses several or overrides
+            `get_bind`, pass each of its connections.
+        held: A lock, permit or run, or a revoke hook's argument.
+        others: Additional locks. Pass them all in one call, which sorts them to avoid
+            database deadlocks.
+        dialect: The SQL dialect, for a DB-API connection from another driver. The
+            driver must accept `%s` as a placeholder, or `?` for SQLite.
 
     Raises:
-        LockLost: A lock is invalid. It is a `StaleToken` if the database refused it.
-        TokenRegressed: The database refused a lock that is still valid.
-        Unavailable: A lock is suspended. Roll back before you call its `confirm`.
+        LockLost: A lock is invalid. This is a `StaleToken` if the database rejected it.
+        TokenRegressed: The database rejected a lock that is still valid.
+        Unavailable: A lock is suspended. Roll back before calling its `confirm`.
         UnsafeTransaction: The connection is in autocommit or pipeline mode, the
-            transaction reads from an old snapshot, the table has a wrong definition,
-            or the `Session` has changed objects or several binds.
-        TypeError: The connection is asynchronous or of an unknown kind.
+            transaction reads from an old snapshot, the table's definition is wrong, or
+            the `Session` has modified objects or multiple binds.
+        TypeError: The connection is asynchronous, or its type is not recognised.
     """
     database = _open(connection, dialect)
     passage = database.present(steps.claims_of((held, *others)))
@@ -271,16 +270,16 @@ def fence(
 def create_table(
     connection: object, /, *, dialect: Dialect | None = None, schema: str | None = None
 ) -> None:
-    """Creates `plumeria_fences` unless the connection reaches it.
+    """Creates the `plumeria_fences` table, unless the connection can already see it.
 
-    Call it from a migration, or outside a transaction: MySQL commits at each `CREATE`.
-    It commits unless a transaction is open. `connection` is as for `fenced`, but
-    synchronous. For a DB-API connection of another driver, `dialect` names the
-    database, and the caller commits.
+    Call this from a migration or outside a transaction, because MySQL commits on every
+    `CREATE`. The function commits unless a transaction is open. It accepts the same
+    synchronous connections as `fenced`. For a DB-API connection from another driver,
+    pass `dialect` and commit yourself.
 
-    All holders of a lock must use one table. So PostgreSQL reports an error if the
-    table exists in a schema that the connection does not search. For a tenant with
-    separate data, pass the `schema` that gets a table of its own.
+    All holders of a lock must use the same table, so on PostgreSQL the call fails if
+    the table exists in a schema outside the search path. To give a tenant with separate
+    data its own table, pass `schema`.
     """
     database = _open_any(connection, dialect)
     database.create(steps.create(database.dialect, schema))
@@ -289,7 +288,7 @@ def create_table(
 async def create_table_async(
     connection: object, /, *, schema: str | None = None
 ) -> None:
-    """Like `create_table`, for an asynchronous connection."""
+    """Async version of `create_table`."""
     if owner := async_sqlalchemy(connection):
         await owner.run_sync(create_table, schema=schema)
     else:
@@ -298,9 +297,9 @@ async def create_table_async(
 
 
 def sqlalchemy_table(metadata: Any, dialect: Dialect, /) -> Any:
-    """Adds `plumeria_fences` to a `MetaData` of SQLAlchemy, and returns the `Table`.
+    """Adds `plumeria_fences` to a SQLAlchemy `MetaData`, and returns the `Table`.
 
-    Alembic's autogenerate then creates the table, and does not propose to drop it.
+    Alembic's autogenerate will then create the table instead of trying to drop it.
     """
     sa = importlib.import_module("sqlalchemy")
     is_mysql = dialect_of(dialect) == "mysql"

@@ -1,6 +1,6 @@
-"""A throw-away cluster, fake locks and rolled-back transactions for your tests.
+"""A throwaway cluster, fake locks and rolled-back transactions for your tests.
 
-With pytest, use the fixtures `plumeria_cluster` and `plumeria_client`. Elsewhere:
+With pytest, use the `plumeria_cluster` and `plumeria_client` fixtures. Otherwise:
 
     with Cluster() as cluster, plumeria.Client(cluster.endpoints) as client:
         ...
@@ -28,13 +28,13 @@ from plumeria.errors import InvalidArgument, PlumeriaError
 
 
 def rolled_back(connection: Any, /) -> None:
-    """Declares that the test will roll back the open transaction of this connection.
+    """Declares that the test will roll back this connection's open transaction.
 
-    Until that transaction ends, `fenced` uses a savepoint in it, also for a session
-    that is bound to the connection. Django's `TestCase` needs no declaration.
+    Until that transaction ends, `fenced` uses a savepoint inside it, including for
+    sessions bound to the connection. You do not need this with Django's `TestCase`.
 
     Args:
-        connection: A `Connection` or `AsyncConnection` of SQLAlchemy, after `begin()`.
+        connection: A SQLAlchemy `Connection` or `AsyncConnection`, after `begin()`.
     """
     connection = getattr(connection, "sync_connection", connection)
     if not (hasattr(connection, "exec_driver_sql") and connection.in_transaction()):
@@ -43,13 +43,13 @@ def rolled_back(connection: Any, /) -> None:
 
 
 def find_program(name: str | os.PathLike[str]) -> str:
-    """Returns the path of `lock-server` or `lockctl`.
+    """Returns the path to `lock-server` or `lockctl`.
 
-    The package `plumeria-server` installs both as scripts of the Python environment.
-    Without it, the search goes on in `PATH`.
+    Looks first among the Python environment's scripts, where the `plumeria-server`
+    package installs both, and then in `PATH`.
 
     Raises:
-        PlumeriaError: The program is missing.
+        PlumeriaError: The binary was not found.
     """
     path = shutil.which(name, path=sysconfig.get_path("scripts")) or shutil.which(name)
     if path is None:
@@ -63,32 +63,33 @@ def find_program(name: str | os.PathLike[str]) -> str:
 def lose_locks(client: Client | AsyncClient) -> None:
     """Ends the client's session, as if it had been cut off for longer than its lease.
 
-    Its locks and permits are invalid when this returns, and no revoke hook runs. Its
-    next call opens a new session. This call blocks, but it needs no event loop.
+    Its locks and permits are invalid when this returns, and no revoke hook runs. The
+    client's next call opens a new session. This function blocks, but does not need an
+    event loop.
     """
     wait(client._session.lose_locks())
 
 
 class Cluster:
-    """Real members on free ports of this host. Their data is removed at the end.
+    """A real cluster on free local ports, whose data is deleted when it stops.
 
     A forked child can connect to the members, but cannot stop or start them.
 
     Attributes:
-        endpoints: The addresses, for `Client`. The first is that of member 1.
+        endpoints: The addresses to pass to `Client`, starting with member 1.
     """
 
     def __init__(
         self, members: int = 1, *, program: str | os.PathLike[str] = "lock-server"
     ) -> None:
-        """Starts the members, and waits until they serve.
+        """Starts the members, and waits until the cluster is available.
 
         Args:
             members: Number of members, from 1 to 9.
-            program: Path of `lock-server`, or a name for `find_program`.
+            program: Path to `lock-server`, or a name to look up with `find_program`.
 
         Raises:
-            PlumeriaError: The program is missing, or the cluster did not start.
+            PlumeriaError: The binary was not found, or the cluster did not start.
         """
         # The cluster ends when this process closes the pipe or dies.
         arguments = ["dev", "--base-port=0", f"--replicas={members}"]
@@ -115,17 +116,17 @@ class Cluster:
         Session.test_members.update(self.endpoints)
 
     def stop_member(self, number: int) -> None:
-        """Kills a member. Numbers begin at 1. Its data stays."""
+        """Kills a member, but keeps its data. Members are numbered from 1."""
         self._command(f"stop {number:d}")
         self._stopped_members.add(number)
 
     def start_member(self, number: int) -> None:
-        """Starts a stopped member again, and waits until it answers."""
+        """Restarts a stopped member, and waits until it responds."""
         self._command(f"start {number:d}")
         self._stopped_members.discard(number)
 
     def lose_locks(self, client: Client | AsyncClient) -> None:
-        """Like the function `lose_locks`."""
+        """Like the `lose_locks` function."""
         lose_locks(client)
 
     def _is_complete(self) -> bool:

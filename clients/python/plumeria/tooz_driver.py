@@ -1,8 +1,8 @@
-"""A driver for the locks of tooz, OpenStack's coordination library.
+"""A lock driver for tooz, OpenStack's coordination library.
 
-The URL is `plumeria://HOST:PORT,HOST:PORT?lease=15&connect_timeout=10`. Without hosts,
-the driver reads `LOCK_ENDPOINTS`. TLS uses the variables of `Client`. Groups are not
-supported.
+The URL is `plumeria://HOST:PORT,HOST:PORT?lease=15&connect_timeout=10`. If it contains
+no hosts, the driver reads `LOCK_ENDPOINTS`. TLS uses the same environment variables as
+`Client`. Groups are not supported.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _lock_name(name: bytes | str) -> str:
 
 
 class Lock(locking.Lock):
-    """A lock of tooz. Threads can share it."""
+    """A tooz lock. Threads can share it."""
 
     def __init__(self, name: bytes, client: plumeria.Client) -> None:
         super().__init__(name)
@@ -48,7 +48,7 @@ class Lock(locking.Lock):
         shared: bool = False,
         timeout: float | None = None,
     ) -> bool:
-        """Acquires the lock. A number as `blocking` is a timeout in seconds."""
+        """Acquires the lock. If `blocking` is a number, it is a timeout in seconds."""
         if blocking is not True:
             timeout = float(blocking)
         lock = self._shared if shared else self._exclusive
@@ -74,7 +74,7 @@ class Lock(locking.Lock):
 
 
 class Driver(coordination.CoordinationDriver):
-    """A coordinator with one `Client`. It needs no heartbeat."""
+    """A coordinator backed by one `Client`. It does not need a heartbeat."""
 
     CHARACTERISTICS = (
         coordination.Characteristics.DISTRIBUTED_ACROSS_THREADS,

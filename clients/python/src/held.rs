@@ -54,9 +54,9 @@ impl Held {
         Ok(self.get()?.name().as_str())
     }
 
-    /// Fencing token of the grant. A later grant of this lock has a greater token. Unless caching
-    /// is explicit, no later use of an exclusive lock gets a token that was read. It is 0 if the
-    /// first read comes after the release, and a later use has had the same grant.
+    /// Fencing token of the grant. Later grants of this lock have higher tokens. Once you read an
+    /// exclusive lock's token, no later acquisition reuses it, unless caching is explicit. The token is 0
+    /// if you first read it after the release and a later acquisition has reused the grant.
     #[getter]
     fn token(&self, py: Python<'_>) -> PyResult<u64> {
         let (name, token) = (self.get()?.name(), self.get()?.token());
@@ -76,7 +76,7 @@ impl Held {
         Ok(self.get()?.mode() == Mode::Shared)
     }
 
-    /// Whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+    /// Whether the lock was claimed with a ticket, so nobody else has held it since the transfer.
     #[getter]
     fn claimed(&self) -> PyResult<bool> {
         Ok(self.get()?.is_claimed())
@@ -92,14 +92,14 @@ impl Held {
         self.allowed.load(Ordering::Relaxed)
     }
 
-    /// Whether the lock is still held. An invalid lock stays invalid, unless it has an `outage_grace`. If you
-    /// have seen such a lock invalid, call `confirm`. Otherwise its use ends with `LockLost`.
+    /// Whether the lock is still held. Once false, it stays false unless you set `outage_grace`. In that
+    /// case, call `confirm` after seeing false, or releasing the lock raises `LockLost`.
     #[getter]
     fn valid(&self) -> PyResult<bool> {
         Ok(self.get()?.is_valid())
     }
 
-    /// Seconds for which the lock stays valid even if the lease is not renewed. 0 if it is invalid.
+    /// Seconds for which the lock stays valid even if the lease is not renewed, or 0 if it is invalid.
     #[getter]
     fn valid_for(&self) -> PyResult<f64> {
         Ok(self.get()?.valid_for().as_secs_f64())

@@ -20,7 +20,7 @@ impl Revocations {
     }
 }
 
-/// A lock that the client is about to give up. The argument of the revoke hook.
+/// A lock that the client is about to give up, as passed to the revoke hook.
 #[pyclass(frozen, module = "plumeria")]
 pub(crate) struct Revocation {
     /// Name of the lock.
@@ -49,8 +49,8 @@ impl Revocation {
 
 #[pymethods]
 impl Revocation {
-    /// Seconds for which the hook may write, even if the lease is not renewed. Read it before each
-    /// write. 0 means that another client may get the lock.
+    /// Seconds for which the hook may write, even if the lease is not renewed. Check it before each
+    /// write: at 0, another client may acquire the lock.
     #[getter]
     fn valid_for(&self) -> f64 {
         let left = self.pending.get().and_then(|pending| Some(pending.lock().as_ref()?.revocation.valid_for()));
