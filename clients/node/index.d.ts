@@ -1,88 +1,88 @@
 /// <reference lib="esnext.disposable" />
 
 /**
- * Makes a client that connects at its first use. One client is enough for a thread. All times of this library are in ms.
+ * Creates a client that connects on first use. You need only one per thread. All times in this library are in ms.
  *
  * ```js
  * const locks = createClient();
  * await locks.request('orders/42', async (lock) => ship(order, { signal: lock.signal }));
  * ```
  *
- * @throws {InvalidArgumentError} An option, a variable or a TLS file is wrong.
+ * @throws {InvalidArgumentError} An option, environment variable or TLS file is invalid.
  */
 export function createClient(options?: Omit<ConnectOptions, 'signal'>): Client;
 
 /**
- * Like {@link createClient}, but opens the session at once, so that a program can fail at its start.
+ * Like {@link createClient}, but opens the session immediately, so that your application can fail at startup.
  *
- * @throws {UnavailableError} No primary answered within `connectTimeout`.
+ * @throws {UnavailableError} No primary responded within `connectTimeout`.
  */
 export function connect(options?: ConnectOptions): Promise<Client>;
 
 export interface ConnectOptions {
   /**
-   * Addresses of the members as `HOST:PORT` or `unix:PATH`, in an array or separated by commas. Default: the variable
-   * `LOCK_ENDPOINTS`, or the ports of `lock-server dev`.
+   * Member addresses (`HOST:PORT` or `unix:PATH`), as an array or a comma-separated string. Default: the
+   * `LOCK_ENDPOINTS` environment variable, or the ports of `lock-server dev`.
    */
   endpoints?: string | readonly string[];
-  /** Name that operators see as the holder. Default: the script's name. */
+  /** The holder name that operators see. Default: the script's name. */
   name?: string;
-  /** Time for which the locks of a dead or unreachable client stay taken, from 500 ms to one hour. Default: 15,000. */
+  /** How long a dead or unreachable client keeps its locks, from 500 ms to one hour. Default: 15,000. */
   lease?: number;
-  /** Further time for which the exclusive locks of such a client stay closed. Default: 0. */
+  /** Extra time after the lease expires before the client's exclusive locks can be granted again. Default: 0. */
   lockDelay?: number;
   /**
-   * Longest search for a primary, also for each later session. Default: the `timeout` or `outageGrace` of the call, or
+   * How long to look for a primary each time a session is opened. Default: the call's `timeout` or `outageGrace`, or
    * else 10,000.
    */
   connectTimeout?: number;
   /**
-   * The line in the file `credentials` from `lock-server setup`, with the endpoints and all that TLS needs. Default:
-   * `LOCK_CREDENTIALS`. The other options take precedence over it.
+   * The line in the `credentials` file from `lock-server setup`, containing the endpoints and TLS settings. Other
+   * options take precedence. Default: `LOCK_CREDENTIALS`.
    */
   credentials?: string;
   tls?: TlsOptions;
   /**
-   * With true, the client keeps a lock after its use until another client wants it, and the uses of one grant share its
-   * token. With false, it never keeps a lock. Default: true with `onRevoke`. Otherwise the client keeps only locks in
-   * rapid use, and each exclusive use that reads its token has a token of its own.
+   * If true, the client keeps each lock until another client wants it, and acquisitions under the same grant share a
+   * token. If false, it never caches locks. Default: true if `onRevoke` is set. Otherwise, only locks acquired in rapid
+   * succession are cached, and every exclusive acquisition that reads its token gets a unique one.
    */
   cache?: boolean;
   /**
-   * Writes out what a lock protects, before another client gets the lock. If it fails, the client keeps the lock, emits
-   * a warning and calls it again. It runs for one lock at a time. If it requests a lock of this client, or closes it,
-   * that call fails with `InvalidArgumentError`.
+   * A hook that flushes the protected data before a lock passes to another client. If it fails, the client keeps the
+   * lock, emits a warning and calls it again. It runs for one lock at a time. Requesting this client's locks or closing
+   * the client from the hook fails with `InvalidArgumentError`.
    */
   onRevoke?: (revocation: Revocation) => unknown;
-  /** Called once for each lost session. All locks and permits of that session are invalid. */
+  /** Called once per lost session. All of that session's locks and permits are invalid. */
   onSessionLost?: (error: LockLostError) => unknown;
-  /** Gets each change of the session. Default: `process.emitWarning`, and `NODE_DEBUG=plumeria` for the level info. */
+  /** Logs session changes. Default: `process.emitWarning`; set `NODE_DEBUG=plumeria` to see info messages. */
   logger?: Logger;
-  /** For tests. With true, `fenced` rejects if its callback has not used the transaction. Otherwise that is a warning. */
+  /** For tests. If true, `fenced` rejects instead of warning when its callback does not use the transaction. */
   strict?: boolean;
-  /** Gets each ended use and each change of the state. `plumeria/otel` has one for OpenTelemetry. */
+  /** Receives an event for each finished acquisition and state change. For OpenTelemetry, see `plumeria/otel`. */
   listener?: Listener;
   /** Aborts this call. It has no effect on the client afterwards. */
   signal?: AbortSignal;
 }
 
-/** Gets the events in order. The client awaits each result. A listener that is 10,000 events behind misses some. */
+/** Receives events in order, and is awaited after each one. If it falls 10,000 events behind, some are dropped. */
 export interface Listener {
   (event: UseEvent | StateEvent): unknown;
-  /** Runs in the caller, before each call that the cache does not serve. Its result runs when that call has ended. */
+  /** Runs in the caller before each call that misses the cache. Returns a function to run when that call ends. */
   waiting?(name: string, kind: UseEvent['kind']): (error?: unknown) => unknown;
 }
 
-/** A use has ended, or a call has failed to begin it. Each lock of a set has its own event. */
+/** Reports the end of an acquisition, or a failed acquire call. A lock set emits one event per lock. */
 export interface UseEvent {
   type: 'use';
   name: string;
   kind: 'lock' | 'permit' | 'run';
-  /** Time from the call to its grant or failure, in ms. */
+  /** Time from the call until it succeeded or failed, in ms. */
   wait: number;
-  /** Time from the grant to the end of the use, in ms. 0 without a grant. */
+  /** How long the lock was held, in ms, or 0 if it was never granted. */
   hold: number;
-  /** Only the first three follow a grant. */
+  /** Only the first three mean that the lock was granted. */
   outcome: 'released' | 'transferred' | 'lost' | 'timeout' | 'skipped' | 'unavailable' | 'cancelled' | 'error';
 }
 
@@ -91,53 +91,53 @@ export interface StateEvent {
   change: 'connected' | 'disconnected' | 'suspended' | 'resumed' | 'lost' | 'closed';
 }
 
-/** `console` and the loggers of pino and winston have this form. */
+/** Compatible with `console`, pino and winston. */
 export interface Logger {
   info(message: string): unknown;
   warn(message: string): unknown;
 }
 
-/** `idle` means that the client has no session and needs none. `disconnected` means that no primary answers. */
+/** `idle` means that the client neither has nor needs a session. `disconnected` means that no primary responds. */
 export type ClientState = 'idle' | 'connected' | 'disconnected' | 'closed';
 
 export interface TlsOptions {
-  /** Path of the client's certificate. Default: `LOCK_TLS_CERT`. */
+  /** Path to the client's certificate. Default: `LOCK_TLS_CERT`. */
   cert?: string;
-  /** Path of the client's private key. Default: `LOCK_TLS_KEY`. */
+  /** Path to the client's private key. Default: `LOCK_TLS_KEY`. */
   key?: string;
-  /** Path of the CA of the members' certificates. Default: `LOCK_TLS_CA`. */
+  /** Path to the CA for the members' certificates. Default: `LOCK_TLS_CA`. */
   ca?: string;
   /** Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`, or "plumeria". */
   cluster?: string;
 }
 
 /**
- * A client of the lock service. It opens a new session after a loss, and gives its locks back when it is closed or the
- * program ends. It keeps the process alive only while a call waits or a callback runs.
+ * A client for the lock service. It replaces lost sessions automatically, and releases its locks when you close it or
+ * the process exits. It keeps the process alive only while a call is waiting or a callback is running.
  */
 export interface Client extends AsyncDisposable {
-  /** For a health check. Reading it sends no request. */
+  /** The client's state, for health checks. Reading it does not send a request. */
   readonly state: ClientState;
 
   /**
-   * Holds a lock until the callback's promise settles, and returns its result. A name has 1 to 255 bytes of UTF-8
+   * Holds a lock until the callback's promise settles, and returns its result. Names are 1 to 255 bytes of UTF-8
    * without control characters. Locks are not reentrant.
    *
-   * @throws {LockLostError} The lock was lost before the callback ended. An error of the callback is the `cause`.
-   * @throws {LockTimeoutError} The `timeout` has passed.
-   * @throws {UnavailableError} No primary answered.
+   * @throws {LockLostError} The lock was lost before the callback finished. If the callback threw, see `cause`.
+   * @throws {LockTimeoutError} The `timeout` expired.
+   * @throws {UnavailableError} No primary responded.
    */
   request<T>(name: string, callback: Block<Lock, T>): Promise<T>;
   request<T>(name: string, options: LockOptions & Waits, callback: Block<Lock, T>): Promise<T>;
   request<T>(name: string, options: LockOptions, callback: Callback<Lock | null, T>): Promise<T>;
 
-  /** Like `request`, but the lock is held until its `release`, or the end of a `using` declaration. */
+  /** Like `request`, but holds the lock until you call `release` or its `using` declaration goes out of scope. */
   acquire(name: string, options?: LockOptions & Waits): Promise<Lock>;
   acquire(name: string, options: LockOptions): Promise<Lock | null>;
 
   /**
-   * Like `request`, for several exclusive locks that are acquired in one step. The client holds none of them while it
-   * waits, so their order cannot cause a deadlock.
+   * Like `request`, but acquires several exclusive locks atomically. The client holds none of them while it waits, so
+   * their order cannot cause a deadlock.
    */
   requestAll<T, N extends string = string>(names: readonly N[], callback: Callback<LockSet<N>, T>): Promise<T>;
   requestAll<T, N extends string = string, S extends string = string>(
@@ -152,59 +152,58 @@ export interface Client extends AsyncDisposable {
   ): Promise<T>;
 
   /**
-   * Like `request` with a ticket, for a job that must start at most once. It never waits for another holder.
-   * After a timeout or an abort, the ticket may be spent, and the client then releases the lock.
+   * Like `request` with a ticket, but for a job that must start at most once. It never waits for another holder. A
+   * claim that times out or is aborted may still spend the ticket, in which case the client releases the lock.
    *
-   * @throws {TicketSpentError} The ticket was used or has expired.
-   * @throws {InvalidArgumentError} The ticket is damaged, or belongs to another cluster.
+   * @throws {TicketSpentError} The ticket has been used or has expired.
+   * @throws {InvalidArgumentError} The ticket is damaged or belongs to another cluster.
    */
   claim<T>(ticket: string, callback: Block<Lock, T>): Promise<T>;
   claim<T>(ticket: string, options: WaitOptions, callback: Block<Lock, T>): Promise<T>;
-  /** Without a callback, the lock is held until its `release`, as with `acquire`. */
+  /** Without a callback, the lock is held until you call `release`, as with `acquire`. */
   claim(ticket: string, options?: WaitOptions): Promise<Lock>;
 
   /**
-   * Frees the lock that {@link Lock.transfer} has parked. Returns false if the ticket was used or has expired. It does not
-   * stop a queued job.
+   * Frees a lock parked by {@link Lock.transfer}. Returns false if the ticket has been used or has expired. This does
+   * not stop a queued job.
    *
-   * Each client has this method, so write `locks.cancelTicket!(ticket)`. It is optional so that test doubles can omit it.
+   * The method is optional only so that test doubles can omit it. Call it as `locks.cancelTicket!(ticket)`.
    *
-   * @throws {UnavailableError} No primary answered. The lock is free at its deadline.
+   * @throws {UnavailableError} No primary responded. The lock is freed at its deadline.
    */
   cancelTicket?(ticket: string): Promise<boolean>;
 
   /**
-   * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
-   * unrelated.
+   * Returns a semaphore that allows at most `limit` units across all holders. A lock with the same name is unrelated.
    */
   semaphore(name: string, limit: number): Semaphore;
 
   /**
-   * Calls the job, unless the current period has had its run or a run is active. The job holds the lock `name`. Its
-   * error rejects this call.
+   * Calls the job, unless it has already run in this period or is still running. The job runs under the lock `name`. If
+   * it throws, this call rejects with its error.
    *
    * @throws {LockLostError} The job's lock was lost.
-   * @throws {UnavailableError} No primary answered. The period may count as done.
+   * @throws {UnavailableError} No primary responded. The period may still count as done.
    */
   runOnce<T>(name: string, options: OnceOptions | OnceBetweenOptions, job: Callback<Run, T>): Promise<OnceResult<T>>;
 
-  /** Returns the holders and waiters of a lock, with the published values. */
+  /** Returns a lock's holders, waiters and published values. */
   inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
 
-  /** Follows one lock, or with `prefix` all locks that begin with `name`. It goes on after the loss of a session. */
+  /** Watches a lock or, with `prefix`, all locks whose names start with `name`. The watch survives a lost session. */
   watch(name: string, options?: WatchOptions & { prefix?: false }): AsyncGenerator<WatchEvent<LockState>, void, void>;
   watch(name: string, options: WatchOptions): AsyncGenerator<WatchEvent, void, void>;
 
   /**
-   * Makes all held locks invalid, and waits for running callbacks, for at most the lease or 15 s. Then it runs the revoke
-   * hook and gives the locks back. The lock of a callback that still runs stays taken, as after a crash. It does not wait
-   * for a callback that awaits this call, unless a `Promise.race` is in between.
+   * Invalidates all held locks, and waits for running callbacks for at most one lease or 15 s. It then runs the revoke
+   * hook and releases the locks. If a callback is still running, its lock remains held, as it would after a crash.
+   * `close` does not wait for a callback that awaits it, unless it does so through `Promise.race`.
    *
-   * It also waits for holders that have read `validFor`, until their release or the end of that time. Other calls fail
-   * with `ClosedError`.
+   * It also waits for holders that have read `validFor`, until they release the lock or that time runs out. Other calls
+   * fail with `ClosedError`.
    *
-   * @throws {UnavailableError} No primary confirmed it. The locks end with the lease.
-   * @throws {PlumeriaError} The hook did not succeed. You can call `close` again.
+   * @throws {UnavailableError} No primary confirmed the release. Locks expire with the lease.
+   * @throws {PlumeriaError} The revoke hook failed. You can call `close` again.
    */
   close(): Promise<void>;
 }
@@ -223,39 +222,39 @@ export type LockMode = 'exclusive' | 'shared';
 type Waits = { ifAvailable?: false };
 
 export interface WaitOptions {
-  /** Ends the wait with the signal's reason. It has no effect once the callback has begun. */
+  /** Aborts the wait with the signal's reason. Has no effect once the callback has started. */
   signal?: AbortSignal;
-  /** Longest wait. With 0, the client waits only for the cluster's answer. Default: no limit. */
+  /** Maximum wait. With 0, the client waits only for the cluster's response. Default: no limit. */
   timeout?: number;
-  /** Time after which the grant becomes invalid and goes back, even if the event loop hangs. Default: no limit. */
+  /** Time after which the lock becomes invalid and is released, even if the event loop hangs. Default: no limit. */
   maxHold?: number;
   /**
-   * Time for which the grant is only suspended after its lease has run out: 1 s to 24 hours. {@link Held.confirm} and
-   * the end of a successful callback then wait for the cluster. Another client may have the lock meanwhile, so confirm it
-   * before each step, or use a fence. Default: 0.
+   * Grace period (1 s to 24 hours) during which the lock is suspended rather than lost once its lease runs out. The
+   * client then waits for the cluster in {@link Held.confirm} and after a successful callback. Another client may hold
+   * the lock meanwhile, so confirm it before each step, or use a fence. Default: 0.
    */
   outageGrace?: number;
-  /** Warnings that this use causes on purpose. The client does not report them, even if it is strict. */
+  /** Warnings to suppress for this acquisition, even in a strict client. */
   allow?: readonly ('no-table' | 'release-before-commit')[];
 }
 
 export interface LockOptions extends WaitOptions {
   /** Default: exclusive. */
   mode?: LockMode;
-  /** Gives null instead of waiting for a lock that is in use. It excludes `signal` and `timeout`. */
+  /** Yields null instead of waiting if the lock is busy. Cannot be combined with `signal` or `timeout`. */
   ifAvailable?: boolean;
-  /** Replaces {@link ConnectOptions.cache} for this use. */
+  /** Overrides {@link ConnectOptions.cache} for this acquisition. */
   cache?: boolean;
   /**
-   * The result of {@link Lock.transfer}. If it is good, the request claims the lock ahead of all waiters. Otherwise it waits
-   * as usual. A damaged ticket, or one of another lock or cluster name, gives an `InvalidArgumentError`.
+   * A ticket from {@link Lock.transfer}. A valid ticket claims the lock ahead of all waiters; otherwise, you wait as
+   * usual. A ticket that is damaged, or is for another lock or cluster name, causes an `InvalidArgumentError`.
    */
   ticket?: string;
-  /** This option of Web Locks is not supported. */
+  /** This Web Locks option is not supported. */
   steal?: false;
 }
 
-/** The locks of a set by name. `N` has the names of the request. */
+/** The locks in a lock set, keyed by name. `N` is the union of the requested names. */
 export interface LockSet<N extends string = string> extends Map<string, Lock> {
   get(name: Known<N>): Lock;
   get(name: string): Lock | undefined;
@@ -265,7 +264,7 @@ export interface LockSet<N extends string = string> extends Map<string, Lock> {
 type Known<N extends string> = string extends N ? never : N;
 
 export interface SetOptions<S extends string = string> extends WaitOptions {
-  /** Further locks of the set, in shared mode. */
+  /** Additional locks to acquire in shared mode. */
   shared?: readonly S[];
   /** See {@link LockOptions.cache}. */
   cache?: boolean;
@@ -273,78 +272,79 @@ export interface SetOptions<S extends string = string> extends WaitOptions {
 }
 
 export interface TrySetOptions<S extends string = string> extends Omit<SetOptions<S>, 'ifAvailable'> {
-  /** Gives null instead of waiting if one of the locks is in use. It excludes `signal` and `timeout`. */
+  /** Yields null instead of waiting if any lock is busy. Cannot be combined with `signal` or `timeout`. */
   ifAvailable?: boolean;
 }
 
-/** The use of a lock or permit, until it is released or lost. */
+/** A guard for one acquisition of a lock or permit, until it is released or lost. */
 export interface Held extends Disposable {
   readonly name: string;
   /**
-   * Fencing token of the grant. A later grant has a greater token. If an exclusive use reads it before its release, the
-   * next use gets a new grant, unless it asks for `cache: true`. Copying or printing this object reads it, too.
-   * It is 0 if the first read comes after the release, and a later use has had the same grant.
+   * The grant's fencing token. Later grants have higher tokens. If you read an exclusive lock's token before releasing
+   * it, the next acquisition gets a new grant, unless it sets `cache: true`. Copying or printing this object counts as
+   * a read. The token is 0 if you first read it after the release and a later acquisition has reused the grant.
    */
   readonly token: number;
   /**
-   * Whether it is still held. It reads the clock, so it needs no turn of the event loop. Once false, it stays false,
-   * unless it has an `outageGrace`. If you have seen such a use invalid, call `confirm`. Otherwise it ends as lost.
+   * Whether the lock is still held. This reads the clock, so it is accurate even if the event loop is blocked. Once
+   * false, it stays false unless you set `outageGrace`. In that case, call `confirm` after seeing false, or the lock is
+   * reported as lost.
    */
   readonly valid: boolean;
-  /** Whole ms for which it stays valid even if the lease is not renewed. 0 if it is invalid. */
+  /** Whole ms for which the lock stays valid even if the lease is not renewed, or 0 if it is invalid. */
   readonly validFor: number;
-  /** Aborts with a `LockLostError` at a loss. A release or a suspension does not abort it. */
+  /** Aborts with a `LockLostError` when the lock is lost, but not when it is released or suspended. */
   readonly signal: AbortSignal;
-  /** Throws `LockLostError` unless it is valid. */
+  /** Throws `LockLostError` if the lock is invalid. */
   check(): void;
   /**
-   * Waits while it is suspended, and keeps the process alive; see {@link WaitOptions.outageGrace}. If it is valid, the
-   * call sends no request. `signal` ends only this wait.
+   * Waits while the lock is suspended, keeping the process alive; see {@link WaitOptions.outageGrace}. If the lock is
+   * valid, no request is sent. `signal` aborts only this wait.
    *
-   * Each use from a client has this method, but test doubles can omit it. So write `lock.confirm!()`, except in the
-   * callback of `claim`, or of a `request` without `ifAvailable`.
+   * The method is optional only so that test doubles can omit it. Call it as `lock.confirm!()`, except in the callback
+   * of `claim`, or of a `request` without `ifAvailable`.
    *
-   * @throws {LockLostError} It is lost.
-   * @throws {UnavailableError} The call would wait inside a fenced transaction.
+   * @throws {LockLostError} The lock has been lost.
+   * @throws {UnavailableError} The call would have to wait inside a fenced transaction.
    */
   confirm?(options?: { signal?: AbortSignal }): Promise<void>;
-  /** Resolves when it is lost or released. All calls share one promise, which keeps the process alive. */
+  /** Resolves when the lock is lost or released. All calls share one promise, which keeps the process alive. */
   lost(): Promise<void>;
   /**
-   * Frees it for the next user, without waiting for the network. Further calls do nothing.
+   * Releases the lock without waiting for the network. Further calls do nothing.
    *
-   * @throws {LockLostError} It had become invalid. It counts as released.
+   * @throws {LockLostError} The lock had already become invalid. It still counts as released.
    */
   release(): void;
 }
 
 export interface Lock extends Held {
   readonly mode: LockMode;
-  /** Whether a ticket has obtained the lock. Then no other user has had it since its transfer. */
+  /** Whether the lock was claimed with a ticket, so nobody else has held it since the transfer. */
   readonly claimed?: boolean;
   /**
-   * Shows a text of at most 1 KiB to watchers, until the lock is released.
+   * Publishes a string of up to 1 KiB to watchers, until the lock is released.
    *
    * @throws {LockLostError} The lock is invalid.
-   * @throws {UnavailableError} No primary answered. The value may have been published.
+   * @throws {UnavailableError} No primary responded. The value may have been published.
    */
   publish(value: string): Promise<void>;
   /**
-   * Ends this use like `release`, but parks the lock. Returns the ticket for {@link LockOptions.ticket}.
+   * Like `release`, but parks the lock and returns a ticket to pass as {@link LockOptions.ticket}.
    *
-   * @throws {InvalidArgumentError} `within` is out of range, or the lock is shared or part of a set or of `runOnce`. The
-   * lock stays valid.
+   * @throws {InvalidArgumentError} `within` is out of range, or the lock is shared or belongs to a lock set or
+   *   `runOnce`. The lock remains valid.
    * @throws {TransferUnknownError} The lock may be parked. After any other error, it is not parked.
    */
   transfer(options: TransferOptions): Promise<string>;
 }
 
 export interface TransferOptions {
-  /** Time for which the lock waits for its claim, from 1 ms to one hour. */
+  /** How long the recipient has to claim the lock, from 1 ms to one hour. */
   within: number;
 }
 
-/** Its methods work like those of {@link Client}. Waiters are served in order, and permits are never cached. */
+/** A semaphore, whose methods mirror {@link Client}'s. Waiters are served in order, and permits are never cached. */
 export interface Semaphore {
   readonly name: string;
   readonly limit: number;
@@ -356,56 +356,56 @@ export interface Semaphore {
 }
 
 export interface PermitOptions extends WaitOptions {
-  /** Units of the limit that the permit takes. Default: 1. */
+  /** Number of units that the permit takes up. Default: 1. */
   weight?: number;
-  /** Gives null if the permit does not fit or other requests wait. It excludes `signal` and `timeout`. */
+  /** Yields null if the permit does not fit or others are waiting. Cannot be combined with `signal` or `timeout`. */
   ifAvailable?: boolean;
 }
 
 export interface Permit extends Held {
   /**
-   * The lowest number, from 0, that no other permit had at the grant. Several permits are valid at once, so compare
-   * only tokens of the same slot.
+   * The lowest number, starting at 0, that was free when the permit was granted. Several permits can be valid at once,
+   * so only compare tokens within a slot.
    */
   readonly slot: number;
 }
 
 export interface OnceOptions {
-  /** Length of a period, at most 366 days. */
+  /** Length of each period, at most 366 days. */
   period: number;
-  /** Start of the first period, in ms since 1970 in UTC. It must be shorter than the period. Default: 0. */
+  /** Start of the first period, in ms since the Unix epoch. Must be less than `period`. Default: 0. */
   offset?: number;
   /**
-   * By default, a period has at most one start. With true, a later call starts the job again until it has succeeded, so
-   * it can run twice.
+   * By default, the job starts at most once per period. If true, later calls restart it until it succeeds, so it may
+   * run twice.
    */
   retry?: boolean;
   /** See {@link WaitOptions.maxHold}. */
   maxHold?: number;
   /**
-   * See {@link WaitOptions.outageGrace}. The call also waits this long for a primary. A period that ends meanwhile
-   * ends the wait.
+   * See {@link WaitOptions.outageGrace}. The call also waits this long for a primary, but not past the end of the
+   * period.
    */
   outageGrace?: number;
   /** See {@link WaitOptions.allow}. */
   allow?: WaitOptions['allow'];
 }
 
-/** Options for one period with any start and end, such as a month. Numbers are ms since 1970 in UTC. */
+/** Options for a single period with any start and end, such as a month. Numbers are ms since the Unix epoch. */
 export interface OnceBetweenOptions extends Pick<OnceOptions, 'retry' | 'maxHold' | 'outageGrace' | 'allow'> {
   start: Date | number;
   end: Date | number;
 }
 
-/** The lock of a job, while the job runs. */
+/** The lock that a job holds while it runs. */
 export interface Run extends Lock {
   readonly periodStart: Date;
   readonly periodEnd: Date;
 }
 
 /**
- * `done` means that the period has had its run. `active` means that another run has not ended, which can be of an
- * earlier period. `by` is the client of that run, if the cluster has reported it.
+ * `done` means that the job already ran in this period. `active` means that another run, possibly from an earlier
+ * period, is in progress. `by` is that run's client, if the cluster reported it.
  */
 export type OnceResult<T> = { status: 'ran'; value: T } | { status: 'done' | 'active'; by: Party | null };
 
@@ -417,13 +417,13 @@ export interface Revocation {
   readonly mode: LockMode;
   /** Whether the client keeps the lock in shared mode, so that cached data stays valid. */
   readonly keepsShared: boolean;
-  /** Whole ms for which the hook may write. Read it before each write. 0 means that another client may get the lock. */
+  /** Whole ms for which the hook may write. Check it before each write: at 0, another client may acquire the lock. */
   readonly validFor: number;
 }
 
 /** A client of the cluster. */
 export interface Party {
-  /** The `name` that it chose. */
+  /** The client's `name` option. */
   readonly client: string;
   readonly host: string;
   readonly pid: number;
@@ -433,32 +433,32 @@ export interface Waiter extends Party {
   readonly mode: LockMode;
 }
 
-/** A client that uses a lock or keeps it cached. */
+/** A client that is using or caching a lock. */
 export interface Holder extends Waiter {
   readonly token: number;
   readonly value: string | null;
 }
 
-/** A lock with at most 1,000 holders and 1,000 waiters, each oldest first. */
+/** A lock's state, with up to 1,000 holders and 1,000 waiters, oldest first. */
 export interface LockState {
   readonly name: string;
-  /** What the oldest holder has published. */
+  /** The value published by the oldest holder. */
   readonly value: string | null;
   readonly holders: readonly Holder[];
   readonly waiters: readonly Waiter[];
 }
 
 export interface WatchOptions {
-  /** Follows all locks whose names begin with the name. */
+  /** Watches all locks whose names start with the given name. */
   prefix?: boolean;
-  /** Ends the watch with the signal's reason. */
+  /** Aborts the watch with the signal's reason. */
   signal?: AbortSignal;
 }
 
 export interface WatchEvent<L = LockState | null> {
   /**
-   * `state` comes first, and again if the watch has missed changes. `silent` means that no primary answers, so the state
-   * may be out of date until `resumed`. All other kinds are changes of one lock.
+   * `state` is sent first, and again whenever the watch has missed changes. `silent` means that no primary is
+   * responding, so the state may be stale until `resumed`. All other kinds report a change to one lock.
    */
   readonly kind:
     | 'state'
@@ -471,22 +471,22 @@ export interface WatchEvent<L = LockState | null> {
     | 'left'
     | 'silent'
     | 'resumed';
-  /** The watched lock after this event. For a prefix it is the lock that has changed, or null if the event is no change. */
+  /** The watched lock after this event. In a prefix watch, the lock that changed, or null for other events. */
   readonly lock: L;
   /** The watched locks that have holders or waiters. The watch updates this map with each event. */
   readonly locks: ReadonlyMap<string, LockState>;
 }
 
-/** Base class of the errors of this library. The message names the cause. */
+/** Base class for this library's errors. The message explains the cause. */
 export class PlumeriaError extends Error {
-  /** `ERR_PLUMERIA`, followed by the class for a subclass, as in `ERR_PLUMERIA_LOCK_LOST`. */
+  /** `ERR_PLUMERIA`, with a suffix for each subclass, as in `ERR_PLUMERIA_LOCK_LOST`. */
   readonly code: string;
 }
 
 /** The lock or permit was not granted within the timeout. */
 export class LockTimeoutError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_LOCK_TIMEOUT';
-  /** False if it is in use. True if no primary answered, and then the error is an `UnavailableError`, too. */
+  /** False if the lock was busy. True if no primary responded, which makes this an `UnavailableError` too. */
   readonly unavailable: boolean;
 }
 
@@ -496,34 +496,34 @@ export class LockLostError extends PlumeriaError {
   readonly reason: LossReason | undefined;
 }
 
-/** The cause of a loss. `forced` means that an operator took the lock. Later versions may add causes. */
+/** Why a lock was lost. `forced` means that an operator took it away. Later versions may add reasons. */
 export type LossReason = 'lease_ended' | 'session_lost' | 'forced' | 'max_hold' | 'closed' | 'released';
 
-/** No primary answered. The call can be repeated. See also {@link LockTimeoutError.unavailable}. */
+/** No primary responded. You can retry the call. See also {@link LockTimeoutError.unavailable}. */
 export class UnavailableError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_UNAVAILABLE';
 }
 
-/** A transfer got no answer, so the lock may be parked. Claim the ticket with the same client to get the lock back. */
+/** A transfer received no response, so the lock may be parked. To recover it, claim the ticket on the same client. */
 export class TransferUnknownError extends UnavailableError {
   constructor(message: string, ticket: string);
-  /** Claims the lock if it is parked. Printing the error does not show it. */
+  /** The ticket for claiming the lock if it is parked. It is omitted when the error is printed. */
   readonly ticket: string;
 }
 
-/** The ticket was already used, has expired, or was ended by an operator. */
+/** The ticket has been used, has expired, or was invalidated by an operator. */
 export class TicketSpentError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_TICKET_SPENT';
 }
 
-/** The cluster refused the session, or its access rules do not allow the call. */
+/** The cluster rejected the session, or its access rules forbid the call. */
 export class DeniedError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_DENIED';
 }
 
-/** A limit of the cluster or of the client is reached. */
+/** A cluster or client limit has been reached. */
 export class LimitReachedError extends PlumeriaError {
-  /** It has the second code if it is an `UnavailableError`, too. */
+  /** The second code is used if the error is also an `UnavailableError`. */
   readonly code: 'ERR_PLUMERIA_LIMIT_REACHED' | 'ERR_PLUMERIA_UNAVAILABLE';
 }
 
@@ -532,7 +532,7 @@ export class ClosedError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_CLOSED';
 }
 
-/** An argument, an environment variable or a TLS file is wrong. */
+/** An argument, environment variable or TLS file is invalid. */
 export class InvalidArgumentError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_INVALID_ARGUMENT';
 }

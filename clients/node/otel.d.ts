@@ -1,10 +1,10 @@
 import type { Listener } from './index.js';
 
 /**
- * Makes a listener that records metrics and spans with the global providers of OpenTelemetry.
+ * Creates a listener that records metrics and spans with OpenTelemetry's global providers.
  *
- * @param api The module `@opentelemetry/api`.
- * @param options.prefixes Values of the attribute `plumeria.prefix`. A use gets the longest one with which its name
- *   begins, or else `other`.
+ * @param api The `@opentelemetry/api` module.
+ * @param options.prefixes Values for the `plumeria.prefix` attribute. Each acquisition is labelled with the longest
+ *   prefix that matches its name, or `other`.
  */
 export function otelListener(api: { metrics: object; trace: object }, options?: { prefixes?: readonly string[] }): Listener;

@@ -8,19 +8,19 @@ export function fenced<D extends { unsafe: unknown; begin: unknown }, T extends 
   options?: FenceOptions,
 ): Promise<{ -readonly [K in keyof T]: Awaited<T[K]> }>;
 /**
- * Runs `work` in a new transaction that no earlier holder of the lock can follow, and resolves to its result.
+ * Runs `work` in a new transaction that shuts out earlier holders of the lock, and resolves to its result.
  *
  * ```js
  * await locks.request('orders/42', (lock) => fenced(pool, lock, (tx) => tx.query('UPDATE ...')));
  * ```
  *
- * The transaction commits if `work` succeeds, also if it only read, and otherwise rolls back. Do not use values that a
- * failed transaction has read. Only the statements on `tx` are fenced, and `tx` refuses them once `work` has settled.
- * Run no `COMMIT` or `ROLLBACK` on `tx`. If a lock is suspended, the call first waits for its confirmation.
+ * The transaction commits if `work` succeeds, even if it only reads, and otherwise rolls back. Do not use values read
+ * by a failed transaction. Only statements on `tx` are fenced, and `tx` rejects them once `work` has settled. Do not
+ * run `COMMIT` or `ROLLBACK` on `tx`. If a lock is suspended, the call first waits until it is confirmed.
  *
- * @param db A pool or connection of `pg` or `mysql2/promise`, a database of `better-sqlite3`, or Knex or Drizzle with one
- *   of these drivers. With `better-sqlite3`, `work` must be synchronous, except under Knex. Or the client of Prisma,
- *   Sequelize, Kysely or postgres.js, a `DataSource` of TypeORM, or an {@link Adapter}.
+ * @param db A `pg` or `mysql2/promise` pool or connection, a `better-sqlite3` database, or Knex or Drizzle with one of
+ *   these drivers. Also accepts a Prisma, Sequelize, Kysely or postgres.js client, a TypeORM `DataSource`, or an
+ *   {@link Adapter}. With `better-sqlite3`, `work` must be synchronous, except under Knex.
  * @throws {LockLostError} A lock is invalid.
  * @throws {UnsafeTransactionError}
  * @throws {TokenRegressedError}
@@ -33,33 +33,33 @@ export function fenced<D extends object, T>(
 ): Promise<Awaited<T>>;
 
 /**
- * Creates the table `plumeria_fences`, unless it is visible. The libraries of all languages share it.
+ * Creates the `plumeria_fences` table, unless it is already visible. All language libraries share this table.
  *
- * In PostgreSQL, it rejects if only a schema outside the search path has the table. `schema` creates a further one, for
- * a tenant with its own data.
+ * On PostgreSQL, the call rejects if the table exists only in a schema outside the search path. To give a tenant with
+ * separate data its own table, pass `schema`.
  */
 export function createTable(db: object, options?: { schema?: string }): Promise<void>;
 
 /**
- * Returns `plumeria_fences` as a table of Drizzle. Export it from your schema, so that `drizzle-kit` does not drop it.
+ * Returns `plumeria_fences` as a Drizzle table. Export it from your schema so that `drizzle-kit` does not drop it.
  *
- * @param core The module `drizzle-orm/pg-core`, `drizzle-orm/mysql-core` or `drizzle-orm/sqlite-core`.
+ * @param core The `drizzle-orm/pg-core`, `drizzle-orm/mysql-core` or `drizzle-orm/sqlite-core` module.
  */
 export function drizzleTable(core: object): unknown;
 
-/** A lock, a permit, a run, or the argument of a revoke hook. */
+/** A lock, permit or run, or a revoke hook's argument. */
 export type Fenceable = Held | Revocation;
 
 export interface FenceOptions {
-  /** Default: the level of the connection. SQLite is always serializable. */
+  /** Default: the connection's isolation level. SQLite is always serializable. */
   isolationLevel?: 'read uncommitted' | 'read committed' | 'repeatable read' | 'serializable';
-  /** Only for Prisma, as in `$transaction`. */
+  /** Prisma only; see `$transaction`. */
   timeout?: number;
-  /** Only for Prisma, as in `$transaction`. */
+  /** Prisma only; see `$transaction`. */
   maxWait?: number;
 }
 
-/** What `work` gets. It runs statements as `db` does, but in the transaction. */
+/** The argument passed to `work`. It runs statements like `db`, but inside the transaction. */
 export type TransactionOf<D> =
   D extends Adapter<infer Tx> ? Tx
   : D extends { $queryRawUnsafe: unknown } ? Omit<D, '$connect' | '$disconnect' | '$on' | '$use' | '$extends'>
@@ -73,27 +73,27 @@ export type TransactionOf<D> =
   : D extends { totalCount: number; connect(): Promise<infer Tx>; connect(callback: never): void } ? Tx
   : D;
 
-/** Connects the fence to any other library. */
+/** Lets you use the fence with any other database library. */
 export interface Adapter<Tx> {
   dialect: 'postgresql' | 'mysql' | 'sqlite';
   /**
-   * Runs `body` in a new outermost transaction. Commits if it resolves, and otherwise rolls back. `tx` must refuse
-   * statements after the end of the transaction, also if the driver reconnects.
+   * Runs `body` in a new outermost transaction, which commits if `body` resolves and otherwise rolls back. `tx` must
+   * reject statements once the transaction has ended, even if the driver reconnects.
    */
   transaction(body: (tx: Tx) => Promise<unknown>, options: FenceOptions): PromiseLike<unknown>;
   /**
-   * Runs a statement with the database's own placeholders. Returns its rows as objects. For an `UPDATE` in MySQL, it
-   * returns `{ affectedRows }`.
+   * Runs a statement that uses the database's native placeholders. Returns its rows as objects, or `{ affectedRows }`
+   * for a MySQL `UPDATE`.
    */
   run(tx: Tx, statement: string, values: unknown[]): unknown;
 }
 
-/** A fence cannot protect this transaction. The message names the remedy. */
+/** A fence cannot protect this transaction. The message explains the fix. */
 export class UnsafeTransactionError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_UNSAFE_TRANSACTION';
 }
 
-/** The fence has a greater token than a valid lock. A retry does not help, and an operator must act. */
+/** The fence has seen a higher token than a valid lock's. Retrying does not help; an operator must act. */
 export class TokenRegressedError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_TOKEN_REGRESSED';
 }

@@ -3,31 +3,31 @@
 import type { Client, Lock, LockMode } from './index.js';
 
 /**
- * Starts real members on free ports of this host, and waits until they serve. The cluster does not keep the process
- * alive, and ends with it.
+ * Starts a real cluster on free local ports, and waits until it is available. The cluster does not keep the process
+ * alive, and stops when the process exits.
  *
  * ```js
  * const cluster = await startCluster();
  * const locks = await connect({ endpoints: cluster.endpoints });
  * ```
  *
- * @throws {PlumeriaError} The program is missing, or the cluster did not start.
+ * @throws {PlumeriaError} The binary was not found, or the cluster did not start.
  */
 export function startCluster(options?: ClusterOptions): Promise<Cluster>;
 
 export interface ClusterOptions {
   /** Number of members, from 1 to 9. Default: 1. */
   members?: number;
-  /** Path of `lock-server`, or its name in `PATH`. Default: that of the package `plumeria-server`, or else of `PATH`. */
+  /** Path to `lock-server`, or its name in `PATH`. Default: the binary from `plumeria-server`, or else from `PATH`. */
   program?: string;
 }
 
 export interface Cluster extends AsyncDisposable {
-  /** The addresses, for `connect`. */
+  /** The addresses to pass to `connect`. */
   readonly endpoints: string[];
-  /** Kills a member, counted from 1, and waits for its end. It keeps its data. */
+  /** Kills a member and waits for it to exit, keeping its data. Members are numbered from 1. */
   stopMember(member: number): Promise<void>;
-  /** Starts a stopped member, and waits until it answers. It serves when a majority runs. */
+  /** Restarts a stopped member, and waits until it responds. It is available once a majority is running. */
   startMember(member: number): Promise<void>;
   /**
    * Ends the client's session as if it had expired. Its locks and permits become invalid, no revoke hook runs, and its
@@ -39,22 +39,22 @@ export interface Cluster extends AsyncDisposable {
 }
 
 /**
- * Makes a lock that needs no server, and that `fenced` accepts. By default, it is exclusive. Without a chosen token, it
- * has the token 1, and no fence refuses it.
+ * Creates a fake lock that `fenced` accepts, without needing a server. It is exclusive by default. If you omit the
+ * token, it defaults to 1 and the lock passes every fence.
  */
 export function fakeLock(name: string, options?: { token?: number; mode?: LockMode }): FakeLock;
 
 export interface FakeLock extends Lock {
-  /** The text that the program has published last. */
+  /** The most recently published value. */
   value?: string;
-  /** Makes the lock invalid for good. */
+  /** Invalidates the lock permanently. */
   lose(): void;
 }
 
 /**
- * Declares that the test rolls back each transaction that it opens on `db`, and returns `db`. In such a transaction,
- * `fenced` uses a savepoint and commits nothing. The declaration ends when the connection returns to its pool.
+ * Declares that the test rolls back every transaction it opens on `db`, and returns `db`. Inside these transactions,
+ * `fenced` uses a savepoint and commits nothing. This applies until the connection returns to its pool.
  *
- * @param db A transaction of Knex, or one connection of pg, mysql2/promise or better-sqlite3.
+ * @param db A Knex transaction, or a single pg, mysql2/promise or better-sqlite3 connection.
  */
 export function rolledBack<T extends object>(db: T): T;
