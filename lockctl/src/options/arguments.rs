@@ -24,7 +24,7 @@ pub(crate) const WATCHDOG: &str = "__watchdog";
 /// Default of `--connect-timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs commands under locks, and shows locks and members of a Plumeria cluster.
+/// Run commands under locks, and inspect and manage a Plumeria cluster.
 #[derive(Debug, Parser)]
 #[command(name = "lockctl", version, after_help = help::LOCKCTL, max_term_width = 80, arg_required_else_help = true)]
 pub(crate) struct Arguments {
@@ -38,25 +38,24 @@ pub(crate) struct Arguments {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
 pub(crate) struct Common {
-    /// Addresses of one or more members: HOST:PORT or unix:PATH, separated by commas
-    /// [env: LOCK_ENDPOINTS] [default: ports 7101 to 7103 of this host]
+    /// Comma-separated addresses of one or more members, as HOST:PORT or unix:PATH [env: LOCK_ENDPOINTS]
+    /// [default: ports 7101 to 7103 on this host]
     #[arg(long = "endpoints", global = true, value_name = "ADDRESS,...", value_parser = clap::value_parser!(Endpoints))]
     pub(crate) given_endpoints: Vec<Endpoints>,
     /// Read only this configuration file [env: LOCK_CONFIG] [default:
     /// ~/.config/plumeria/lockctl.toml, then /etc/plumeria/lockctl.toml]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Print JSON. 'run' prints one JSON object on standard error at its end
+    /// Print JSON. 'run' prints one JSON object to stderr when it finishes
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Name that others see as the holder of the lock [default: USER@HOST/lockctl]
+    /// Holder name shown to other clients [default: USER@HOST/lockctl]
     #[arg(long = "name", global = true, value_name = "TEXT")]
     pub(crate) client_name: Option<String>,
-    /// Timeout for finding a member that serves [default: 5s, or longer with --wait, --outage-grace or a
-    /// ticket]
+    /// Timeout for finding an active primary [default: 5s, or longer with --wait, --outage-grace or a ticket]
     #[arg(long = "connect-timeout", global = true, value_name = "TIME", value_parser = duration)]
     pub(crate) given_connect_timeout: Option<Duration>,
-    /// Log the client's connections and requests on standard error
+    /// Log connections and requests to stderr
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     #[command(flatten)]
@@ -85,18 +84,17 @@ impl Common {
 /// `tls_cert`, `tls_key` and `tls_ca` must be given together. With them, the client uses only TLS.
 #[derive(Clone, Args)]
 pub(crate) struct TlsOptions {
-    /// The file 'credentials' from 'lock-server setup', in place of --endpoints and the TLS options. The
-    /// variable contains the file's line, not its path [env: LOCK_CREDENTIALS]
+    /// Path to a 'credentials' file from 'lock-server setup', which replaces --endpoints and the TLS flags. The
+    /// environment variable takes the file's contents, not its path [env: LOCK_CREDENTIALS]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) credentials: Option<String>,
-    /// Certificate of this client, a PEM file. TLS also needs --tls-key and --tls-ca
-    /// [env: LOCK_TLS_CERT]
+    /// Client certificate (PEM). Requires --tls-key and --tls-ca [env: LOCK_TLS_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Private key of this client, a PEM file [env: LOCK_TLS_KEY]
+    /// Client private key (PEM) [env: LOCK_TLS_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// CA of the members' certificates, a PEM file [env: LOCK_TLS_CA]
+    /// CA certificate (PEM) used to verify the members [env: LOCK_TLS_CA]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// Cluster name in the members' certificates [env: LOCK_TLS_CLUSTER] [default: plumeria]
@@ -115,7 +113,7 @@ impl std::fmt::Debug for TlsOptions {
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "the program has one value of this type")]
 pub(crate) enum Action {
-    /// Run a command under locks, under a semaphore, or once per period
+    /// Run a command under locks or a semaphore, or once per period
     #[command(after_help = super::run_help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
     Run(Run),
     /// Acquire a lock for the calling script and print its fencing token
@@ -131,20 +129,20 @@ pub(crate) enum Action {
         #[arg(long, value_name = "PID", value_parser = process)]
         pid: Option<Pid>,
     },
-    /// Hold a lock or permit for a person or host, without a process
+    /// Reserve a lock or permit for a person or host, without a running process
     #[command(after_help = reservations::RESERVE)]
     Reserve(Reserve),
-    /// Free a reservation
+    /// Release a reservation
     #[command(after_help = reservations::UNRESERVE)]
     Unreserve(Unreserve),
-    /// List the reservations with their holders and remaining times
+    /// List reservations with their holders and remaining time
     #[command(after_help = reservations::RESERVATIONS)]
     Reservations {
-        /// List only names that start with this text
+        /// List only names with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// List the locks that are held or waited for
+    /// List locks that have holders or waiters
     #[command(after_help = help::LOCKS)]
     Locks(Locks),
     /// Show the holders and waiters of one lock or semaphore
@@ -154,93 +152,93 @@ pub(crate) enum Action {
         #[arg(value_parser = lock_name)]
         name: LockName,
     },
-    /// Free the lock that 'run --transfer' has parked, unless its ticket is spent
+    /// Free a lock parked by 'run --transfer', unless its ticket is spent
     CancelTicket(CancelTicket),
-    /// Show why clients wait: who holds a lock, and what that holder waits for
+    /// Show who is blocking a waiter, and what they are waiting for in turn
     #[command(after_help = help::WHY)]
     Why(Why),
-    /// Show who held a lock earlier, who waited, and how jobs ended
+    /// Show past holders, waiters and job outcomes
     History(super::history::Options),
-    /// List cycles of clients that wait for each other
+    /// List cycles of clients that are waiting for each other
     #[command(after_help = help::DEADLOCKS)]
     Deadlocks {
-        /// Look only at names that start with this text
+        /// Consider only names with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// List the semaphores that are held or waited for
+    /// List semaphores that have holders or waiters
     #[command(after_help = help::SEMAPHORES)]
     Semaphores {
-        /// List only names that start with this text
+        /// List only names with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// List the scheduled jobs with the outcomes of their latest runs
+    /// List scheduled jobs and their latest outcomes
     #[command(after_help = operating::MARKS)]
     Marks(Marks),
-    /// Delete the mark of a job, so that it can run again in this period
+    /// Delete a job's mark, so that it can run again in the current period
     #[command(after_help = operating::DELETE_MARK)]
     DeleteMark(DeleteMark),
-    /// Print each change of locks and semaphores, until Ctrl-C
+    /// Print changes to locks and semaphores until you press Ctrl-C
     #[command(after_help = help::WATCH)]
     Watch(WatchLocks),
-    /// List the sessions that hold or wait for locks or permits
+    /// List sessions that are holding or waiting for locks or permits
     #[command(after_help = help::SESSIONS)]
     Sessions {
-        /// Also list sessions that neither hold nor wait
+        /// Include sessions that are neither holding nor waiting
         #[arg(long)]
         all: bool,
     },
-    /// Show how full the cluster is, and which clients use it
+    /// Show the cluster's resource usage, in total and by client
     #[command(after_help = operating::USAGE)]
     Usage,
-    /// Serve an HTTP API for programs in any language, and a web page that shows the cluster
+    /// Serve an HTTP API for any language, and a web UI for the cluster
     #[command(after_help = serve::HELP)]
     Serve(Serve),
-    /// Take a lock or permit away from a holder that does not release it
+    /// Take a lock or permit away from a stuck holder
     #[command(after_help = help::FORCE_RELEASE)]
     ForceRelease(ForceRelease),
-    /// End sessions of other clients, and free their locks and permits
+    /// End other clients' sessions, and free their locks and permits
     #[command(after_help = operating::END_SESSION)]
     EndSession(EndSession),
-    /// Show whether the cluster serves, and the state of each member
+    /// Show the cluster's health and the state of each member
     #[command(after_help = help::STATUS)]
     Status(Status),
-    /// List the members of the cluster, or change the list
+    /// List or change the cluster's members
     #[command(after_help = help::MEMBERS)]
     Members {
         #[command(subcommand)]
         command: Option<MembersCommand>,
     },
-    /// Create the cluster of the members from 'lock-server setup'
+    /// Create a cluster from the members configured by 'lock-server setup'
     #[command(after_help = deployment::INIT)]
     Init(Init),
-    /// Print the line for LOCK_CREDENTIALS, from any certificate and its key
+    /// Build a LOCK_CREDENTIALS string from any certificate and key
     #[command(after_help = deployment::CREDENTIALS)]
     Credentials,
-    /// Enable the features of a new version, which rules out a downgrade
+    /// Enable a new version's features, after which you cannot downgrade
     #[command(after_help = operating::UPGRADE)]
     Upgrade {
         /// Confirm that the upgrade cannot be undone
         #[arg(long)]
         yes: bool,
     },
-    /// Save a backup of the cluster's state, or describe one
+    /// Save or inspect a backup of the cluster's state
     #[command(subcommand, after_help = help::SNAPSHOT)]
     Snapshot(SnapshotAction),
-    /// Measure latency, throughput and failover of the cluster
+    /// Measure the cluster's latency, throughput and failover time
     #[command(after_help = help::BENCH)]
     Bench(Bench),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     #[command(after_help = help::COMPLETIONS)]
     Completions {
-        /// Shell that will read the script
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
     /// Write a man page for each command
     Man {
-        /// Existing directory for the pages
+        /// Output directory, which must exist
         #[arg(value_name = "DIRECTORY")]
         dir: PathBuf,
     },
@@ -279,10 +277,10 @@ impl Action {
 /// `lockctl locks`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Locks {
-    /// List only names that start with this text
+    /// List only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Also show host, process, session and fencing token of the holder
+    /// Also show the holder's host, process, session and fencing token
     #[arg(long)]
     pub(crate) wide: bool,
     #[command(flatten)]
@@ -292,10 +290,10 @@ pub(crate) struct Locks {
 /// `lockctl why`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Why {
-    /// Name of the lock or semaphore [default: list all clients that wait]
+    /// Name of the lock or semaphore [default: list all waiting clients]
     #[arg(value_parser = lock_name)]
     pub(crate) name: Option<LockName>,
-    /// Look only at names that start with this text, if the access rules hide the others
+    /// Consider only names with this prefix. Use this if access rules hide the others
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 }
@@ -303,13 +301,13 @@ pub(crate) struct Why {
 /// `lockctl watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchLocks {
-    /// Watch only names that start with this text
+    /// Watch only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Watch only exactly this name
+    /// Match the whole name instead of a prefix
     #[arg(long, requires = "prefix")]
     pub(crate) exact: bool,
-    /// Add the date and the time in UTC to each event. A terminal always shows the time
+    /// Add the UTC date and time to each event. The time is always shown on a terminal
     #[arg(long)]
     pub(crate) time: bool,
 }
@@ -317,7 +315,7 @@ pub(crate) struct WatchLocks {
 /// `lockctl status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Status {
-    /// Also show the state's hash and the durability of each member
+    /// Also show each member's state hash and durability mode
     #[arg(long)]
     pub(crate) wide: bool,
     #[command(flatten)]
@@ -327,10 +325,10 @@ pub(crate) struct Status {
 /// How output is renewed.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchOptions {
-    /// Refresh the output until 'q' or Ctrl-C
+    /// Refresh the output until you press 'q' or Ctrl-C
     #[arg(long)]
     pub(crate) watch: bool,
-    /// Time between two updates of --watch, at least 100ms
+    /// Refresh interval for --watch, at least 100ms
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval, requires = "watch")]
     pub(crate) interval: Duration,
 }
@@ -341,13 +339,13 @@ pub(crate) struct ForceRelease {
     /// Name of the lock or semaphore
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,
-    /// Fencing token of the holder, as 'inspect' shows it
+    /// The holder's fencing token, as shown by 'inspect'
     #[arg(long, value_name = "TOKEN", value_parser = lock_http::id_or_token)]
     pub(crate) token: u64,
-    /// Free the lock before the holder has confirmed that it lost it
+    /// Free the lock without waiting for the holder to confirm
     #[arg(long)]
     pub(crate) now: bool,
-    /// Free a lock that a dead session retains, although its work is not recovered
+    /// Free a dead session's lock even though its work has not been recovered
     #[arg(long, conflicts_with = "now")]
     pub(crate) without_recovery: bool,
 }
@@ -355,34 +353,34 @@ pub(crate) struct ForceRelease {
 /// The commands of `lockctl members` that change the cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MembersAction {
-    /// Add a member. It counts for the majority after it has caught up
+    /// Add a member, which counts towards the majority once it has caught up
     Add {
-        /// Unused member number
+        /// An unused member id
         id: u64,
-        /// HOST:PORT at which the other members reach it
+        /// HOST:PORT at which the other members can reach it
         #[arg(value_parser = member_address)]
         address: Endpoint,
-        /// Add a witness, which votes and stores the end of the log, but has no state and is never primary
+        /// Add a witness, which votes and stores the tail of the log, but holds no state and never becomes primary
         #[arg(long)]
         witness: bool,
     },
-    /// Remove members for good. Their processes stop; after that you can delete their directories
+    /// Remove members permanently. Once they have exited, you can delete their directories
     Remove {
-        /// Member numbers
+        /// Member ids
         #[arg(required = true, value_name = "ID")]
         ids: Vec<u64>,
     },
-    /// Replace a member whose data directory is lost. It starts again with an empty one
+    /// Replace a member that has lost its data directory with an empty one
     Replace {
-        /// Member number
+        /// Member id
         id: u64,
-        /// HOST:PORT at which the other members reach the new process
+        /// HOST:PORT at which the other members can reach the new process
         #[arg(value_parser = member_address)]
         address: Endpoint,
     },
-    /// Make an in-sync member the primary. Clients notice a pause of some milliseconds
+    /// Make an in-sync member the primary. Clients see a pause of a few milliseconds
     Promote {
-        /// Member number
+        /// Member id
         id: u64,
     },
 }
@@ -390,11 +388,11 @@ pub(crate) enum MembersAction {
 /// `lockctl snapshot ...`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum SnapshotAction {
-    /// Save the committed state to a file while the cluster serves
+    /// Save the running cluster's committed state to a file
     Save(Save),
-    /// Check a backup, and show its cluster, the number of its last operation, and its time
+    /// Verify a backup, and show its cluster, last operation number and time
     Show {
-        /// The backup, or '-' for standard input
+        /// Backup file, or '-' for stdin
         file: PathBuf,
     },
 }
@@ -402,12 +400,12 @@ pub(crate) enum SnapshotAction {
 /// `lockctl snapshot save`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Save {
-    /// The file to write, or '-' for standard output. Only its owner can read it
+    /// Output file, or '-' for stdout. The file is readable only by its owner
     pub(crate) file: PathBuf,
-    /// Address of the replica whose state is saved [default: the primary]
+    /// Address of the replica to back up [default: the primary]
     #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
     pub(crate) member: Option<Endpoint>,
-    /// Replace an existing file. A backup of another cluster or of a later state is renamed instead
+    /// Replace an existing file. If it is a backup from another cluster or of a later state, it is renamed instead
     #[arg(long)]
     pub(crate) overwrite: bool,
 }
@@ -415,22 +413,22 @@ pub(crate) struct Save {
 /// `lockctl bench`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Bench {
-    /// Length of each measurement
+    /// Duration of each measurement
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
     pub(crate) duration: Duration,
-    /// Sessions that use the cluster at once, in the measurements with several
+    /// Number of concurrent sessions in multi-session measurements
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) clients: u16,
-    /// Locks that each session acquires at once
+    /// Number of locks that each session acquires concurrently
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) in_flight: u16,
-    /// Tasks of each session that acquire and release, in the workloads
+    /// Number of tasks per session in the workloads
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) tasks: u16,
-    /// Prefix of the lock names that the benchmark uses
+    /// Prefix for the benchmark's lock names
     #[arg(long, value_name = "TEXT", default_value = "bench", value_parser = bench_prefix)]
     pub(crate) prefix: LockName,
-    /// Also kill the primary with SIGKILL and measure the failover. It must run on this host
+    /// Also kill the primary with SIGKILL and measure the failover. The primary must be running on this host
     #[arg(long)]
     pub(crate) kill_primary: bool,
 }

@@ -2,62 +2,62 @@
 
 pub(crate) const LOCKCTL: &str = "\
 Examples:
-  lockctl run backup -- ./backup.sh        run it while no other host does
-  lockctl run --try backup -- ./backup.sh  skip it if another host runs it
+  lockctl run backup -- ./backup.sh        run on one host at a time
+  lockctl run --try backup -- ./backup.sh  skip if another host is running it
   lockctl run --limit 3 encode -- ./job    run at most three at once
-  lockctl run --once-per 1h sync -- ./job  run it on one host each hour
+  lockctl run --once-per 1h sync -- ./job  run on one host each hour
   lockctl reserve lab --as ann --for 2d    keep a lock without a process
-  lockctl why backup                       show why a job waits for this lock
-  lockctl locks orders/                    show which clients hold which locks
-  lockctl usage                            show which client fills the cluster
-  lockctl status                           show whether the cluster serves
+  lockctl why backup                       find out why a job is waiting
+  lockctl locks orders/                    show who holds which locks
+  lockctl usage                            show resource usage by client
+  lockctl status                           show the cluster's health
 
-A TIME is a number with one of the time units ms, s, m (minutes), h, d or w,
-such as 500ms, 30s or 1h30m. Only 'lockctl history' also takes dates.
+TIME is a number followed by ms, s, m (minutes), h, d or w, such as 500ms, 30s
+or 1h30m. Only 'lockctl history' also accepts dates.
 
-A configuration file is TOML with the keys endpoints, tls-cert, tls-key, tls-ca,
-tls-cluster and outage-grace. Options and variables take precedence over it.
+Configuration files are TOML, with the keys endpoints, tls-cert, tls-key,
+tls-ca, tls-cluster and outage-grace. Flags and variables override them.
 
 Exit status:
   0   success
-  1   the lock is not held as the command line says, or there is no such mark
-      or session
-  2   error in the command line, a variable or a configuration file
-  69  the cluster or its majority does not answer, or a quota or limit is full
-  71  an operation of this host failed
-  77  the access rules of the cluster do not allow it
-The help of run, acquire, release and reserve lists further ones.";
+  1   the lock is not held as specified, or the mark or session does not exist
+  2   invalid command line, environment variable or configuration file
+  69  the cluster is unreachable, has no quorum, or has hit a quota or limit
+  71  a local operation failed
+  77  denied by the cluster's access rules
+For more exit codes, see the help for run, acquire, release and reserve.";
 
 pub(crate) const ACQUIRE: &str = "\
-For scripts that cannot be one command. Prefer 'lockctl run' where possible: it
-ends the command if the lock is lost. 'acquire' ends nothing. So send the token
-with each read and write, and check the exit status of 'lockctl release'.
+Use 'acquire' when the work cannot be wrapped in a single command. Unlike
+'lockctl run', which you should prefer, it does not stop your script if the lock
+is lost, so send the token with every read and write, and check the exit code of
+'lockctl release'.
 
-A background process holds the lock until 'lockctl release NAME', or until the
-script that called lockctl ends. If 'acquire' is the script's last command,
-apart from an '||' clause, the lock is held for the program that called the
-script, such as make. If only commands such as echo or set follow, lockctl
-guesses and prints a warning. Then pass --pid $$ for the script, or --pid $PPID
-for its caller.
+A background process holds the lock until you run 'lockctl release NAME' or the
+calling script exits. If 'acquire' is the script's last command, apart from an
+'||' clause, the lock belongs to the script's caller, such as make. If it is
+followed only by commands such as echo or set, lockctl has to guess, and prints
+a warning. In that case, pass --pid $$ for the script, or --pid $PPID for its
+caller.
 
-While the subshell that has acquired a lock runs, other subshells are other
-clients: they wait, and cannot release it. If it ends without a release, the
-lock belongs to the shell around it.
+While the subshell that acquired a lock is running, other subshells count as
+separate clients: they wait for the lock and cannot release it. If the subshell
+exits without releasing the lock, the enclosing shell inherits it.
 
-Use --pid if the lock must belong to another process, for example in the steps
-of a CI job. 'release' then needs the same --pid. SIGTERM to the background
-process also releases the lock. It ignores all other signals.
+To tie the lock to another process, for example across the steps of a CI job,
+pass the same --pid to 'acquire' and 'release'. You can also release the lock by
+sending SIGTERM to the background process, which ignores all other signals.
 
-With --limit, it acquires a permit of the semaphore NAME. --json shows the slot.
-A script can hold one lock or permit of each name.
+With --limit, lockctl acquires a permit from the semaphore NAME, and --json
+shows its slot. A script can hold one lock or permit per name.
 
 Exit status:
-  0   the lock is held
-  2   error in the command line, the lock is already acquired, or no process
-      stays that could hold it
-  69  the cluster or its majority does not answer, or a quota or limit is full
-  75  the lock was in use for too long
-  77  the access rules of the cluster do not allow it
+  0   the lock was acquired
+  2   invalid command line, the caller already holds the lock, or no process is
+      left to own it
+  69  the cluster is unreachable, has no quorum, or has hit a quota or limit
+  75  timed out waiting for the lock
+  77  denied by the cluster's access rules
 
 Examples:
   token=$(lockctl acquire --wait 30s deploy/web) || exit
@@ -65,19 +65,18 @@ Examples:
   lockctl release deploy/web || echo 'lock lost: check the deployment'";
 
 pub(crate) const RELEASE: &str = "\
-The command releases only a lock that the same script, or the program that
-called the script, acquired. 'lockctl inspect' shows the holder of any lock, and
-'lockctl force-release' takes a lock from its holder.
+You can only release a lock that was acquired by the same script or by its
+caller. For other locks, use 'lockctl inspect' to find the holder, and
+'lockctl force-release' to take the lock away.
 
 Exit status:
-  0   the lock was held until now, and is released
+  0   the lock was still held, and has been released
   1   the caller did not acquire the lock
-  76  the lock was lost earlier: another client may have held it since";
+  76  the lock was already lost, so another client may have held it since";
 
 pub(crate) const LOCKS: &str = "\
-A client may keep a lock for its next use. Such a lock is listed, too. Names
-with blanks or quotes are shown as a shell takes them. Semaphores have their own
-list: 'lockctl semaphores'.
+The list includes locks that clients have cached for reuse. Names containing
+spaces or quotes are shell-quoted. To list semaphores, use 'lockctl semaphores'.
 
 Examples:
   lockctl locks orders/
@@ -85,17 +84,18 @@ Examples:
   lockctl locks --json | jq -r '.[] | select(.waiters != []) | .name'";
 
 pub(crate) const WHY: &str = "\
-The command shows the waiters and the holders of NAME. If a holder waits too, it
-follows that wait, up to the holders that wait for nothing. A wait of a 'lockctl
-run' inside another one counts as a wait of the outer one. It ends nothing.
+'lockctl why NAME' shows the lock's waiters and holders. If a holder is itself
+waiting, the command follows the chain to the holders that are not. When a
+nested 'lockctl run' waits, the outer run counts as waiting too. Nothing is
+stopped or released.
 
-Without NAME, it lists all clients that wait, the longest wait first. If no
-client waits for NAME, it lists the waits that have NAME as a part of their
-lock, client or host, or as their process id.
+Without NAME, the command lists all waiting clients, longest wait first. If
+nobody is waiting for NAME, it lists the waiters whose lock, client or host name
+contains NAME, or whose process id is NAME.
 
-In JSON, 'value' is the text that a holder has published. Only the first 30
-steps and 10 blockers have it. The waiter of an inner run has 'inside', the
-sessions of its outer runs.
+In JSON output, 'value' is the text published by a holder, and is included only
+for the first 30 steps and 10 blockers. For a waiter in a nested run, 'inside'
+lists the sessions of the enclosing runs.
 
 Examples:
   lockctl why
@@ -103,47 +103,46 @@ Examples:
   lockctl why deploy/web --json | jq -r '.blockers[] | [.host, .pid] | @tsv'";
 
 pub(crate) const DEADLOCKS: &str = "\
-The command lists a cycle only if two readings, 1 s apart, show the same waits.
-A cycle is a possible deadlock, not a certain one: a program with several tasks
-can release one lock while it waits for another. A wait of a 'lockctl run'
-inside another one counts as a wait of the outer one. It ends nothing.
+A cycle is listed only if it appears in two samples taken 1 s apart. Even then,
+it may not be a deadlock, because a client with several tasks can release one
+lock while waiting for another. When a nested 'lockctl run' waits, the outer run
+counts as waiting too. Nothing is stopped or released.
 
-The exit status is 0 with and without cycles. In JSON, a link has
-'inner_session' if its blocker waits through an inner run.
+The exit code is 0 whether or not there are cycles. In JSON output, a link
+includes 'inner_session' if its blocker is waiting in a nested run.
 
 Examples:
   lockctl deadlocks
   lockctl deadlocks --json | jq -e 'length == 0'";
 
 pub(crate) const SEMAPHORES: &str = "\
-A semaphore exists while a client holds or waits for one of its permits. USED is
-the sum of the holders' weights. LIMIT is a range if the clients' limits differ.
-'lockctl inspect NAME' shows each permit.
+A semaphore exists only while it has holders or waiters. USED is the sum of the
+holders' weights, and LIMIT shows a range if clients disagree on the limit. To
+see individual permits, use 'lockctl inspect NAME'.
 
 Examples:
   lockctl semaphores
   lockctl semaphores --json | jq '.[] | select(.waiters != []) | .name'";
 
 pub(crate) const INSPECT: &str = "\
-The command also shows the semaphore, the reservations and the mark of this
-name.
+The output also includes any semaphore, reservations or mark with the same name.
 
 Examples:
   lockctl inspect deploy/web
   lockctl inspect -- -x                    a name that starts with '-'";
 
 pub(crate) const WATCH: &str = "\
-The command first prints the current state, then each change with the number of
-its op. If the cluster does not answer, it prints 'silent' within 10 s. After
-the outage it prints the missed changes or the state again, and 'resumed'.
+'lockctl watch' prints the current state, followed by each change and its op
+number. If the cluster stops responding, it prints 'silent' within 10 s. After
+the outage, it prints the missed changes or the full state, then 'resumed'.
 
-A client may keep a lock for its next use. The lock is then held without a
-change, until another client wants it. A lock with a value is never kept.
+A lock that a client has cached for reuse stays held, and produces no events
+until another client wants it. Locks with a value are never cached.
 
-Events: granted, downgraded, value, released, lost, waiting, left (the queue).
-Events of semaphores: semaphores (their state, if there are any),
-permit_granted, permit_released, permit_lost, permit_waiting, permit_left.
-They are in order among themselves, but not with those of locks.
+Lock events are granted, downgraded, value, released, lost, waiting and left
+(the queue). Semaphore events are semaphores (the state of any that exist),
+permit_granted, permit_released, permit_lost, permit_waiting and permit_left.
+Semaphore events are ordered relative to each other, but not to lock events.
 
 Examples:
   lockctl watch orders/
@@ -151,48 +150,48 @@ Examples:
   lockctl watch --json --exact leader | jq -r '.value // empty'";
 
 pub(crate) const SESSIONS: &str = "\
-A session is one client program or one 'lockctl run'. HELD includes locks that
-the client only keeps for its next use. LEASE-LEFT is the time until the session
-expires, unless the client renews its lease. 'ends' means that an operator has
-ended it. ENTRIES counts the lock entries of its locks, waits, permits and
-values. With TLS, IDENTITY is the name in the client's certificate.
+Each session belongs to one client process or one 'lockctl run'. HELD includes
+cached locks. LEASE-LEFT is the time until the session expires unless it is
+renewed, and 'ends' means that an operator has ended it. ENTRIES counts the lock
+entries used by its locks, waits, permits and values. With TLS, IDENTITY is the
+name in the client's certificate.
 
 Examples:
   lockctl sessions
   lockctl sessions --json | jq '.[] | select(.host == \"db1\")'";
 
 pub(crate) const FORCE_RELEASE: &str = "\
-The cluster tells the holder that it lost the lock. Other clients can get the
-lock when the holder has confirmed, or when its lease would have ended. With
---now they can get it immediately, while the old holder may still use it. Then
-only fencing tokens protect your data. The same holds for a permit of a
-semaphore. The token says which lock or permit is meant.
+The cluster tells the holder that it has lost the lock, and frees the lock once
+the holder confirms or its lease would have expired. --now frees it immediately,
+while the old holder may still be using it, so only fencing tokens protect your
+data. Semaphore permits work the same way, and the token identifies which lock
+or permit to release.
 
-A reservation ends immediately, or after the valid_ms that its holder has got
-over HTTP. A borrowed lock returns to its reservation.
+A reservation ends immediately, or once any valid_ms that its holder received
+over HTTP has elapsed. A borrowed lock returns to its reservation.
 
-A dead session retains its locks for its lock delay, or until a client of its
-recovery group has recovered its work. --without-recovery frees such a lock.
-Work that the dead client had not finished may be lost.
+A dead session retains its locks until its lock delay has passed, or until a
+client in its recovery group has recovered its work. --without-recovery frees
+such a lock, at the risk of losing the dead client's unfinished work.
 
 Exit status: 1 if no session holds the lock with that token.
 
 Examples:
-  lockctl inspect deploy/web               shows the token
+  lockctl inspect deploy/web               find the token
   lockctl force-release deploy/web --token 4711";
 
 pub(crate) const STATUS: &str = "\
-The command also says if the cluster serves but opens no sessions, for example
-because the logs of its members are full. It warns of certificates that expire
-within 30 days, of clocks that differ, and of deleted data directories. With
---json, such lines are in 'warnings'. It also names the members that can create
-an empty cluster after a loss of all data. With --json, they are in
-'may_bootstrap'.
+'lockctl status' also tells you if the cluster is serving but not opening new
+sessions, for example because the members' logs are full. It warns about
+certificates that expire within 30 days, clock skew and deleted data
+directories, and lists the members that could create an empty cluster if all
+data were lost. In JSON output, these messages appear under 'warnings', and the
+members under 'may_bootstrap'.
 
 Exit status:
-  0   the cluster serves
-  69  no majority answers, the cluster has no primary or waits after a restore,
-      or two clusters serve
+  0   the cluster is available
+  69  the cluster has no quorum or no primary, is waiting after a restore, or
+      two clusters are serving
 
 Examples:
   lockctl status
@@ -210,20 +209,20 @@ Examples:
   lockctl members remove 1";
 
 pub(crate) const SNAPSHOT: &str = "\
-A restore ends all sessions, so all locks without a reservation are free in the
-new cluster. Its fencing tokens continue above those of the old cluster.
+A restore ends all sessions, so the new cluster starts with all unreserved locks
+free. Its fencing tokens are higher than the old cluster's.
 
 Examples:
   lockctl snapshot save locks.backup
   lockctl snapshot save - | gzip > locks.backup.gz
   lockctl snapshot show locks.backup
-  lock-server show locks.backup            the locks at that time
+  lock-server show locks.backup            list the locks in the backup
   lock-server restore locks.backup --id 1 --cluster 1=HOST:PORT --data-dir DIR
-                                           the first member of a new cluster";
+                                           create a new cluster's first member";
 
 pub(crate) const COMPLETIONS: &str = "\
-bash, zsh and fish also complete the names of locks, semaphores and marks, and
-the command of 'run'.
+The bash, zsh and fish scripts also complete lock, semaphore and mark names, and
+the command passed to 'run'.
 
 Examples:
   lockctl completions bash > /etc/bash_completion.d/lockctl
@@ -231,23 +230,23 @@ Examples:
   lockctl completions fish > ~/.config/fish/completions/lockctl.fish";
 
 pub(crate) const BENCH: &str = "\
-Each measurement takes --duration:
-  cached      acquire and release a lock that the session already has
-  uncached    acquire a new lock, one at a time
-  throughput  acquire new locks with --clients sessions, --in-flight in each
+Each of these measurements runs for --duration:
+  cached      acquire and release a lock that the session has cached
+  uncached    acquire new locks, one at a time
+  throughput  acquire new locks from --clients sessions, --in-flight in each
   hand-over   pass one lock between --clients sessions
-  failover    with --kill-primary: longest time in which no lock is granted
+  failover    with --kill-primary: the longest gap between grants
 
-The workloads acquire and release with the default settings of a client. Each
-runs under load, with --tasks in each of --clients sessions, and one at a time:
-  each name once  every acquire has a new name
-  names move      all sessions choose among the same 2,000 names
-  names stay      95 % of the acquires use 250 names of their own session
-  permits         one semaphore with a limit of 1,000, of which 500 stay held
-A latency includes the call that releases, which does not wait for the cluster.
+The following workloads acquire and release locks with default client settings.
+Each runs sequentially and under load (--clients sessions of --tasks each):
+  each name once  every acquisition uses a new name
+  names move      all sessions choose from the same 2,000 names
+  names stay      95 % of acquisitions use the session's own 250 names
+  permits         one semaphore with a limit of 1,000 and 500 permits kept held
+Latencies include the release call, which does not wait for the cluster.
 
-With the default options, the benchmark takes about 30 s.
-The names of all locks start with --prefix. All are released at the end.
+With the default options, the benchmark takes about 30 s. It uses only lock
+names that start with --prefix, and releases all its locks when it finishes.
 
 Examples:
   lockctl bench

@@ -4,15 +4,17 @@ use clap::Args;
 use lock_client::history::RECORDS_MAX;
 
 const HELP: &str = "\
-The members record long holds and waits (1 s by default), losses, forced
-releases and runs. The list has all that overlap the span, also ongoing ones.
-A cached lock counts as held. '~' marks a start that can have been earlier.
-Outages of the cluster are listed at the end, whatever the prefix is.
+Members record long holds and waits (1 s or more by default), lost locks, forced
+releases and job runs. The list includes every record that overlaps the time
+range, even if it is still in progress. Cached locks count as held, and '~'
+means that the true start may have been earlier. Cluster outages are listed at
+the end, regardless of the prefix.
 
-A TIME is 02:00, 3am, now, today, 'yesterday 23:00', 2026-03-01,
-'2026-03-01 02:00', 2026-03-01T02:00:00Z, or an age such as 2h or 3d. A day
-alone means its start. '--since 02:00' is the last such time, and
-'--until 04:00' the first one after that. Times are local; TZ sets the zone.
+TIME can be 02:00, 3am, now, today, 'yesterday 23:00', 2026-03-01,
+'2026-03-01 02:00', 2026-03-01T02:00:00Z, or an age such as 2h or 3d. A date
+alone means the start of that day. '--since 02:00' means the most recent 02:00,
+and '--until 04:00' the first 04:00 after that. Times are local; set TZ to use
+another zone.
 
 Examples:
   lockctl history --since 02:00 --until 04:00 db/schema
@@ -22,25 +24,25 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Options {
-    /// List only names that start with this text
+    /// List only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// Treat PREFIX as the whole name
     #[arg(long, requires = "prefix")]
     pub(crate) exact: bool,
-    /// Start of the time span to list [default: 24 hours before its end]
+    /// Start of the time range [default: 24 hours before its end]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) since: Option<String>,
-    /// End of the time span to list [default: now]
+    /// End of the time range [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) until: Option<String>,
-    /// List the longest wait of each name, the longest first
+    /// List the longest wait for each name, longest first
     #[arg(long)]
     pub(crate) longest_waits: bool,
     /// Maximum number of records, from 1 to 1000
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=RECORDS_MAX as i64))]
     pub(crate) limit: u32,
-    /// Also show process, session, fencing token, value and further blockers
+    /// Also show the process, session, fencing token, value and any other blockers
     #[arg(long)]
     pub(crate) wide: bool,
 }

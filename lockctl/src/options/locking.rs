@@ -16,31 +16,30 @@ use crate::options::values::{
 /// Mode, wait and lease of `run` and `acquire`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct LockOptions {
-    /// Take a shared (read) lock instead of an exclusive one. Several shared holders can run at once, but
-    /// none beside an exclusive holder
+    /// Take a shared (read) lock instead of an exclusive one. Shared holders can run together, but not
+    /// alongside an exclusive holder
     #[arg(long)]
     pub(crate) shared: bool,
-    /// Wait at most this long, such as 500ms, 30s or 5m, then exit with status 75
-    /// [default: no limit]
+    /// Wait at most this long, such as 500ms, 30s or 5m, then exit with code 75 [default: no limit]
     #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// Do not wait for other holders: exit with status 75 if the lock is in use
+    /// Exit with code 75 instead of waiting if the lock is busy
     #[arg(long = "try", conflicts_with = "wait")]
     pub(crate) try_only: bool,
-    /// How long the cluster keeps the lock if it does not hear from this client, from 500ms to 1h. lockctl
-    /// renews the lease while it runs
+    /// How long the cluster keeps the lock without hearing from this client, from 500ms to 1h. lockctl renews
+    /// the lease automatically
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = lease)]
     pub(crate) lease: Duration,
-    /// Publish this text with the lock, at most 1024 bytes. 'lockctl watch' shows it
+    /// Publish up to 1024 bytes of text with the lock, visible in 'lockctl watch'
     #[arg(long, value_name = "TEXT", value_parser = lock_value)]
     pub(crate) value: Option<LockValue>,
-    /// Take one of N permits of the semaphore NAME, instead of a lock
+    /// Take one of N permits from the semaphore NAME instead of a lock
     #[arg(long, value_name = "N", value_parser = units, conflicts_with_all = ["shared", "value"])]
     pub(crate) limit: Option<u32>,
-    /// Number of units of the semaphore's limit to take. It needs --limit [default: 1]
+    /// Number of semaphore units to take. Requires --limit [default: 1]
     #[arg(long, value_name = "N", value_parser = units, requires = "limit", conflicts_with_all = ["shared", "value"])]
     pub(crate) weight: Option<u32>,
-    /// Borrow the lock from this holder's reservation, if the holder has one
+    /// Borrow the lock from this holder's reservation, if there is one
     #[arg(long = "as", value_name = "HOLDER", value_parser = holder, conflicts_with_all = ["shared", "limit", "weight"])]
     pub(crate) holder: Option<String>,
 }
@@ -60,20 +59,20 @@ const NOT_ONCE: [&str; 5] = ["shared", "try_only", "value", "limit", "weight"];
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options for scheduled jobs")]
 pub(crate) struct OnceOptions {
-    /// Start the command on only one host for each start of this cron expression, such as '0 3 * * *'
+    /// Run the command on only one host each time this cron expression is due, such as '0 3 * * *'
     #[arg(long, value_name = "CRON", group = "periods", conflicts_with_all = NOT_ONCE, conflicts_with = "offset")]
     pub(crate) schedule: Option<String>,
-    /// Time zone in which the scheduler reads the expression of --schedule, such as UTC or Europe/London
+    /// Time zone that your scheduler uses for the --schedule expression, such as UTC or Europe/London
     #[arg(long, alias = "timezone", value_name = "ZONE", requires = "schedule")]
     #[arg(conflicts_with_all = NOT_ONCE, conflicts_with_all = ["once_per", "offset"])]
     pub(crate) time_zone: Option<String>,
-    /// Start the command on only one host in each period of this length, such as 1h or 1d
+    /// Run the command on only one host in each period of this length, such as 1h or 1d
     #[arg(long, value_name = "TIME", value_parser = period, group = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) once_per: Option<Duration>,
-    /// Begin each period of --once-per this much later. Periods count from 1970 in UTC [default: 0s]
+    /// Shift the --once-per periods later by this much. Periods are counted from 1970 in UTC [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = offset, requires = "once_per", conflicts_with_all = NOT_ONCE)]
     pub(crate) offset: Option<Duration>,
-    /// Count the period as done only if the command succeeds, so that another call can try again
+    /// Mark the period as done only if the command succeeds, so that another call can retry
     #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) retry_failed: bool,
 }
@@ -86,25 +85,24 @@ const NOT_PASSED: [&str; 9] =
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options for passing a lock to another process")]
 pub(crate) struct TicketOptions {
-    /// If the command succeeds, park the lock for a later run, and write the ticket that claims it to this
-    /// file. It needs --within
+    /// If the command succeeds, park the lock for a later run, and write its ticket to this file. Requires --within
     #[arg(long, value_name = "FILE", requires = "within", conflicts_with_all = NOT_PASSED)]
     pub(crate) transfer: Option<PathBuf>,
-    /// Time after which a lock of --transfer is released if no run has claimed it, at most 1h
+    /// Release a transferred lock if no run claims it within this time, at most 1h
     #[arg(long, value_name = "TIME", value_parser = within, requires = "transfer", conflicts_with_all = NOT_PASSED)]
     pub(crate) within: Option<Duration>,
-    /// Take a parked lock with the ticket in this file. If the ticket is spent (used, cancelled or expired),
+    /// Claim a parked lock with the ticket in this file. If the ticket is spent (used, cancelled or expired),
     /// wait for the lock as usual
     #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["claim", "claim_env"])]
     pub(crate) ticket: Option<PathBuf>,
-    /// Like --ticket, with the ticket in the environment variable of this name
+    /// Like --ticket, but read the ticket from this environment variable
     #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
     #[arg(conflicts_with_all = ["ticket", "claim", "claim_env"])]
     pub(crate) ticket_env: Option<String>,
-    /// Like --ticket, but exit with status 76 if the ticket is spent
+    /// Like --ticket, but exit with code 76 if the ticket is spent
     #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["wait", "try_only"])]
     pub(crate) claim: Option<PathBuf>,
-    /// Like --claim, with the ticket in the environment variable of this name
+    /// Like --claim, but read the ticket from this environment variable
     #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
     #[arg(conflicts_with_all = ["wait", "try_only", "claim"])]
     pub(crate) claim_env: Option<String>,
@@ -114,10 +112,10 @@ pub(crate) struct TicketOptions {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct CancelTicket {
-    /// File with the ticket
+    /// File containing the ticket
     #[arg(value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Read the ticket from the environment variable of this name
+    /// Read the ticket from this environment variable
     #[arg(long, value_name = "VARIABLE")]
     pub(crate) env: Option<String>,
 }
@@ -127,7 +125,7 @@ pub(crate) struct CancelTicket {
 pub(crate) struct Acquire {
     #[command(flatten)]
     pub(crate) how: LockOptions,
-    /// Hold the lock until this process ends [default: the calling script]
+    /// Hold the lock until this process exits [default: the calling script]
     #[arg(long, value_name = "PID", value_parser = process)]
     pub(crate) pid: Option<Pid>,
     /// Name of the lock or semaphore
@@ -165,32 +163,31 @@ pub(super) fn one_name(text: &str) -> Result<LockName, String> {
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) how: LockOptions,
-    /// Time between SIGTERM and SIGKILL when lockctl ends the command [default: a fifth of the lease]
+    /// Time between SIGTERM and SIGKILL when lockctl terminates the command [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// Time for the other processes of the command to finish after the first has ended. They then
-    /// get SIGTERM
+    /// How long the command's remaining processes may run after the first one exits, before they receive SIGTERM
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) linger: Duration,
-    /// Forward signals only to the command's first process, and not to its process group. Use it for a server that
-    /// stops or reloads its own workers
+    /// Forward signals only to the command's first process, rather than its process group. Use this for servers
+    /// that stop or reload their own workers
     #[arg(long)]
     pub(crate) single_child: bool,
-    /// Survive an outage of the cluster that outlasts the lease by up to this time: pause the command instead
-    /// of ending it. It is 0, or from 1s to 24h [default: from the configuration file, or 0]
+    /// Pause the command instead of terminating it if an outage outlasts the lease by up to this long. Either
+    /// 0, or 1s to 24h [default: from the configuration file, or 0]
     #[arg(long, value_name = "TIME", value_parser = outage_grace)]
     pub(crate) outage_grace: Option<Duration>,
-    /// End the command after this time, as if the lock were lost [default: no limit]
+    /// Terminate the command after this time, as if the lock were lost [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// Do not report that the lock is in use, or that a lock has the name of a program. For a scheduled job: do not
-    /// report a skip if this period has its run
+    /// Do not report that the lock is busy, or that a lock name matches an executable. For scheduled jobs, do
+    /// not report a skip if this period already has a run
     #[arg(long)]
     pub(crate) quiet: bool,
-    /// Names of the locks, or one name with --limit, --schedule or --once-per
+    /// Lock names, or a single name with --limit, --schedule or --once-per
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,
-    /// Take only one of the locks that are named with this option: the first that is free
+    /// Take the first free lock out of several. Repeat the flag for each lock
     #[arg(long, value_name = "NAME", value_parser = one_name, conflicts_with_all = NOT_ANY)]
     pub(crate) any: Vec<LockName>,
     /// The command and its arguments

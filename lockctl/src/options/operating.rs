@@ -8,10 +8,10 @@ use crate::options::values::lock_name;
 /// `lockctl marks`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Marks {
-    /// List only names that start with this text
+    /// List only names with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Also show process, session, fencing token and duration of the run
+    /// Also show the run's process, session, fencing token and duration
     #[arg(long)]
     pub(crate) wide: bool,
     /// With --json, list the latest runs with their outcomes, as the table does
@@ -20,19 +20,19 @@ pub(crate) struct Marks {
 }
 
 pub(crate) const MARKS: &str = "\
-A mark records who started a job and when. No run starts for a period that
+A mark records who started a job and when, and prevents runs for any period that
 begins before DONE-UNTIL. With --retry-failed, only a successful run sets the
-mark. Times are in UTC. Old marks disappear, unless the job has a schedule.
+mark. Old marks expire unless the job has a schedule. Times are in UTC.
 
-OUTCOME is running, succeeded, failed (with the exit status), lost (the run lost
+OUTCOME is running, succeeded, failed (with the exit code), lost (the run lost
 its lock) or unknown (its client or the members do not report outcomes).
-  hung     the run still goes on, although the next one is due
-  overdue  a scheduled start has passed without a run
-Both appear up to a minute after that start, by the clock of this host.
+  hung     the run is still active, although the next one is due
+  overdue  a scheduled start time has passed without a run
+These two labels appear within a minute of the start time, by this host's clock.
 
---json lists only the marks, so each entry is a period that is done. With
---jobs, it lists the latest runs, with the further keys outcome, status,
-ended_ms, schedule, marked, hung and overdue.
+--json lists only marks, so each entry is a period that is done. Add --jobs to
+list the latest runs instead, with the extra keys outcome, status, ended_ms,
+schedule, marked, hung and overdue.
 
 Examples:
   lockctl marks
@@ -46,18 +46,19 @@ pub(crate) struct DeleteMark {
     /// Name of the job
     #[arg(value_parser = lock_name)]
     pub(crate) name: Option<LockName>,
-    /// Delete the marks of all jobs whose names start with this text
+    /// Delete the marks of all jobs with this name prefix
     #[arg(long, value_name = "TEXT", value_parser = selector("all marks"))]
     pub(crate) prefix: Option<String>,
 }
 
 pub(crate) const DELETE_MARK: &str = "\
-The next 'lockctl run' of this job starts its command, unless a run is still
-active. The job's outcome and schedule are deleted, too. So delete the mark of a
-job that you have retired, or it stays overdue.
+Once the mark is deleted, the job's next 'lockctl run' starts its command,
+unless a run is still active. The job's outcome and schedule are deleted too, so
+use this command when you retire a job, or it will stay overdue.
 
---prefix deletes in steps of 1000, while the cluster serves. If it is
-interrupted, repeat it. 'lockctl marks TEXT' shows what it would delete.
+--prefix deletes marks in batches of 1000 while the cluster stays available. If
+it is interrupted, run it again. To preview what it would delete, use
+'lockctl marks TEXT'.
 
 Exit status: 1 if there is no such mark.
 
@@ -68,14 +69,14 @@ Examples:
 /// `lockctl end-session`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EndSession {
-    /// Numbers of the sessions, as 'sessions' shows them
+    /// Session ids, as shown by 'sessions'
     #[arg(value_name = "SESSION", required_unless_present = "identity", conflicts_with = "identity")]
     #[arg(value_parser = lock_http::id_or_token)]
     pub(crate) sessions: Vec<u64>,
-    /// End all sessions of this client identity, as 'usage' shows it
+    /// End all sessions with this client identity, as shown by 'usage'
     #[arg(long, value_name = "NAME", value_parser = selector("all sessions without an identity"))]
     pub(crate) identity: Option<String>,
-    /// Free the locks and permits before the lease has ended
+    /// Free locks and permits without waiting for the lease to expire
     #[arg(long)]
     pub(crate) now: bool,
     /// Also end the sessions of parked locks, which frees these locks immediately
@@ -84,24 +85,27 @@ pub(crate) struct EndSession {
 }
 
 pub(crate) const END_SESSION: &str = "\
-The session leaves all queues, and its client learns that it lost its locks and
-permits. Other clients can get them when the session's lease has ended. With
---now they can get them immediately, while the old holder may still use them.
-Then only fencing tokens protect your data. A lock delay and a recovery group
-apply in both cases.
+The session is removed from all queues, and its client is told that it has lost
+its locks and permits, which become free when its lease expires. --now frees
+them immediately, while the old holder may still be using them, so only fencing
+tokens protect your data. Any lock delay or recovery group still applies.
 
-The ID of a reservation also names a session. --identity ends no reservations.
+You can also pass a reservation's ID as the session. --identity does not end
+reservations.
 
-A parked lock has a session with its sender's host and identity, but it waits
-for another process. So the command skips that session unless you pass --parked.
+A parked lock's session shows the sender's host and identity, but the lock is
+meant for another process, so such sessions are skipped unless you pass
+--parked.
 
-A client that still runs opens a new session, and waits again. So first stop its
-process, or set 'quota = { sessions = 0 }' in its access rule on all members.
+A client that is still running will open a new session and queue again. To
+prevent that, first stop its process, or set 'quota = { sessions = 0 }' in its
+access rule on all members.
 
-The access rules must allow force-release for all names. Unless they also allow
-list for all names, the command cannot see parked locks, and frees them, too.
+You need the force-release permission for all names. Unless you also have the
+list permission for all names, the command cannot recognise parked locks, and
+frees them too.
 
-Exit status: 1 if one of the sessions is not live, or if no session was ended.
+Exit status: 1 if any of the sessions is not live, or if none was ended.
 
 Examples:
   lockctl end-session 4711
@@ -110,30 +114,32 @@ Examples:
       xargs -r lockctl end-session";
 
 pub(crate) const UPGRADE: &str = "\
-Run this command when all members have the new version and are connected.
-Afterwards, clients can reserve and transfer locks, backups name the members,
-and a job whose schedule changes runs at its next start.
+Run this command once all members are running the new version and are connected.
+Afterwards, clients can reserve and transfer locks, backups include the member
+list, and a job whose schedule changes runs at its next start time.
 
-The command also enables clock tokens, unless the members have the setting
-tokens = counter. Fencing tokens then jump to the time of day in microseconds,
-and keep rising even after a loss of data. Check first that your programs store
-tokens in 64 bits, such as a BIGINT column. Held locks keep their tokens.
-The command refuses if the members that it can reach differ in this setting.
+The upgrade also enables clock tokens, unless the members are configured with
+tokens = counter. Fencing tokens then jump to the wall-clock time in
+microseconds, and keep increasing even after data loss, so first check that your
+applications store them in 64 bits, for example in a BIGINT column. Held locks
+keep their tokens. The command fails if the reachable members disagree on this
+setting.
 
 Examples:
   lockctl status
   lockctl upgrade --yes";
 
 pub(crate) const USAGE: &str = "\
-The command shows three tables:
-  - each resource of the primary with its use and its limit
-  - the use of each client identity, as USED/QUOTA if it has a quota. An
-    identity is a name in a client's certificate, so this table needs TLS
-  - the five processes with the most lock entries, and the five with the most
-    sessions. LARGEST is the session of the process with the most lock entries
+The output consists of three tables:
+  - the primary's resources, each with its usage and limit
+  - usage per client identity, as USED/QUOTA if it has a quota. This table
+    requires TLS, because identities come from client certificates
+  - the top five processes by lock entries, and the top five by sessions.
+    LARGEST is each process's session with the most lock entries
 
-It opens no session, so it works in a full cluster. A client that may not list
-all names sees only the resources and its own identity.
+'lockctl usage' does not open a session, so it works even when the cluster is
+full. Without permission to list all names, you see only the resources and your
+own identity.
 
 Examples:
   lockctl usage

@@ -16,37 +16,37 @@ pub(crate) struct Reserve {
     /// Name of the lock or semaphore
     #[arg(value_parser = lock_name, required_unless_present = "any")]
     pub(crate) name: Option<LockName>,
-    /// The holder, such as a person or a host. It is only a label, and is not authenticated
+    /// Holder name, such as a person or host. This is only a label, and is not authenticated
     #[arg(long = "as", value_name = "HOLDER", value_parser = holder)]
     pub(crate) holder: String,
-    /// End the reservation after this time, from 1s to 366d, or 'forever'
+    /// Duration of the reservation, from 1s to 366d, or 'forever'
     #[arg(long = "for", value_name = "TIME", value_parser = term)]
     pub(crate) term: Option<Term>,
-    /// Keep the reservation until it is freed
+    /// Keep the reservation until it is released
     #[arg(long)]
     pub(crate) forever: bool,
-    /// Show this text to other clients, at most 512 bytes
+    /// Note shown to other clients, up to 512 bytes
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
-    /// Wait at most this long, then exit with status 75 [default: no limit]
+    /// Wait at most this long, then exit with code 75 [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// Do not wait for other holders: exit with status 75 if the lock is in use
+    /// Exit with code 75 instead of waiting if the lock is busy
     #[arg(long = "try", conflicts_with = "wait")]
     pub(crate) try_only: bool,
-    /// Reserve only one of the locks that are named with this option
+    /// Reserve any one of several locks. Repeat the flag for each lock
     #[arg(long, value_name = "NAME", value_parser = one_name, conflicts_with_all = ["name", "limit", "weight"])]
     pub(crate) any: Vec<LockName>,
-    /// Reserve one of N permits of the semaphore NAME, instead of a lock
+    /// Reserve one of N permits from the semaphore NAME instead of a lock
     #[arg(long, value_name = "N", value_parser = units)]
     pub(crate) limit: Option<u32>,
-    /// Number of units of the semaphore's limit to reserve. It needs --limit [default: 1]
+    /// Number of semaphore units to reserve. Requires --limit [default: 1]
     #[arg(long, value_name = "N", value_parser = units, requires = "limit")]
     pub(crate) weight: Option<u32>,
     /// Replace another holder's reservation of the lock
     #[arg(long, conflicts_with_all = ["any", "limit", "weight"])]
     pub(crate) take_over: bool,
-    /// Let --take-over skip the time that the HTTP service has promised to the old holder (valid_ms)
+    /// With --take-over, do not wait for the validity that the HTTP service guaranteed the old holder (valid_ms)
     #[arg(long, requires = "take_over", conflicts_with_all = ["any", "limit", "weight"])]
     pub(crate) now: bool,
 }
@@ -57,35 +57,38 @@ pub(crate) struct Unreserve {
     /// Name of the lock or semaphore
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,
-    /// The holder that 'lockctl reserve' has named
+    /// Holder name that was passed to 'lockctl reserve'
     #[arg(long = "as", value_name = "HOLDER", value_parser = holder)]
     pub(crate) holder: String,
 }
 
 pub(crate) const RESERVE: &str = "\
-A reservation needs no process. It keeps all other clients out until its term
-ends or 'lockctl unreserve' frees it. Nothing stops a holder that works past its
-term, so do the work with 'lockctl run --as HOLDER NAME -- COMMAND'.
+A reservation keeps all other clients out until it expires or you release it
+with 'lockctl unreserve'. Nothing stops a holder from working after its
+reservation expires, so run the work with
+'lockctl run --as HOLDER NAME -- COMMAND'.
 
-Callers with the same HOLDER and the same certificate identity are one holder.
-Repeating the command is safe. It then lets the reservation last for at least
-the new term, and keeps the first note. With --any, it prefers the lock that the
-holder already has, and --json shows which lock it has reserved.
+Callers with the same HOLDER and certificate identity count as one holder.
+Repeating the command is safe: the reservation then lasts for at least the new
+duration, and keeps its original note. With --any, a lock that the holder
+already has is preferred, and --json shows which lock was reserved.
 
 --take-over replaces a reservation without letting a waiter in. It first waits
-for a running 'run --as', and for up to 15 minutes that the HTTP service has
-promised to the holder. If the lock has no reservation, or that ends meanwhile,
-it waits behind the earlier waiters. Access rules must allow acquire and
-reserve, and for --take-over also force-release.
+for any active 'run --as', and for any validity that the HTTP service has
+guaranteed the holder (up to 15 minutes). If the lock is not reserved, or its
+reservation ends in the meantime, the request queues behind earlier waiters.
+
+With access rules, you need the acquire and reserve permissions, plus
+force-release for --take-over.
 
 Exit status:
   0   the holder has the reservation
-  2   error in the command line, a variable or a configuration file
-  69  the cluster does not answer, or a quota or limit is full. The reservation
-      may exist: repeat the command, or run 'lockctl unreserve'
-  75  the lock was in use for too long
-  76  another call of this holder got and freed the reservation during the wait
-  77  the access rules of the cluster do not allow it
+  2   invalid command line, environment variable or configuration file
+  69  the cluster is unreachable, or has hit a quota or limit. The reservation
+      may exist anyway, so repeat the command or run 'lockctl unreserve'
+  75  timed out waiting for the lock
+  76  another call by this holder reserved and released the lock during the wait
+  77  denied by the cluster's access rules
 
 Examples:
   lockctl reserve staging --as alice --for 3d --note 'release test'
@@ -94,25 +97,25 @@ Examples:
   lockctl reserve reboot --limit 2 --as \"$(hostname)\" --forever";
 
 pub(crate) const UNRESERVE: &str = "\
-The command frees the holder's reservation of the lock NAME, and that of the
-semaphore NAME. A running 'lockctl run --as' keeps the lock until its command
-ends.
+This releases the holder's reservations of both the lock and the semaphore
+called NAME. An active 'lockctl run --as' keeps the lock until its command
+exits.
 
-Repeating the command is safe. So the exit status is also 0 if the holder has no
-reservation, and a message then names the present holder. The status is 77 if
-the reservation has this HOLDER but the identity of another certificate. An
-operator ends any reservation with 'lockctl end-session ID'.
+The command is safe to repeat: if the holder has no reservation, it reports the
+current holder and exits with code 0. It exits with 77 if the reservation has
+the same HOLDER but a different certificate identity. Operators can end any
+reservation with 'lockctl end-session ID'.
 
-The status is 75 if a 'lockctl reserve' or an HTTP request of this HOLDER still
-waits for NAME, and would reserve it later. Stop that caller, which the message
-names, and repeat the command.
+The exit code is 75 if a 'lockctl reserve' or HTTP request from this HOLDER is
+still waiting for NAME, and would reserve it later. Stop the caller identified
+in the message, then try again.
 
 Example:
   lockctl unreserve staging --as alice";
 
 pub(crate) const RESERVATIONS: &str = "\
-AGE and LEFT do not advance during an outage of the cluster. 'lockctl inspect'
-shows a whole note, and the identity of the holder's certificate.
+AGE and LEFT stand still during a cluster outage. To see the full note and the
+holder's certificate identity, use 'lockctl inspect'.
 
 Examples:
   lockctl reservations

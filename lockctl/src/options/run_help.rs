@@ -1,114 +1,127 @@
 //! Text below the options in the help of `lockctl run`. Lines have at most 80 columns.
 
 pub(crate) const RUN: &str = "\
-lockctl waits until it holds all locks, runs the command, and releases the locks
-after the command has ended. Several locks are acquired in one step, so two runs
-cannot block each other.
+lockctl waits until it holds all the locks, runs the command, and releases them
+when the command exits. Multiple locks are acquired atomically, so two runs
+cannot deadlock over them.
 
-The command gets these variables:
-  LOCK_NAME, LOCK_TOKEN    name and fencing token of the first lock
-  LOCK_NAMES, LOCK_TOKENS  the same of all locks, one per line, if there are
-                           several; otherwise they are not set
-  LOCK_SLOT                with --limit: the lowest number from 0 that no other
-                           holder has, for example to choose a port
-  LOCK_CLAIMED             with a ticket: 1 if it has obtained the lock, else 0
-  LOCK_PERIOD              scheduled jobs: start of the period, in RFC 3339
-It inherits all other variables, also LOCK_CREDENTIALS with its private key.
+lockctl sets these environment variables for the command:
+  LOCK_NAME, LOCK_TOKEN    the first lock's name and fencing token
+  LOCK_NAMES, LOCK_TOKENS  all names and tokens, one per line; set only if there
+                           are several locks
+  LOCK_SLOT                with --limit: the lowest number, from 0, not used by
+                           another holder; useful for choosing a port
+  LOCK_CLAIMED             with a ticket: 1 if it claimed the lock, otherwise 0
+  LOCK_PERIOD              for scheduled jobs: the period's start (RFC 3339)
+The command inherits all other variables, including LOCK_CREDENTIALS and the
+private key it contains.
 
-If the lease cannot be renewed, lockctl ends the command before another client
-can get the lock: first with SIGTERM, and after --grace with SIGKILL. --max-hold
-ends the command in the same way. Signals to lockctl are forwarded to the
-command's process group, or with --single-child only to its first process.
-Ctrl-Z does not suspend the command, because it would lose the lock.
+If the lease cannot be renewed, lockctl terminates the command before another
+client can acquire the lock, sending SIGTERM and then, after --grace, SIGKILL.
+It does the same when --max-hold expires.
 
-After the command's first process has ended, its other processes get the time of
---linger under the lock. lockctl then ends and names them, but sends no process
-a second SIGTERM.
+lockctl forwards signals to the command's process group, or only to its first
+process if you pass --single-child. Ctrl-Z does not suspend the command, because
+that would lose the lock.
 
-With --outage-grace, lockctl pauses the command instead (SIGSTOP). It continues
-the command when the cluster confirms the same lock. If the lock is lost, or
---outage-grace or --max-hold is over, it kills the command. Signals wait for the
-end of the pause, and SIGTERM cuts it to 5 s. A pause does not reach work
-elsewhere, such as a container or a SQL statement: use a longer --lease and
---outage-grace 0 for that.
+Once the command's first process exits, any others have the --linger period to
+finish under the lock. lockctl then terminates and reports them, but never sends
+a process a second SIGTERM.
 
-A call that begins during an outage waits for the cluster until --wait is over.
-Without --wait, it waits for its --outage-grace, and with a ticket for 1h. After
-the command, lockctl tries to report the outcome and to release the lock until
-the lease and --outage-grace are over, or until a signal arrives.
+With --outage-grace, lockctl pauses the command with SIGSTOP, and resumes it
+once the cluster confirms that the lock is still held. It kills the command if
+the lock is lost, or if --outage-grace or --max-hold expires. Signals are
+deferred until the pause ends, and SIGTERM shortens the pause to 5 s. Work
+running elsewhere, such as a container or SQL statement, cannot be paused, so
+use a longer --lease and --outage-grace 0 for it.
 
-The command includes its descendants on this host, but no work behind ssh,
-docker or systemd-run. A daemon, such as that of 'setsid -f', outlives the lock.
-It ends if the lock is lost, or if the command ends with the status of timeout
-(124) or of a signal that lockctl has not seen (129 to 192).
+If lockctl starts during an outage, it waits for the cluster until --wait
+expires. Without --wait, it waits for the --outage-grace period, or for 1h if it
+has a ticket. After the command exits, lockctl keeps trying to report the
+outcome and release the lock until the lease and --outage-grace run out, or
+until it receives a signal.
 
-Only root can end processes of another user: write
-'sudo lockctl run ...', not 'lockctl run ... sudo'. lockctl cannot act while it
-is stopped or its host is suspended. If two writers at once would do damage,
-send LOCK_TOKEN with each read and write, and let the storage refuse a token
-that is smaller than an earlier one.
+lockctl tracks the command's descendants on this host, but not work started
+through ssh, docker or systemd-run. Daemons, such as those started by
+'setsid -f', outlive the lock. They are terminated if the lock is lost, or if
+the command's exit code indicates a timeout (124) or a signal that lockctl did
+not see (129 to 192).
 
-Name all locks that the command needs. A run inside a run exits with 75 at once
-if the runs around it hold what it needs, unless su or sudo is between them.
-Other nested runs can block each other, which 'lockctl deadlocks' shows.
+Only root can terminate another user's processes, so use 'sudo lockctl run ...'
+rather than 'lockctl run ... sudo'.
 
-With --any, one lock is enough, and LOCK_NAME tells the command which. lockctl
-takes the first one without a holder, or else waits for all.
+lockctl cannot stop the command while it is itself stopped or its host is
+suspended. If concurrent writers could do damage, send LOCK_TOKEN with every
+read and write, and have your storage reject tokens lower than one it has seen.
 
-With --value, others see the text while the lock is held, for example the
-address of a leader.
+List all the locks that the command needs in a single run. A nested run exits
+immediately with code 75 if an enclosing run holds what it needs, unless su or
+sudo separates them. Other nested runs can deadlock, which you can detect with
+'lockctl deadlocks'.
 
-With --transfer, the lock stays taken after the command has succeeded. A later
-run on any host takes it over with --ticket, ahead of all waiters and with a new
-token. A ticket works once. After that, --ticket waits for the lock as usual,
-and --claim fails. If the command fails, the lock is released. To free a parked
-lock early, use 'lockctl cancel-ticket FILE'.
+With --any, lockctl takes the first lock that has no holder, or joins every
+queue if they are all busy. LOCK_NAME tells the command which lock it got.
 
-With --as, the run borrows the lock from that holder's reservation, ahead of all
-other waiters. The lock returns to the reservation however the command ends. If
-the holder has no reservation, it is an ordinary run. See 'lockctl reserve'.
+With --value, other clients can read the text, such as a leader's address, for
+as long as the lock is held.
 
-With --limit, NAME is a semaphore, which is independent of the lock of that
-name. Clients get their permits in the order in which they asked. If their
-limits differ, each waits until it fits under its own.
+With --transfer, the lock stays held after the command succeeds. A later run on
+any host can claim it with --ticket, ahead of all waiters and with a new token.
+A ticket works only once: after that, --ticket waits for the lock as usual, and
+--claim fails. If the command fails, the lock is released. To free a parked lock
+early, use 'lockctl cancel-ticket FILE'.
 
-With --schedule or --once-per, the first call of each period starts the command.
-The others say who ran it, and exit with 0. So does a call that finds a run
-still active, after --wait if that is given. If the holder of the lock has begun
-no run after 5 s, the status is 75, or 0 if the cluster knows the schedule and
-so reports the missed start. A failed run counts, unless you pass
---retry-failed. 'lockctl marks' lists the latest runs and their outcomes.
+With --as, the run borrows the lock ahead of all other waiters, and returns it
+to the reservation however the command exits. If the holder has no reservation,
+the run acquires the lock as usual. See 'lockctl reserve'.
 
---schedule does not wait for a start: cron or another scheduler calls lockctl.
-A period runs from one start to the next. A call that is up to 60 s early, at
-most half the interval, counts for the coming start. The expression is
-'MINUTE HOUR DAY MONTH WEEKDAY' with *, ?, lists, ranges, steps and names, or
-one of @hourly, @daily, @weekly, @monthly and @yearly. 0 and 7 are Sunday, and
-the DAY L is the last one. CRON_TZ=ZONE before it replaces --time-zone.
-If neither DAY nor WEEKDAY is *, either must match, and with +WEEKDAY both.
-lockctl refuses '0 0 */2 * 1', because cron and Kubernetes disagree about it.
+With --limit, NAME refers to a semaphore, which is independent of any lock with
+the same name. Permits are granted in the order they were requested. If clients
+use different limits, each waits until it fits within its own.
 
-When the clocks change, a skipped time starts at the change, and a repeated time
-starts only in its first pass. If MINUTE or HOUR begins with *, a skipped time
-has no start, and a repeated time has two. lockctl has the rules of all zones
-built in, and prefers those of the host.
+With --schedule or --once-per, the first call in each period runs the command.
+Later calls report who ran it and exit with code 0, as does a call that finds a
+run still active (once any --wait has expired). If the lock's holder has not
+started a run within 5 s, the exit code is 75, or 0 if the cluster knows the
+schedule and will report the missed start. A failed run uses up its period
+unless you pass --retry-failed. 'lockctl marks' lists the latest runs and their
+outcomes.
 
-With --once-per, each host finds the period by its own clock, so a start near a
-boundary can count for the neighbouring period. --offset moves the boundaries.
-Periods of 1d begin at midnight UTC, and those of 7d on Thursday.
+--schedule does not wait for the start time, so call lockctl from cron or
+another scheduler. A period lasts from one start time to the next. A call counts
+towards the next start if it is early by at most 60 s or half the interval,
+whichever is less.
 
-A lock name that starts with '-' needs a '--' before it:
+The schedule is either 'MINUTE HOUR DAY MONTH WEEKDAY', with *, ?, lists,
+ranges, steps and names, or one of @hourly, @daily, @weekly, @monthly and
+@yearly. Weekdays 0 and 7 are both Sunday, and L is the last day of the month. A
+CRON_TZ=ZONE prefix can replace --time-zone. If neither DAY nor WEEKDAY is *,
+one of them must match, or both if you write +WEEKDAY. lockctl rejects
+'0 0 */2 * 1', because cron and Kubernetes interpret it differently.
+
+When the clocks change, a job scheduled for a skipped time starts at the change,
+and one scheduled for a repeated time starts only the first time round. However,
+if MINUTE or HOUR begins with *, skipped times are dropped and repeated times
+run twice. lockctl has built-in rules for all time zones, but prefers the
+host's.
+
+With --once-per, each host uses its own clock to determine the period, so a call
+near a boundary may count towards the neighbouring period. Use --offset to move
+the boundaries. Periods of 1d begin at midnight UTC, and periods of 7d on
+Thursday.
+
+If a lock name starts with '-', put '--' before it:
   lockctl run -- -x -- ./job.sh
 
-Exit status: that of the command, 128 + N if signal N ended it, or
-  2    error in the command line, a variable or a configuration file
-  69   the cluster or its majority does not answer, or a quota or limit is full
-  71   an operation of this host failed
-  75   the lock was in use for too long, or a run around this one holds it
-  76   the command was ended: its lock was lost or about to be lost, or it ran
-       longer than --max-hold; or the ticket of --claim is spent
-  77   the access rules of the cluster do not allow it
-  78   the job was skipped because of a run with another schedule
+Exit status: the command's own, 128 + N if it was killed by signal N, or
+  2    invalid command line, environment variable or configuration file
+  69   the cluster is unreachable, has no quorum, or has hit a quota or limit
+  71   a local operation failed
+  75   timed out waiting for the lock, or an enclosing run holds it
+  76   the command was terminated because its lock was lost or about to be lost,
+       or because it exceeded --max-hold; or the --claim ticket is spent
+  77   denied by the cluster's access rules
+  78   the job was skipped because of a run with a different schedule
   126  the command is not executable
   127  the command does not exist
 
