@@ -14,15 +14,15 @@ UPDATE = "tests/reference/update"
 NOTICE = f"<!-- Generated from the help texts in the code. Edit those, and run {UPDATE}. -->"
 LABELS = {"default": "Default", "possible values": "Possible values", "env": "Environment variable", "alias": "Alias"}
 SEE_ALSO = {
-    "lockctl": "See also the [guide to the shell](../../guides/shell.md) and the [rules of lockctl](../lockctl.md).",
-    "lock-server": "See also the [guide to deployment](../../operate/deploy.md).",
-    "yfs": "See also the [guide to yfs](../../yfs.md).",
+    "lockctl": "See also the [shell guide](../../guides/shell.md) and [`lockctl` in depth](../lockctl.md).",
+    "lock-server": "See also the [deployment guide](../../operate/deploy.md).",
+    "yfs": "See also the [yfs guide](../../yfs.md).",
 }
 SETTINGS_INTRODUCTION = """\
-A member is one process of [`lock-server`](commands/lock-server.md). Each of its settings is a flag, an environment \
-variable and a key of the TOML file that `--config` names. A flag overrides the variable, and the variable overrides \
-the file. `lock-server check-config FILE` checks a file. [Rules of operation](operation.md#settings) has advice on \
-choosing and changing the values."""
+A member is one [`lock-server`](commands/lock-server.md) process. You can give each setting as a flag, an environment \
+variable or a key in the TOML file passed to `--config`, in that order of precedence. To validate a file, run \
+`lock-server check-config FILE`. See the [Operations reference](operation.md#settings) for advice on choosing and \
+changing values."""
 
 
 def pages(binary: Path) -> dict[str, list[str]]:
@@ -38,7 +38,7 @@ def pages(binary: Path) -> dict[str, list[str]]:
 def commands_page(root: Command, settings: list[Argument]) -> Iterator[str]:
     yield f"# Commands of {root.name}"
     yield NOTICE
-    yield f"This page has the text of `{root.name} --help` for each command. {SEE_ALSO[root.name]}"
+    yield f"This page contains the `--help` text for every `{root.name}` command. {SEE_ALSO[root.name]}"
     # The link to each flag that is described already. Several commands share many flags.
     described = [(it, f"../settings.md#{it.name[2:]}") for it in settings]
     for command in [root, *root.descendants()]:

@@ -25,19 +25,19 @@ const NAME_MAX_BYTES: usize = 200;
 /// Flags of the command that creates certificates.
 #[derive(Debug, Args)]
 pub struct CertsFlags {
-    /// Directory for the files. It is created if it does not exist. No file in it is overwritten.
+    /// Output directory, created if missing. Existing files are never overwritten.
     #[arg(value_parser = path())]
     pub dir: PathBuf,
-    /// Number of a member. Repeat this flag for each member.
+    /// A member id. Repeat the flag for each member.
     #[arg(long = "member", value_name = "ID")]
     pub members: Vec<u64>,
-    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client.
+    /// A client's DNS name or URI, as used in access rules. Repeat the flag for each client.
     #[arg(long = "client", value_name = "NAME", value_parser = client_name)]
     pub clients: Vec<String>,
-    /// Name of the cluster, as in the members' configuration.
+    /// Cluster name, which must match the members' configuration.
     #[arg(long, default_value = "{cluster}")]
     pub name: String,
-    /// Days for which the certificates are valid. A new CA is valid for ten years.
+    /// Certificate lifetime in days. A new CA is valid for ten years.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub days: u32,
 }

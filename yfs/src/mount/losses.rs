@@ -29,9 +29,9 @@ pub(crate) const PAGE_BYTES: usize = 64 << 10;
 /// What a mount does after a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OnLoss {
-    /// Refuse changes until 'yfs losses --acknowledge'
+    /// Reject changes until you run 'yfs losses --acknowledge'
     Refuse,
-    /// Accept further changes
+    /// Keep accepting changes
     Continue,
 }
 

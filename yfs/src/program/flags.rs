@@ -18,10 +18,9 @@ pub(super) const MOUNT_OPTIONS: [&str; 6] = ["ro", "nosuid", "nodev", "noexec", 
 /// The region that S3 servers without regions expect.
 const REGION: &str = "us-east-1";
 
-/// A file system that several hosts mount at the same time
+/// A file system that several hosts can mount at once
 ///
-/// It needs a store ('yfs store') and the lock servers of Plumeria ('lock-server'). 'yfs dev'
-/// starts everything on this host.
+/// yfs needs a store ('yfs store') and Plumeria lock servers ('lock-server'). 'yfs dev' starts everything on this host.
 #[derive(Debug, Parser)]
 #[command(name = "yfs", version)]
 pub(super) struct Flags {
@@ -33,61 +32,61 @@ pub(super) struct Flags {
 pub(super) enum Command {
     /// Start lock servers, a store and mounts on this host
     Dev(DevFlags),
-    /// Run a member of the store, the replicated service that keeps the files
+    /// Run a member of the store, the replicated service that holds the files
     Store(Box<StoreFlags>),
     /// Mount the file system
     Mount(MountFlags),
     /// Show the store's members and all mounts
     Status(StatusFlags),
-    /// List the files whose changes a mount of this host has lost
+    /// List the files whose changes were lost by a mount on this host
     ///
-    /// The exit status is 1 if there are any. The mount then refuses changes until --acknowledge.
+    /// Exits with code 1 if there are any. The mount then rejects changes until you pass --acknowledge.
     Losses(LossesFlags),
     /// Check the consistency of the whole file system
     Check(CheckFlags),
-    /// Remove all mounts from the store, after their lock service was lost for good
+    /// Remove all mounts from the store after permanently losing their lock servers
     ///
-    /// Stop all mounts first. Changes that they have not written are lost. Afterwards, the file system can be
-    /// mounted with other lock servers.
+    /// Stop all mounts first. Any changes they have not written are lost. You can then mount the file system
+    /// with different lock servers.
     RemoveMounts(AccessFlags),
-    /// Give an older store the present format: a database, patches for small writes, and replays
+    /// Upgrade an older store's format, enabling the database, faster small writes and replays
     ///
-    /// All members must run this version. Mounts can keep running. Afterwards, older versions cannot run a
-    /// member of this store. A new store needs no upgrade.
+    /// All members must be running this version, and older versions can no longer run as members afterwards.
+    /// Mounts can keep running. New stores do not need upgrading.
     Upgrade(AccessFlags),
-    /// Keep the data of large files in an S3 bucket
+    /// Store large files' data in an S3 bucket
     #[command(subcommand)]
     Bucket(BucketCommand),
-    /// Add, remove or replace a member of the store
+    /// Add, remove or replace a store member
     #[command(subcommand)]
     Members(MembersCommand),
-    /// Save the whole file system in a directory, as it is at one moment
+    /// Save a point-in-time copy of the whole file system to a directory
     ///
-    /// Mounts can keep running. If the directory has an earlier backup of this file system, that backup
-    /// is verified and replaced, and only new or damaged data of large files is copied. Files that cannot
-    /// be read are named, and the exit status is then 1.
+    /// Mounts can keep running. If the directory holds an earlier backup of this file system, that backup is
+    /// verified and replaced, and only new or damaged data is copied for large files. If any files cannot be
+    /// read, the command lists them and exits with code 1.
     Backup(BackupFlags),
     /// Create the first member of a new store from a backup
     ///
-    /// It takes the flags of 'yfs store'. Then start that member, and add the others. Files that are
-    /// damaged in the backup are named, and the exit status is then 1.
+    /// Takes the same flags as 'yfs store'. Afterwards, start the member and add the others. If any files in
+    /// the backup are damaged, the command lists them and exits with code 1.
     Restore(Box<RestoreFlags>),
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MembersCommand {
-    /// Add a member. Then start it with an empty directory
+    /// Add a member, which you then start with an empty directory
     Add(MemberFlags),
-    /// Remove a member, when the others have all file data. It then stops
+    /// Remove and stop a member, provided that the others have all file data
     Remove {
-        /// Number of the member
+        /// Member id
         id: u64,
         #[command(flatten)]
         loss: LossFlag,
         #[command(flatten)]
         access: AccessFlags,
     },
-    /// Give a lost member a new address. Then start it there with an empty directory
+    /// Move a lost member to a new address, where you then start it with an empty directory
     Replace {
         #[command(flatten)]
         member: MemberFlags,
@@ -98,17 +97,17 @@ pub(super) enum MembersCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct LossFlag {
-    /// Do not prove first that the other members have all file data. Data that only this member has is lost
+    /// Skip checking that the other members have all file data. Any data stored only on this member is lost
     #[arg(long)]
     pub(super) accept_data_loss: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct MemberFlags {
-    /// Number of the member
+    /// Member id
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) id: u64,
-    /// Address at which the member will listen
+    /// Address that the member will listen on
     pub(super) address: Endpoint,
     #[command(flatten)]
     pub(super) access: AccessFlags,
@@ -116,9 +115,9 @@ pub(super) struct MemberFlags {
 
 #[derive(Debug, Args)]
 pub(super) struct BackupFlags {
-    /// A new or empty directory, or that of an earlier backup
+    /// A new or empty directory, or one that holds an earlier backup
     pub(super) directory: PathBuf,
-    /// Only read the backup in the directory, and report its damage. This needs no store
+    /// Check the existing backup for damage instead of saving one. Does not need a store
     #[arg(long)]
     pub(super) verify: bool,
     #[command(flatten)]
@@ -129,7 +128,7 @@ pub(super) struct BackupFlags {
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreFlags {
-    /// Directory of the backup
+    /// Backup directory
     pub(super) backup: PathBuf,
     #[command(flatten)]
     pub(super) store: StoreFlags,
@@ -137,22 +136,22 @@ pub(super) struct RestoreFlags {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
-    /// Choose the bucket, or change its endpoint
+    /// Set the bucket, or change its endpoint
     ///
-    /// Stop all mounts first. New data then goes to the bucket, and older data stays on the members. This
+    /// Stop all mounts first. New data then goes to the bucket, while existing data stays on the members. This
     /// cannot be undone. Members and mounts need --bucket-credentials.
     Set(BucketFlags),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct BucketFlags {
-    /// Name of the bucket, and the prefix of this file system's objects
+    /// Bucket name, and the prefix for this file system's objects
     #[arg(value_name = "s3://NAME/PREFIX")]
     pub(super) bucket: String,
     /// URL of the S3 server, for example https://s3.eu-west-1.amazonaws.com
     #[arg(long, value_name = "URL")]
     pub(super) endpoint: String,
-    /// Region of the bucket
+    /// Bucket region
     #[arg(long, default_value = REGION)]
     pub(super) region: String,
     #[command(flatten)]
@@ -163,8 +162,8 @@ pub(super) struct BucketFlags {
 
 #[derive(Debug, Args)]
 pub(super) struct CredentialsFlag {
-    /// File with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the bucket, or 'cloud' for the identity
-    /// of this instance or container [env: YFS_BUCKET_CREDENTIALS]
+    /// File containing AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the bucket, or 'cloud' to use this
+    /// instance's or container's identity [env: YFS_BUCKET_CREDENTIALS]
     #[arg(long, value_name = "FILE|cloud", value_parser = path())]
     pub(super) bucket_credentials: Option<PathBuf>,
 }
@@ -184,24 +183,22 @@ pub(super) struct DevFlags {
     /// Number of lock servers, and of store members, from 1 to 5
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub(super) replicas: u16,
-    /// Directory for data, logs and mounts [default: a temporary one, which is removed at the end]
+    /// Directory for data, logs and mounts [default: a temporary directory, removed on exit]
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
-    /// Lease of the mounts in seconds, from 1 to 300. If one crashes, the others can use its files after this
-    /// time
+    /// Mount lease in seconds, from 1 to 300. If a mount crashes, the others can use its files after this time
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=300))]
     pub(super) lease: u64,
-    /// Run this shell command, then stop everything. YFS_MOUNTS contains the mounts, separated by
-    /// colons
+    /// Run this shell command, then stop everything. YFS_MOUNTS lists the mount points, separated by colons
     #[arg(long, value_name = "COMMAND")]
     pub(super) exec: Option<String>,
-    /// Keep the data of large files in this bucket
+    /// Store large files' data in this bucket
     #[arg(long, value_name = "s3://NAME/PREFIX", requires = "endpoint")]
     pub(super) bucket: Option<String>,
     /// URL of the S3 server
     #[arg(long, value_name = "URL", requires = "bucket")]
     pub(super) endpoint: Option<String>,
-    /// Region of the bucket
+    /// Bucket region
     #[arg(long, default_value = REGION)]
     pub(super) region: String,
     #[command(flatten)]
@@ -214,8 +211,7 @@ pub(super) struct StoreFlags {
     pub(super) serve: ServeFlags,
     #[command(flatten)]
     pub(super) no_bootstrap: NoBootstrap,
-    /// Configuration file in TOML with the names of these flags as keys, except --bucket-credentials [env:
-    /// YFS_STORE_CONFIG]
+    /// TOML configuration file, whose keys are the flag names, except --bucket-credentials [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,
     #[command(flatten)]
@@ -224,10 +220,10 @@ pub(super) struct StoreFlags {
 
 #[derive(Debug, Args)]
 pub(super) struct MountFlags {
-    /// Addresses of the lock servers, separated by commas [env: LOCK_ENDPOINTS]
+    /// Comma-separated lock server addresses [env: LOCK_ENDPOINTS]
     #[arg(long, value_name = "ADDRESS,...")]
     locks: Option<Endpoints>,
-    /// Name of the lock servers' cluster, for certificates
+    /// Cluster name in the lock servers' certificates
     #[arg(long, default_value = "plumeria")]
     pub(super) locks_name: String,
     #[command(flatten)]
@@ -237,32 +233,32 @@ pub(super) struct MountFlags {
     /// Lease in seconds, from 1 to 300. If this mount crashes, other mounts can use its files after this time
     #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=300))]
     pub(super) lease: u64,
-    /// Time for which operations wait during an outage before they fail, such as 90s, 10m or 2h, at most 24h.
-    /// They wait at least 30s
+    /// How long operations wait during an outage before failing, such as 90s, 10m or 2h, up to 24h. They always
+    /// wait at least 30s
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = outage_grace)]
     pub(super) outage_grace: Duration,
-    /// What the mount does after it has lost changes
+    /// What to do after the mount loses changes
     #[arg(long, value_name = "ACTION", default_value = "refuse")]
     pub(super) errors: OnLoss,
-    /// Options as for mount(8), separated by commas
+    /// Comma-separated options, as for mount(8)
     #[arg(long, value_delimiter = ',', value_parser = MOUNT_OPTIONS)]
     pub(super) options: Vec<String>,
-    /// Wait for the servers without a limit, instead of 60 seconds. Also make the local directory immutable,
-    /// so that no program writes to it while it is not mounted. 'chattr -i' reverts that
+    /// Wait for the servers indefinitely instead of for 60 seconds, and make the mount point immutable so that
+    /// nothing writes to it while it is unmounted. Undo that with 'chattr -i'
     #[arg(long)]
     pub(super) at_boot: bool,
     /// Leave the caller's session when the file system is mounted. `mount.yfs` sets it
     #[arg(long, hide = true)]
     pub(super) detach: bool,
-    /// Directory on which the file system is mounted
+    /// Mount point
     pub(super) directory: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct LossesFlags {
-    /// Directory on which the file system is mounted
+    /// Mount point
     pub(super) directory: PathBuf,
-    /// Print the list for the last time, and let the mount accept changes again
+    /// Print the list one last time, and let the mount accept changes again
     #[arg(long)]
     pub(super) acknowledge: bool,
 }
@@ -280,7 +276,7 @@ pub(super) struct StatusFlags {
 pub(super) struct CheckFlags {
     #[command(flatten)]
     pub(super) access: AccessFlags,
-    /// Also read all copies of all file data and of the database. Members replace the damaged copies that they find
+    /// Also read every copy of the file data and database. Members replace any damaged copies they find
     #[arg(long)]
     pub(super) data: bool,
     #[command(flatten)]
@@ -290,10 +286,10 @@ pub(super) struct CheckFlags {
 // How to reach the store.
 #[derive(Debug, Args)]
 pub(super) struct AccessFlags {
-    /// Addresses of the store's members, separated by commas [env: YFS_STORE]
+    /// Comma-separated addresses of the store's members [env: YFS_STORE]
     #[arg(long, value_name = "ADDRESS,...")]
     store: Option<Endpoints>,
-    /// Name of the store's cluster, for certificates
+    /// Cluster name in the store's certificates
     #[arg(long, default_value = PROGRAM.cluster)]
     pub(super) store_name: String,
     #[command(flatten)]
@@ -303,13 +299,13 @@ pub(super) struct AccessFlags {
 /// Certificates. Without them, connections are neither encrypted nor authenticated.
 #[derive(Debug, Args)]
 pub(super) struct TlsFlags {
-    /// Certificate of this client, in PEM format [env: YFS_TLS_CERT]
+    /// Client certificate (PEM) [env: YFS_TLS_CERT]
     #[arg(long, value_name = "FILE", value_parser = path())]
     tls_cert: Option<PathBuf>,
-    /// Private key of this client, in PEM format [env: YFS_TLS_KEY]
+    /// Client private key (PEM) [env: YFS_TLS_KEY]
     #[arg(long, value_name = "FILE", value_parser = path())]
     tls_key: Option<PathBuf>,
-    /// Certificates of the CAs that are accepted [env: YFS_TLS_CA]
+    /// Trusted CA certificates [env: YFS_TLS_CA]
     #[arg(long, value_name = "FILE", value_parser = path())]
     tls_ca: Option<PathBuf>,
 }

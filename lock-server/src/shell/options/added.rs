@@ -24,36 +24,37 @@ const METRICS_NAMES: u16 = 100;
 pub(crate) struct AddedFlags {
     #[command(flatten)]
     no_bootstrap: NoBootstrap,
-    /// Source of the fencing tokens of a new cluster, the same for all members. With clock, they have 16
-    /// digits and keep rising after a loss of data. With counter, they begin at 1 unless the cluster is
-    /// restored [default: clock] [env: LOCK_SERVER_TOKENS].
+    /// How a new cluster generates fencing tokens. Must be the same on all members. With clock, tokens have 16
+    /// digits and keep increasing after data loss. With counter, they begin at 1 unless the cluster is restored
+    /// [default: clock] [env: LOCK_SERVER_TOKENS].
     #[arg(long, value_name = "clock|counter")]
     #[serde(deserialize_with = "parsed")]
     tokens: Option<Tokens>,
-    /// Maximum number of jobs or identities that the metrics name for each kind of problem. With 0, the
-    /// metrics reveal no names [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
+    /// Maximum number of job or identity names in the metrics for each kind of problem. Use 0 to keep names out
+    /// of the metrics [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
     #[arg(long, value_name = "COUNT")]
     metrics_names: Option<u16>,
-    /// Code of 16 hexadecimal digits that 'lockctl init' must present before this member helps to create a
-    /// cluster. 'lock-server setup' chooses one [default: none] [env: LOCK_SERVER_BOOTSTRAP_CODE].
+    /// A 16-digit hexadecimal code that 'lockctl init' must present before this member helps create a cluster.
+    /// 'lock-server setup' generates one [default: none] [env: LOCK_SERVER_BOOTSTRAP_CODE].
     #[arg(long, value_name = "CODE")]
     bootstrap_code: Option<BootstrapCode>,
-    /// File to which a timer saves backups. The member does not write it, but its metrics report the file's
-    /// age [default: none] [env: LOCK_SERVER_BACKUP_FILE].
+    /// Path of the backup file saved by your timer. The member does not write the file, but reports its age as
+    /// a metric [default: none] [env: LOCK_SERVER_BACKUP_FILE].
     #[arg(long, value_name = "FILE", value_parser = rsm_service::path())]
     #[serde(deserialize_with = "path_from_text")]
     pub(crate) backup_file: Option<PathBuf>,
-    /// Second address for clients, at which this member forwards connections to the primary. Put a load
-    /// balancer or a tunnel in front of it [default: none] [env: LOCK_SERVER_FORWARD_LISTEN].
+    /// Additional address on which this member forwards client connections to the primary. Put a load balancer
+    /// or tunnel in front of it [default: none] [env: LOCK_SERVER_FORWARD_LISTEN].
     #[arg(long, value_name = "ADDR")]
     #[serde(deserialize_with = "parsed")]
     pub(crate) forward_listen: Option<Endpoint>,
-    /// Ids of the members that shall be the primary, the same for all members: 1,2. Another member serves
-    /// only until one of them is in sync [default: none] [env: LOCK_SERVER_PREFERRED_PRIMARIES].
+    /// Ids of the members preferred as primary, such as 1,2. Any other member acts as primary only until one of
+    /// these is in sync. Must be the same on all members [default: none]
+    /// [env: LOCK_SERVER_PREFERRED_PRIMARIES].
     #[arg(long, value_name = "LIST")]
     pub(crate) preferred_primaries: Option<PreferredPrimaries>,
-    /// Durability mode that the cluster is leaving, during a change of --durability. An empty member then
-    /// also joins a primary with this mode [default: none] [env: LOCK_SERVER_PREVIOUS_DURABILITY].
+    /// The old durability mode, while you are changing --durability. Lets an empty member join a primary that
+    /// still uses this mode [default: none] [env: LOCK_SERVER_PREVIOUS_DURABILITY].
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "parsed")]
     pub(crate) previous_durability: Option<Durability>,

@@ -22,10 +22,10 @@ Examples:
   lock-server --config /etc/plumeria/plumeria.toml
 
 Exit status of a member:
-  0   it was stopped on request
+  0   it was asked to stop
   1   it could not continue, or its address is in use
   2   it could not start, or it was removed or replaced
-  74  its mapped store was lost, because the medium failed or the file was shortened";
+  74  its memory-mapped store was lost, because the device failed or the file was truncated";
 
 /// Run a member of a Plumeria cluster, a replicated lock service.
 #[derive(Debug, Parser)]
@@ -37,8 +37,8 @@ Exit status of a member:
 pub(crate) struct Flags {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Configuration file in TOML. Its keys are the names of these flags. Flags and variables take
-    /// precedence over it [env: LOCK_SERVER_CONFIG].
+    /// TOML configuration file, whose keys are the flag names. Flags and environment variables override it
+    /// [env: LOCK_SERVER_CONFIG].
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
@@ -49,34 +49,32 @@ pub(crate) struct Flags {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster on this host for development and tests.
+    /// Run a whole cluster on this host for development and testing.
     Dev(DevFlags),
-    /// Write a finished folder for each host and client of a cluster, with certificates and
-    /// configuration.
+    /// Generate certificates and configuration for a cluster, in one directory per host and client.
     Setup(SetupFlags),
-    /// Check a configuration file and print the member that it describes. This starts nothing.
+    /// Validate a configuration file and print the member's settings, without starting it.
     CheckConfig {
         /// The configuration file.
         #[arg(value_parser = path())]
         file: PathBuf,
     },
-    /// Create the first member of a new cluster from a surviving data directory or a backup. Use the
-    /// flags with which you will start this member.
+    /// Create the first member of a new cluster from a surviving data directory or a backup. Pass the same
+    /// flags that you will use to start the member.
     Restore(Box<RestoreFlags>),
-    /// Print what a backup contains.
+    /// Print the contents of a backup.
     Show(ShowFlags),
-    /// Create certificates for TLS: a CA if the directory has none, and one certificate with its
-    /// key for each member and client.
+    /// Create a TLS certificate and key for each member and client, and a CA if the directory has none.
     Certs(CertsFlags),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions {
-        /// Shell that will read the script.
+        /// Shell to generate the script for.
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
     /// Write a man page for each command.
     Man {
-        /// Existing directory for the pages.
+        /// Output directory, which must exist.
         #[arg(value_name = "DIRECTORY")]
         dir: PathBuf,
     },
@@ -88,37 +86,35 @@ pub(crate) struct DevFlags {
     #[arg(default_value_if("insecure_listen_anywhere", "true", "1"))]
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) replicas: u16,
-    /// Port of the first member. The others use the following ports. 0 selects any free ports.
+    /// Port for the first member. The others use consecutive ports. Use 0 to pick free ports.
     #[arg(long, value_name = "PORT", default_value_t = 7101)]
     pub(crate) base_port: u16,
-    /// Port for metrics and health of the first member. The others use the following ports
-    /// [default: none].
+    /// Metrics and health port for the first member. The others use consecutive ports [default: none].
     #[arg(long, value_name = "PORT")]
     pub(crate) metrics_base_port: Option<u16>,
-    /// Directory for data and logs. The default is a new directory that is removed at the end.
+    /// Directory for data and logs. Defaults to a temporary directory that is removed on exit.
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Run this command with sh and with LOCK_ENDPOINTS set. Then stop the cluster and exit with
-    /// the command's status.
+    /// Run this command in sh with LOCK_ENDPOINTS set, then stop the cluster and exit with the command's exit code.
     #[arg(long, value_name = "CMD")]
     pub(crate) exec: Option<String>,
-    /// Source of the fencing tokens of a new cluster. With counter, they begin at 1 at each start, so a
-    /// database that has seen earlier tokens refuses them [default: clock].
+    /// How a new cluster generates fencing tokens. With counter, they begin at 1 on every start, so a database
+    /// that has seen earlier tokens will reject them [default: clock].
     #[arg(long, value_name = "clock|counter")]
     pub(crate) tokens: Option<Tokens>,
-    /// For containers: accept connections from other hosts, without encryption and without
-    /// authentication. The cluster then has one port, --base-port, which leads to the primary.
+    /// Accept connections from other hosts without encryption or authentication, for use in containers. The
+    /// cluster then has a single port, --base-port, which forwards to the primary.
     #[arg(long)]
     pub(crate) insecure_listen_anywhere: bool,
-    /// Access token of the web page and the HTTP API, at least 16 characters. --exec and
-    /// --control start neither [default: a random one].
+    /// Access token for the web UI and HTTP API, at least 16 characters. Neither is started with --exec or
+    /// --control [default: a random token].
     #[arg(long, env = "LOCK_SERVER_WEB_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = WebToken)]
     pub(crate) web_token: Option<String>,
-    /// Restart a member when it dies.
+    /// Restart members that die.
     #[arg(long)]
     pub(crate) restart: bool,
-    /// For test helpers: print the endpoints, then read the commands `stop N` and `start N` from
-    /// stdin. Each is answered with `ok` or `error TEXT`. The cluster stops at the end of stdin.
+    /// For test helpers: print the endpoints, then read `stop N` and `start N` commands from stdin, replying to
+    /// each with `ok` or `error TEXT`. The cluster stops when stdin is closed.
     #[arg(long, conflicts_with = "exec")]
     pub(crate) control: bool,
 }

@@ -44,28 +44,27 @@ const FORWARD_PORT_OFFSET: u16 = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupFlags {
-    /// Directory for the folders. It is created if it does not exist. No folder of a member or client is changed.
+    /// Output directory, created if missing. Existing member and client directories are left unchanged.
     #[arg(value_parser = path())]
     dir: PathBuf,
-    /// List of all members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Write /witness after the address of
-    /// a witness.
+    /// List of all members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Append /witness to a witness's address.
     #[arg(long, value_name = "LIST")]
     cluster: MemberList,
-    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client. The first
-    /// call always creates the client operator.
+    /// A client's DNS name or URI, as used in access rules. Repeat the flag for each client. The first run
+    /// always creates a client named operator.
     #[arg(long = "client", value_name = "NAME", value_parser = client_name, default_value = OPERATOR)]
     clients: Vec<String>,
-    /// Address of a load balancer or tunnel that the new clients use, except operator. New members get
-    /// forward-listen for it, on their own port plus 20. Later calls for the directory remember it.
+    /// Address of a load balancer or tunnel, used by all new clients except operator. New members get a
+    /// forward-listen address on their own port plus 20. Remembered for later runs in this directory.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Endpoint>,
-    /// Ids of the members that shall be the primary: 1,2. Later calls for the directory remember them.
+    /// Ids of the members preferred as primary, such as 1,2. Remembered for later runs in this directory.
     #[arg(long, value_name = "LIST")]
     preferred_primaries: Option<PreferredPrimaries>,
-    /// Name of the cluster, by default plumeria. Later calls for the directory keep the first name.
+    /// Cluster name, plumeria by default. Later runs in this directory keep the original name.
     #[arg(long)]
     name: Option<String>,
-    /// Days for which the certificates are valid. A new CA is valid for ten years.
+    /// Certificate lifetime in days. A new CA is valid for ten years.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
     /// Whether new members get `forward-listen`.

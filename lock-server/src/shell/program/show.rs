@@ -20,10 +20,10 @@ const TIME_MAX_MS: u64 = 253_402_300_799_000;
 /// `lock-server show`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowFlags {
-    /// Backup from 'lockctl snapshot save'; '-' is standard input.
+    /// Backup file from 'lockctl snapshot save', or '-' for stdin.
     #[arg(value_parser = path())]
     file: PathBuf,
-    /// Beginning of the names of the locks and marks to print.
+    /// Print only locks and marks with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
 }

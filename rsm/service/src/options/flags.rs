@@ -60,59 +60,58 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Number of this member in the list of --cluster. It is required [env: {variables}_ID].
+    /// This member's id in the --cluster list. Required [env: {variables}_ID].
     #[arg(long)]
     id: u64 = input::text,
-    /// List of all members, the same for each of them: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Write /witness
-    /// after the address of a witness, which votes but stores no {contents}. The list is required [env:
-    /// {variables}_CLUSTER].
+    /// List of all members, which must be the same on each: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT. Append
+    /// /witness to the address of a witness, which votes but stores no {contents}. Required
+    /// [env: {variables}_CLUSTER].
     #[arg(long, value_name = "LIST")]
     #[serde(deserialize_with = "from_text")]
     cluster: MemberList = input::text,
-    /// Directory for the log and the snapshots of this member. It is required, and is created if it does not
-    /// exist [env: {variables}_DATA_DIR].
+    /// Directory for this member's log and snapshots, created if missing. Required [env: {variables}_DATA_DIR].
     #[arg(long, value_name = "DIR", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     data_dir: PathBuf = input::path,
-    /// Name of the cluster, the same for all members. The members' certificates contain it [default:
-    /// {cluster}] [env: {variables}_NAME].
+    /// Cluster name, which appears in the members' certificates. Must be the same on all members
+    /// [default: {cluster}] [env: {variables}_NAME].
     #[arg(long)]
     name: String = input::text,
-    /// Which failures the {contents} survive, the same for all members [default: nvm] [env:
-    /// {variables}_DURABILITY].
+    /// Which failures the {contents} survive. Must be the same on all members [default: nvm]
+    /// [env: {variables}_DURABILITY].
     ///
-    /// nvm: a power failure. The log is in persistent memory if the data directory is on such a device,
-    /// otherwise in a file.
+    /// nvm: survives a power failure. The log is kept in persistent memory if the data directory is on such a
+    /// device, and otherwise in a file.
     ///
-    /// full-ss: a power failure. The log is always in a file.
+    /// full-ss: survives a power failure. The log is always kept in a file.
     ///
-    /// epoch-ss: the failure of a minority. The log is in memory, and a member copies it from the
-    /// others when it starts. If a majority fails at once, the cluster stops for good.
+    /// epoch-ss: survives the failure of a minority of members. The log is kept in memory, and a member copies
+    /// it from the others at startup. If a majority fails at once, the cluster stops permanently.
     ///
-    /// ring: the end of all processes, or the failure of single hosts. The log is in the shared
-    /// memory of this host and of one neighbour. If a majority of hosts fails together with their
-    /// neighbours, the cluster stops for good.
+    /// ring: survives all processes exiting, or individual hosts failing. The log is kept in shared memory on
+    /// this host and one neighbour. If a majority of hosts fail together with their neighbours, the cluster
+    /// stops permanently.
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "from_text")]
     durability: Durability = input::text,
-    /// Directory on tmpfs that holds the replicated log if --durability is ring. Remove it together with the
-    /// data directory, and change it on one member at a time [default: a directory in /dev/shm] [env:
-    /// {variables}_MEMORY_DIR].
+    /// Directory on tmpfs for the replicated log when --durability is ring. Remove it whenever you remove the
+    /// data directory, and change it on one member at a time [default: a directory in /dev/shm]
+    /// [env: {variables}_MEMORY_DIR].
     #[arg(long, value_name = "DIR", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     memory_dir: PathBuf = input::path,
-    /// Accept a data directory in memory, such as on tmpfs, which is lost in a power failure [default: false]
-    /// [env: {variables}_ALLOW_VOLATILE].
+    /// Allow an in-memory data directory, such as on tmpfs, even though a power failure would erase it
+    /// [default: false] [env: {variables}_ALLOW_VOLATILE].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     allow_volatile: bool = input::text,
-    /// Address on which this member accepts clients and other members: HOST:PORT or unix:PATH [default: this
-    /// member's address in --cluster] [env: {variables}_LISTEN].
+    /// Address to listen on for clients and other members: HOST:PORT or unix:PATH [default: this member's
+    /// address in --cluster] [env: {variables}_LISTEN].
     #[arg(long, value_name = "ADDR")]
     #[serde(deserialize_with = "from_text")]
     listen: Endpoint = input::text,
-    /// Certificate of this member (PEM) for the names member-ID.CLUSTER and member.CLUSTER. Needs
-    /// --tls-key and --tls-ca. The port then accepts only TLS connections with a certificate of the
-    /// CA [env: {variables}_TLS_CERT].
+    /// This member's certificate (PEM), issued for member-ID.CLUSTER and member.CLUSTER. Requires --tls-key and
+    /// --tls-ca. The member then accepts only TLS connections with a certificate signed by the CA
+    /// [env: {variables}_TLS_CERT].
     #[arg(long, value_name = "FILE", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     tls_cert: PathBuf = input::path,
@@ -120,65 +119,64 @@ settings! {
     #[arg(long, value_name = "FILE", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     tls_key: PathBuf = input::path,
-    /// Certificate of the CA that signs members and clients (PEM). The three TLS files are read again when
-    /// they change, and on SIGHUP [env: {variables}_TLS_CA].
+    /// Certificate (PEM) of the CA that signs member and client certificates. All three TLS files are reloaded
+    /// when they change, and on SIGHUP [env: {variables}_TLS_CA].
     #[arg(long, value_name = "FILE", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     tls_ca: PathBuf = input::path,
-    /// Rules for what each client may do (TOML). They need TLS, because they name clients by their
-    /// certificates. Without this file, each client may do everything. The file is read again when
-    /// it changes, and on SIGHUP [env: {variables}_ACCESS_RULES].
+    /// TOML file that defines what each client may do. Requires TLS, because clients are identified by their
+    /// certificates. Without this file, any client can do anything. The file is reloaded when it changes, and
+    /// on SIGHUP [env: {variables}_ACCESS_RULES].
     ///
-    /// Each [[rule]] has client = "NAME" or "*", may = [...] with {access_actions}, and optionally
-    /// prefix = "TEXT" for the names of {contents}. NAME is a DNS name or URI. A rule can also have
-    /// quota.sessions, quota.lock-entries, quota.watches and quota.marks.
+    /// Each [[rule]] sets client = "NAME" or "*", where NAME is a DNS name or URI, and may = [...] with
+    /// {access_actions} as possible values. Optionally, prefix = "TEXT" limits the rule to {contents} with that
+    /// prefix. A rule can also set quota.sessions, quota.lock-entries, quota.watches and quota.marks.
     #[allow(rustdoc::broken_intra_doc_links, reason = "this is also the text of --help")]
     #[arg(long, value_name = "FILE", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
     access_rules: PathBuf = input::path,
-    /// Allow connections from other hosts without TLS: without encryption and without authentication
+    /// Allow connections from other hosts without TLS, and therefore without encryption or authentication
     /// [default: false] [env: {variables}_INSECURE_LISTEN_ANYWHERE].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     insecure_listen_anywhere: bool = input::text,
-    /// Maximum number of connections from clients with sessions. The primary refuses further clients, and
-    /// keeps those that it has [default: about 7/8 of the limit on open files] [env:
-    /// {variables}_MAX_CONNECTIONS].
+    /// Maximum number of connections from clients with sessions. At the limit, the primary rejects new clients
+    /// and keeps existing ones [default: about 7/8 of the open file limit] [env: {variables}_MAX_CONNECTIONS].
     // Only a program whose clients have sessions shows it.
     #[arg(long, value_name = "N", hide = true)]
     max_connections: NonZeroUsize = input::text,
-    /// Number of threads that serve client connections beside the main thread, from 0 to 8. Raise it if 'top
-    /// -H' shows busy threads named network [default: half of the cores up to 8, and 0 with one or two cores]
-    /// [env: {variables}_NETWORK_THREADS].
+    /// Number of threads that handle client connections in addition to the main thread, from 0 to 8. Raise it
+    /// if 'top -H' shows that the network threads are busy [default: half the cores up to 8, or 0 with one or
+    /// two cores] [env: {variables}_NETWORK_THREADS].
     #[arg(long, value_name = "N", hide = true)]
     network_threads: usize = input::text,
-    /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication
+    /// Address for GET /metrics (Prometheus), /healthz and /readyz. Requests are not authenticated
     /// [default: none] [env: {variables}_METRICS_LISTEN].
     #[arg(long, value_name = "ADDR")]
     #[serde(deserialize_with = "from_text")]
     metrics_listen: Endpoint = input::text,
-    /// Format of the log messages on stderr [default: text] [env: {variables}_LOG_FORMAT]. The variable
-    /// RUST_LOG selects what is logged, for example RUST_LOG=warn or RUST_LOG=info,rsm=debug.
+    /// Format of log messages on stderr [default: text] [env: {variables}_LOG_FORMAT]. Use RUST_LOG to select
+    /// what is logged, for example RUST_LOG=warn or RUST_LOG=info,rsm=debug.
     #[arg(long, value_name = "text|json")]
     #[serde(deserialize_with = "from_text")]
     log_format: LogFormat = input::text,
-    /// OpenTelemetry collector for traces, which accepts OTLP over HTTP: http://HOST:PORT, with or
-    /// without a path [default: none] [env: {variables}_OTLP_ENDPOINT].
+    /// OpenTelemetry collector to send traces to, using OTLP over HTTP: http://HOST:PORT, with an optional path
+    /// [default: none] [env: {variables}_OTLP_ENDPOINT].
     #[arg(long, value_name = "URL")]
     #[serde(deserialize_with = "from_text")]
     otlp_endpoint: Collector = input::text,
-    /// Size of the replicated log in MiB, from 4 to 65536. This log holds the latest changes, from which a
-    /// member recovers or catches up. Its size is fixed when the data directory is created [default:
-    /// {log_mib}] [env: {variables}_LOG_MIB].
+    /// Size of the replicated log in MiB, from 4 to 65536. The log holds recent changes, which members use to
+    /// recover or catch up. Its size is fixed when the data directory is created [default: {log_mib}]
+    /// [env: {variables}_LOG_MIB].
     #[arg(long, value_name = "MIB", value_parser = log_mib)]
     #[serde(deserialize_with = "log_mib_from_file")]
     log_mib: u64 = log_mib_from_variable,
-    /// Size of the history of holds, waits and runs in MiB, at most 1024. 0 turns the history off
+    /// Space for the history of holds, waits and job runs, in MiB, up to 1024. Use 0 to disable the history
     /// [default: 64] [env: {variables}_HISTORY_MIB].
     // Only a program with a history shows this flag and the next one.
     #[arg(long, value_name = "MIB", hide = true)]
     history_mib: u64 = input::text,
-    /// Shortest hold or wait that the history records, such as 500ms or 5s, at most 1h [default: 1s] [env:
-    /// {variables}_HISTORY_THRESHOLD].
+    /// Shortest hold or wait to record in the history, such as 500ms or 5s, up to 1h [default: 1s]
+    /// [env: {variables}_HISTORY_THRESHOLD].
     #[arg(long, value_name = "TIME", hide = true)]
     history_threshold: String = input::text,
 }

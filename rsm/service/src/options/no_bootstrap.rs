@@ -11,8 +11,8 @@ use crate::Program;
 #[derive(Clone, Copy, Debug, Default, Args, serde::Deserialize)]
 #[serde(transparent)]
 pub struct NoBootstrap {
-    /// Forbid this member to create a new cluster. If the data directories of all members are empty, it waits
-    /// instead. Set this after the first start, so that a loss of all data does not silently start an empty
+    /// Prevent this member from creating a new cluster. If all members' data directories are empty, it waits
+    /// instead. Set this after the first start, so that losing all data does not silently produce an empty
     /// cluster [default: false] [env: {variables}_NO_BOOTSTRAP].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     no_bootstrap: Option<bool>,

@@ -26,32 +26,32 @@ use crate::shell::program::PROGRAM;
 /// `lock-server restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreFlags {
-    /// Backup from 'lockctl snapshot save'; '-' is standard input. Without it and without
-    /// --old-data-dir, the new cluster is empty.
+    /// Backup file from 'lockctl snapshot save', or '-' for stdin. If you omit both this and --old-data-dir,
+    /// the new cluster is empty.
     #[arg(value_parser = path())]
     file: Option<PathBuf>,
-    /// Configuration file of the new member (TOML) [env: LOCK_SERVER_CONFIG].
+    /// The new member's configuration file (TOML) [env: LOCK_SERVER_CONFIG].
     #[arg(long, value_name = "FILE", value_parser = path())]
     config: Option<PathBuf>,
-    /// Surviving data directory of the old cluster. Repeat this flag for each one. The new cluster gets
-    /// the newest state of these, the backup, and the same cluster's --backup-file. If it is the member's
-    /// own data directory, its files move into a subdirectory.
+    /// A surviving data directory from the old cluster. Repeat the flag for each one. The restore uses the
+    /// newest state among these directories, the backup, and the same cluster's --backup-file. If you pass the
+    /// member's own data directory, its files are moved into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
-    /// Add the other members of --cluster and of the newest list of each source cluster. They join with
-    /// empty data directories. The wait for --max-lease begins when more than half of each list have joined, or
-    /// the others are removed. A list that shares no address with --cluster is ignored.
+    /// Add the other members listed in --cluster and in each source cluster's newest member list. They join
+    /// with empty data directories. The --max-lease wait begins once more than half of each list have joined,
+    /// or the rest are removed. Lists that share no address with --cluster are ignored.
     #[arg(long)]
     add_members: bool,
-    /// Lower bound for fencing tokens: all tokens of the new cluster are greater.
+    /// Issue only fencing tokens higher than this value.
     #[arg(long, value_name = "TOKEN")]
     token_floor: Option<u64>,
-    /// Continue at --token-floor instead of the time of day, which has 16 digits. The floor must be above
-    /// every token that the old cluster has granted.
+    /// Continue from --token-floor instead of the 16-digit wall-clock time. The floor must be higher than every
+    /// token that the old cluster issued.
     #[arg(long, requires = "token_floor")]
     small_tokens: bool,
-    /// Longest lease of a client of the old cluster, plus its lock delay, such as 30s or 5m. The new cluster
-    /// opens no session before it has served for this time. It does not wait for parked locks, which a
+    /// Longest lease of any client of the old cluster, plus its lock delay, such as 30s or 5m. The new cluster
+    /// opens no sessions until it has been serving for this long. It does not wait for parked locks, which a
     /// restore drops.
     #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
     max_lease: Duration,
