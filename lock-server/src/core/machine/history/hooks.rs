@@ -151,7 +151,8 @@ impl OpContext<'_> {
         usual: Ended,
     ) {
         let (now, recorder) = (self.moment(), &mut self.effects.history);
-        if recorder.is_long(place) && place < now.op && recorder.admit(&Resource::Lock(name.clone()), false) {
+        if recorder.is_long(place) && place < now.op && recorder.admit(&Resource::Lock(name.clone()), Importance::Major)
+        {
             let wait = recorder.lock_wait(self.sessions, name, lock, (place, waiter), now);
             recorder.end_wait(self.sessions, wait, usual);
         }
