@@ -132,7 +132,7 @@ class Chart(Case):
         self.break_member(1)
         refusal = self.node.fails(forbid)
         self.assertRegex(refusal, "not ready: plumeria-1.*forceRevision=2")
-        self.expect_shown("kubernetes", "ends with this refusal", re.sub(r".*execution error at \S+ ", "", refusal))
+        self.expect_shown("kubernetes", "error message ends with", re.sub(r".*execution error at \S+ ", "", refusal))
         self.sh(f"{forbid.strip()},updates.forceRevision=2")
         self.assert_waits(3)
         self.assertIn("forceRevision=3", self.node.fails(UPGRADE))

@@ -30,8 +30,8 @@ class Members(Deployment):
 
     def test_three_hosts_are_operated_under_a_holder(self) -> None:
         first, second, third = self.deploy()
-        self.expect_shown("deploy", "`setup` lists the folders", self.deployment_output)
-        self.expect_shown("deploy", "`lockctl init` ends when", self.deployment_output)
+        self.expect_shown("deploy", "`setup` lists the directories", self.deployment_output)
+        self.expect_shown("deploy", "`lockctl init` returns once", self.deployment_output)
         holder = self.hold()
         self.assertIn("exists already", self.operate("lockctl init locks/bootstrap-code"))
         settings = first.run(sample("operate/deploy", "check-config"), ADMIN)

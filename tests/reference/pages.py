@@ -36,7 +36,7 @@ def pages(binary: Path) -> dict[str, list[str]]:
 
 
 def commands_page(root: Command, settings: list[Argument]) -> Iterator[str]:
-    yield f"# Commands of {root.name}"
+    yield f"# {root.name} command reference"
     yield NOTICE
     yield f"This page contains the `--help` text for every `{root.name}` command. {SEE_ALSO[root.name]}"
     # The link to each flag that is described already. Several commands share many flags.
@@ -90,7 +90,7 @@ def settings_page(settings: list[Argument]) -> Iterator[str]:
     example = (CHECKOUT / "lock-server/plumeria.toml.example").read_text(encoding="utf-8")
     values = dict(re.findall(r"^#?([a-z-]+) = (.*)", example, re.MULTILINE))
     by_key = {it.name[2:]: it for it in settings}
-    yield from ("# Settings of a member", NOTICE, SETTINGS_INTRODUCTION)
+    yield from ("# Server settings", NOTICE, SETTINGS_INTRODUCTION)
     yield ", ".join(f"[`{key}`](#{key})" for key in sorted(by_key))
     for key in sorted(by_key, key=list(values).index):
         yield f"## `{key}`"

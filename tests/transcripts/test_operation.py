@@ -158,4 +158,4 @@ def test_init_names_the_member_that_does_not_run(members: LockCluster, tmp_path:
     (tmp_path / "bootstrap-code").write_text("0123456789abcdef")
     command = [*lockctl(members, "init"), str(tmp_path / "bootstrap-code")]
     members.start(1, 2)
-    await_shown("operate/deploy", "member 3 does not run", first_report)
+    await_shown("operate/deploy", "member 3 is not running", first_report)

@@ -71,7 +71,7 @@ struct Arguments {
     /// Omit heartbeats.
     #[arg(long)]
     quiet: bool,
-    /// Known bug to put back.
+    /// Bug to inject.
     #[arg(long)]
     mutant: Option<String>,
     /// Check only statements about all members together, not about single messages.

@@ -52,19 +52,19 @@ struct Arguments {
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
-    /// Put this known bug back and run seeds until one catches it.
+    /// Inject this bug and run seeds until one catches it.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
-    /// Put each known bug back in turn and print how fast it is caught.
+    /// Inject each bug in turn and print how fast it is caught.
     #[arg(long)]
     mutants: bool,
     /// Update the lists of seeds that `cargo test` uses in this directory, normally tests/suites.
     #[arg(long, value_name = "DIR")]
     write_test_seeds: Option<PathBuf>,
-    /// Number of searches for each known bug. The table shows the median.
+    /// Number of searches for each injected bug. The table shows the median.
     #[arg(long, default_value_t = 3)]
     starts: u64,
-    /// Number of seeds after which a known bug counts as missed.
+    /// Number of seeds after which an injected bug counts as missed.
     #[arg(long, default_value_t = 3_000)]
     max_seeds: u64,
     /// Stop after this many failures.
@@ -95,8 +95,8 @@ fn main() -> ExitCode {
     if let Some((name, None)) = bug {
         let names: Vec<&str> = mutants().iter().map(|bug| bug.name).collect();
         match names.is_empty() {
-            true => eprintln!("this build has no known bugs: omit --no-default-features"),
-            false => eprintln!("{name} is not a known bug; choose one of: {}", names.join(", ")),
+            true => eprintln!("this build cannot inject bugs: omit --no-default-features"),
+            false => eprintln!("{name} is not a bug that can be injected; choose one of: {}", names.join(", ")),
         }
         return ExitCode::from(2);
     }
@@ -138,7 +138,7 @@ fn write_test_seeds(dir: &Path, max_seeds: u64) -> std::io::Result<()> {
 
 /// Prints how fast each injected bug is caught.
 fn table(starts: u64, max_seeds: u64) -> ExitCode {
-    println!("| known bug | of | seeds | seconds | caught as |\n|---|---|---|---|---|");
+    println!("| injected bug | of | seeds | seconds | caught as |\n|---|---|---|---|---|");
     let mut escaped = 0;
     for bug in mutants() {
         let InjectedBug { name, workload, durability, .. } = bug;
