@@ -39,15 +39,15 @@ pub enum ConnectionFault {
     /// The member accepts only TLS, and the client has no certificate.
     #[error("the server accepts only TLS, and this client has no certificate")]
     CertificateMissing,
-    /// One side refused the other side's certificate, or the member does not speak TLS.
+    /// One side rejected the other's certificate, or the member does not speak TLS.
     #[error("{0}")]
     Tls(String),
-    /// The endpoint is not an address, or the member is down, silent or refuses the connection.
+    /// The endpoint is invalid, or the member is down, unresponsive or refusing connections.
     #[error("{0}")]
     Other(String),
 }
 
-/// Why no session was opened.
+/// Why a session could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// An endpoint is not `HOST:PORT` or `unix:PATH`.
@@ -59,28 +59,29 @@ pub enum ConnectError {
     /// No server opened the session.
     #[error("no primary opened a session within {waited:?}; {}", list(tried))]
     NoPrimary {
-        /// Time that the client searched.
+        /// How long the client searched.
         waited: Duration,
-        /// Last answer of each server that was asked.
+        /// The last response from each server tried.
         tried: Vec<Tried>,
     },
     /// A server rejected the request itself.
     #[error("{0}")]
     Refused(Tried),
-    /// The name of the recovery group is not valid.
+    /// The recovery group's name is invalid.
     #[error("the name of the recovery group: {0}")]
     Group(NameError),
     /// The client's threads could not be started.
     #[error("the client's background thread could not be started: {0}")]
     Thread(#[from] io::Error),
-    /// The client's thread ended before it answered. This is a bug.
+    /// The client's thread exited before responding. This is a bug.
     #[error("the client's background thread ended before it answered")]
     ThreadEnded,
 }
 
 impl ConnectError {
-    /// Whether the cause can be an outage, so that a later search may succeed. It is false if a server has
-    /// refused the request or a certificate, if only one side speaks TLS, and if the cluster has lost data.
+    /// Returns whether the cause may be an outage, in which case a retry may succeed. This is false if a
+    /// server rejected the request or a certificate, only one side speaks TLS, or the cluster has lost
+    /// data.
     pub fn is_outage(&self) -> bool {
         let ConnectError::NoPrimary { tried, .. } = self else { return false };
         !tried.iter().any(|tried| is_permanent_failure(&tried.answer))
@@ -99,17 +100,16 @@ fn is_permanent_failure(answer: &str) -> bool {
 /// Why a lock was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcquireError {
-    /// The lock was in use all the time, or no primary answered. See
-    /// [`AcquireError::is_unavailable`].
+    /// The lock remained in use, or no primary responded. See [`AcquireError::is_unavailable`].
     #[error("the lock was not acquired within {waited:?}: {reason}")]
     Timeout {
-        /// Time that the client waited.
+        /// How long the client waited.
         waited: Duration,
-        /// Cause, as far as the client knows it.
+        /// The cause, as far as the client knows.
         reason: &'static str,
     },
-    /// The server ended the session, and all its locks are lost. Or the process has inherited the
-    /// client through `fork()`. Connect again.
+    /// The server terminated the session and all its locks are lost, or the client was inherited through
+    /// `fork()`. Reconnect to continue.
     #[error("the session is lost, and its locks with it: connect again{}", fork::hint())]
     SessionLost,
     /// The client was closed or abandoned.
@@ -121,7 +121,7 @@ pub enum AcquireError {
     /// The lock set is empty or too large.
     #[error(transparent)]
     Set(#[from] LockSetError),
-    /// A limit of the server or of this client is reached.
+    /// A server or client limit was reached.
     #[error("a limit is reached: {0}")]
     Limit(String),
     /// The server's access rules do not allow this client to acquire the lock.
@@ -133,34 +133,34 @@ pub enum AcquireError {
 pub(crate) const IN_USE: &str = "it is in use in this or another client, or others were first in its queue";
 
 impl AcquireError {
-    /// Whether this is a timeout during an outage, or of a request that got no answer. The lock may be
-    /// free. Any other timeout means that the lock was in use.
+    /// Returns whether this timeout was caused by an outage or an unanswered request, in which case the
+    /// lock may be free. Any other timeout means that the lock was in use.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, AcquireError::Timeout { reason, .. } if *reason != IN_USE)
     }
 }
 
-/// Why a question to the servers was not answered.
+/// Why a query failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// No primary answered in time.
+    /// No primary responded in time.
     #[error("no primary answered within {waited:?}{}", last.as_ref().map(|last| format!("; last answer: {last}")).unwrap_or_default())]
     NoPrimary {
-        /// Time that the client tried.
+        /// How long the client tried.
         waited: Duration,
-        /// Last answer or error.
+        /// The last response or error.
         last: Option<String>,
     },
-    /// The server rejected the question, or the member could not be asked.
+    /// The server rejected the query, or the member could not be queried.
     #[error("{0}")]
     Refused(String),
-    /// The server's access rules do not allow this client to ask.
+    /// The server's access rules do not allow this client to make the query.
     #[error("{0}")]
     Denied(String),
     /// The name is not a valid lock name.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The session is lost, the client is closed, or the process has inherited it through `fork()`.
+    /// The session is lost, or the client is closed or was inherited through `fork()`.
     #[error("the lock client is closed or has lost its session{}", fork::hint())]
     Closed,
 }
@@ -172,7 +172,7 @@ impl QueryError {
         QueryError::Refused("the server has a version that does not know this call".to_owned())
     }
 
-    /// Whether the primary has an older version that does not know the call.
+    /// Returns whether the primary's version is too old to support the call.
     pub fn is_unsupported(&self) -> bool {
         *self == QueryError::unsupported()
     }
@@ -188,50 +188,50 @@ pub enum PublishError {
     /// The lock is lost.
     #[error("the lock is no longer held{}", fork::hint())]
     NotHeld,
-    /// A limit of the cluster is reached.
+    /// A cluster limit was reached.
     #[error("a limit is reached: {0}")]
     Limit(String),
-    /// The request failed. If the primary did not answer, it may have published the value.
+    /// The request failed. If the primary did not respond, it may still have published the value.
     #[error(transparent)]
     Query(#[from] QueryError),
 }
 
-/// Why a transfer returned no ticket. No message contains a ticket.
+/// Why a transfer failed to return a ticket. Error messages never include the ticket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// The time is out of range. Or the lock is shared, or belongs to a set or a recovery group.
+    /// The duration is out of range, or the lock is shared or belongs to a lock set or recovery group.
     #[error("{0}")]
     Invalid(&'static str),
     /// The lock was lost before the transfer.
     #[error("the lock was lost before its transfer{}", fork::hint())]
     NotHeld,
-    /// The cluster does not allow transfers, for example because it has an older version.
+    /// The cluster does not allow transfers, for example because it runs an older version.
     #[error("{0}")]
     Denied(String),
-    /// A quota or a limit of the cluster is reached.
+    /// A quota or cluster limit was reached.
     #[error("a limit is reached: {0}")]
     Limit(String),
     /// The client could not send the request in time.
     #[error("the lock was not transferred, because no primary was reached or the revoke hook did not succeed in time")]
     Unsent,
-    /// The request got no answer. If the lock is parked, a claim by the same client gets it back.
-    /// Another client's claim could arrive before the transfer.
+    /// The request went unanswered. If the lock was parked, the same client can claim it back; another
+    /// client's claim could arrive before the transfer does.
     #[error("no primary answered the transfer, so the lock may be parked; this error carries the ticket")]
     Unknown(Ticket),
 }
 
-/// Why a claim did not get the lock.
+/// Why a claim failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
-    /// The ticket is damaged, or belongs to another cluster.
+    /// The ticket is corrupt, or belongs to another cluster.
     #[error(transparent)]
     Ticket(#[from] TicketError),
     /// The lock is not parked under this ticket.
     #[error("the ticket was already used, has expired, or was ended by an operator")]
     Spent,
-    /// The claim failed like an acquire. After a limit or a denial, the ticket stays valid.
+    /// The claim failed with an acquire error. If it hit a limit or was denied, the ticket stays valid.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
 }
@@ -239,21 +239,21 @@ pub enum ClaimError {
 /// Why a session was not closed cleanly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// The server had already ended the session, and all its locks are lost. Or the process has
-    /// inherited the client through `fork()`.
+    /// The server had already terminated the session and all its locks are lost, or the client was
+    /// inherited through `fork()`.
     #[error("the session was lost before it could be closed{}", fork::hint())]
     SessionLost,
-    /// The revoke hook did not succeed for some locks, which the session still holds. Close again,
-    /// or abandon.
+    /// The revoke hook did not succeed for some locks, which the session still holds. Retry the close, or
+    /// abandon the session.
     #[error("{count} locks could not be flushed, '{first}' among them: the revoke hook has not succeeded; close again")]
     Unflushed {
-        /// Number of these locks.
+        /// The number of unflushed locks.
         count: usize,
         /// Name of one of them.
         first: String,
     },
-    /// No primary confirmed the end of the session, so the locks stay taken until the lease ends.
-    /// If `close` returned this error, everything is flushed.
+    /// No primary confirmed the end of the session, so the locks remain held until the lease expires. If
+    /// `close` returned this error, everything was flushed.
     #[error("no primary confirmed the close ({0}); the locks are free when the lease ends")]
     Unconfirmed(QueryError),
 }
@@ -264,19 +264,19 @@ pub enum CloseError {
 pub struct RecoveryError(pub String);
 
 impl RecoveryError {
-    /// Takes the text of any error or message.
+    /// Creates the error from any displayable error or message.
     pub fn new(reason: impl fmt::Display) -> Self {
         RecoveryError(reason.to_string())
     }
 }
 
-/// Why a revoke hook failed. The session keeps the lock and calls the hook again after a pause.
+/// Why a revoke hook failed. The session keeps the lock and retries the hook after a delay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct FlushError(pub String);
 
 impl FlushError {
-    /// Takes the text of any error or message.
+    /// Creates the error from any displayable error or message.
     pub fn new(reason: impl fmt::Display) -> Self {
         FlushError(reason.to_string())
     }

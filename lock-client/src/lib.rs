@@ -1,4 +1,4 @@
-//! Client of the Plumeria lock service: exclusive and shared locks between processes and hosts.
+//! A client for the Plumeria lock service, providing distributed exclusive and shared locks.
 //!
 //! ```no_run
 //! use lock_client::{LockClient, Mode};
@@ -13,15 +13,16 @@
 //! }
 //! ```
 //!
-//! Dropping the guard frees the lock for the next user in this process. The client keeps the lock
-//! **cached** until another client wants it, so acquiring it again needs no request and takes less
-//! than a microsecond. If its locks usually move to other clients before their next use, the client
-//! releases them after each use instead. Dropping the client releases all locks.
+//! Dropping the guard frees the lock for the next caller in this process. The client keeps the lock
+//! **cached** until another client wants it, so reacquiring it needs no request and takes less than a
+//! microsecond. If its locks usually move to other clients before being reused, the client stops
+//! caching them. Dropping the client releases all locks.
 //!
-//! The uses of a cached lock share one token, and the lock stays taken for a lease if the process is
-//! killed. [`LockClient::with_cache_mode`] avoids both. The crate `plumeria` does that by default.
+//! Acquisitions of a cached lock share one token, and if the process is killed, the lock remains held
+//! until the lease expires. You can avoid both with [`LockClient::with_cache_mode`], as the `plumeria`
+//! crate does by default.
 //!
-//! # Limit the wait
+//! # Timeouts
 //!
 //! ```no_run
 //! # use lock_client::{AcquireError, LockClient, Mode};
@@ -54,7 +55,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # Write out cached data before another client gets the lock
+//! # Flush cached data before another client gets the lock
 //!
 //! ```no_run
 //! # use lock_client::{FlushError, LockClient};
@@ -86,14 +87,13 @@
 //! # }
 //! ```
 //!
-//! A process can be paused between the check and the write. If two writers at the same time would
-//! cause damage, present [`LockGuard::token`] with each read and each write, and let the resource
-//! refuse smaller tokens: see [`FencedStore`].
+//! A process can be paused between the check and the write. If two concurrent writers could do damage,
+//! send [`LockGuard::token`] with every read and write, and have the resource reject lower tokens; see
+//! [`FencedStore`].
 //!
 //! # Elect a leader
 //!
-//! The holder of a lock can publish a text with the lock. Other clients can watch the lock and its
-//! text.
+//! A holder can publish a value with its lock, and other clients can watch both.
 //!
 //! ```no_run
 //! # use lock_client::{LockClient, Mode};
@@ -103,12 +103,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`LockClient::watch`] shows how the others follow the leader.
+//! See [`LockClient::watch`] for how followers track the leader.
 //!
-//! # Limit the number of jobs, or run a job once
+//! # Semaphores and run-once jobs
 //!
-//! [`LockClient::semaphore`] lets a given number of users work at the same time.
-//! [`LockClient::run_once`] chooses one of several hosts for each period of a scheduled job.
+//! [`LockClient::semaphore`] limits how many holders can work at once. [`LockClient::run_once`] picks
+//! one of several hosts to run a scheduled job in each period.
 //!
 //! # Close the client
 //!
@@ -119,11 +119,11 @@
 //! # Ok(()) }
 //! ```
 //!
-//! `close` waits until all locks are flushed and released, and reports errors. Dropping the last
-//! handle also releases the locks, but waits at most 50 ms: see [`LockClient`]. If work may still run
-//! under a lock, start with [`LockClient::begin_close`].
+//! `close` waits until all locks are flushed and released, and reports errors. Dropping the last handle
+//! also releases the locks, but waits at most 50 ms; see [`LockClient`]. If work may still be running
+//! under a lock, call [`LockClient::begin_close`] first.
 //!
-//! # Without async
+//! # Blocking client
 //!
 //! ```no_run
 //! use lock_client::{Mode, blocking::LockClient};
@@ -138,29 +138,28 @@
 //!
 //! # How it works
 //!
-//! A client has one **session** with the servers, like the clerk of Frangipani (Thekkath, Mann,
-//! Lee, SOSP 1997). The session holds all locks of the client. Its **lease** is renewed by a thread
-//! of the client, which no task of the program can delay. A second thread runs the hooks.
+//! Like Frangipani's clerk (Thekkath, Mann, Lee, SOSP 1997), a client has a single **session** with the
+//! servers, which holds all its locks. A dedicated thread renews the session's **lease**, so your
+//! application's tasks cannot delay renewals. A second thread runs the hooks.
 //!
-//! - If the lease ends, the session is *suspended* and all guards are invalid. If a later
-//!   renewal succeeds, the session resumes with its cached locks. Only a guard with an
-//!   [outage grace](LockGuard::set_outage_grace) is then valid again.
-//! - If the server has ended the session, it is *lost*: [`LockClient::on_lost`] is called, and all
-//!   acquires fail. The program decides what the loss means, and connects again.
-//! - The client believes only the servers of its own [cluster](Builder::cluster).
-//! - If a member of a [recovery group](Builder::recovery_group) crashes, its exclusive locks become
-//!   free only after another member has repaired its unfinished work.
+//! - If the lease runs out, the session is *suspended* and all guards become invalid. If a later
+//!   renewal succeeds, the session resumes with its cached locks, but only guards with a
+//!   [grace period](LockGuard::set_outage_grace) become valid again.
+//! - If the server terminates the session, it is *lost*: [`LockClient::on_lost`] is called, and all
+//!   acquire calls fail. Your application must handle the loss and reconnect.
+//! - The client trusts only servers in its own [cluster](Builder::cluster).
+//! - If a member of a [recovery group](Builder::recovery_group) crashes, its exclusive locks are freed
+//!   only after another member has repaired its unfinished work.
 //!
 //! # Limits
 //!
-//! - A child of `fork()` cannot use the clients of its parent. It must connect again: see
-//!   [`LockClient`].
-//! - A program that uses one lock and waits for another can cause a deadlock. Acquire the locks of
-//!   such a program with [`LockClient::acquire_all`], or always in the same order.
-//! - A user that wants a cached shared lock exclusively waits until the client has released and
-//!   acquired it again. [`LockGuard::upgrade`] keeps the lock, but fails if others use it.
-//! - A client detects that its virtual machine was paused by comparing real time with the time
-//!   since boot. [`LockGuard::is_valid`] does this, but acquiring a cached lock does not.
+//! - A forked child cannot use its parent's clients, and must reconnect; see [`LockClient`].
+//! - Holding one lock while waiting for another can cause a deadlock. Acquire such locks with
+//!   [`LockClient::acquire_all`], or always in the same order.
+//! - To acquire a cached shared lock exclusively, a caller waits for the client to release and
+//!   reacquire it. [`LockGuard::upgrade`] keeps the lock, but fails if others are using it.
+//! - A client detects that its virtual machine was paused by comparing wall-clock time with the time
+//!   since boot. [`LockGuard::is_valid`] performs this check, but acquiring a cached lock does not.
 #![forbid(unsafe_code)]
 
 mod api;

@@ -28,11 +28,10 @@ const REQUESTS_MAX: usize = 64;
 /// Files that one call deletes at the same time.
 const DELETES_AT_ONCE: usize = 10;
 
-/// Returns an existing directory as a storage whose writes are flushed to the disk.
+/// Opens an existing directory as a store that flushes its writes to disk.
 ///
-/// Use it instead of a plain [`LocalFileSystem`], which loses writes in a power failure, and treats a
-/// file as absent after an I/O error. While an opened journal is missing from the directory, for example after an
-/// unmount, its requests fail.
+/// Use this instead of a plain [`LocalFileSystem`], which loses writes in a power failure and treats a file as absent
+/// after an I/O error. Requests fail while an open journal is missing from the directory, for example after an unmount.
 pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
     let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true).with_automatic_cleanup(true);
     let root = fs::canonicalize(&path).map_err(|error| failed(path.as_ref(), &error))?;

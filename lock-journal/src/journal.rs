@@ -18,13 +18,13 @@ use crate::replay::{recover, replay};
 use crate::storage::{Storage, in_parallel};
 use crate::transaction::Transaction;
 
-/// A client of a journal, with its own session, log and cache. Clones are cheap and share them.
+/// A journal client, with its own session, log and cache. Clones are cheap and share all three.
 ///
-/// The journal must be opened in a Tokio runtime, and writes on that one. While it is blocked,
-/// other clients wait for this client's locks.
+/// The journal must be opened in a Tokio runtime, which then performs its writes. While that runtime is
+/// blocked, other clients have to wait for this client's locks.
 ///
-/// Dropping the last clone closes the journal in the background. If the program ends before that, the
-/// effect is that of a crash: the changed objects stay locked until the lease ends.
+/// Dropping the last clone closes the journal in the background. Exiting before that completes is
+/// equivalent to a crash: changed objects stay locked until the lease expires.
 #[derive(Clone, Debug)]
 pub struct Journal {
     pub(crate) cache: Arc<Cache>,
@@ -36,19 +36,19 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal with this name, or creates it. Replays the logs that dead clients have left.
+    /// Opens or creates the named journal, and replays any logs left by dead clients.
     ///
-    /// The name is the journal's directory in the storage, and the start of the names of its locks and its
-    /// recovery group. `locks` has the settings of the session. A recovery group in them is replaced.
+    /// The name is used as the journal's directory in storage, and as the prefix for its locks and
+    /// recovery group. `locks` configures the session; any recovery group set on it is replaced.
     pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
         Journal::start(locks, store, name, Versioning::Refuse).await
     }
 
-    /// Like [`Journal::open`], but accepts a bucket with versioning.
+    /// Like [`Journal::open`], but accepts a versioned bucket.
     ///
-    /// Each write leaves a delete marker in such a bucket. Use this function only if a lifecycle rule
-    /// removes old versions and their markers, and if the server's listings are complete with any number
-    /// of markers. Those of SeaweedFS 4.18 are not, and an object then reads as absent.
+    /// Every write leaves a delete marker in such a bucket. Use this only if a lifecycle rule removes old
+    /// versions and their markers, and the server's listings are complete however many markers there are.
+    /// SeaweedFS 4.18 returns incomplete listings, which makes objects appear to be missing.
     pub async fn open_versioned(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
         Journal::start(locks, store, name, Versioning::Accept).await
     }
@@ -88,24 +88,24 @@ impl Journal {
         Ok(Journal { cache, runtime, prefix, _in_use: Arc::new(in_use) })
     }
 
-    /// Locks these objects exclusively, and reads them. They need not exist.
+    /// Locks these objects exclusively and reads them. They need not exist.
     ///
-    /// This waits for the locks without a limit, and dropping the future is safe. Locks are acquired in
-    /// the order of their names, so transactions cause no deadlock. But a task that has a transaction
-    /// must not start another one or call [`Journal::read`].
+    /// The call waits indefinitely for the locks, and dropping the future is safe. Locks are acquired in
+    /// name order, so transactions cannot deadlock. However, a task with an open transaction must not
+    /// start another or call [`Journal::read`].
     pub async fn transaction(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Transaction, Error> {
         let names = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
         Ok(Transaction::new(self.clone(), self.lock(&names, Mode::Exclusive).await?))
     }
 
-    /// Returns the value of an object, or `None` if it does not exist. This makes no request if the
-    /// object is cached. Many clients can cache an object while none changes it.
+    /// Returns an object's value, or `None` if it does not exist. Reading a cached object sends no
+    /// request. Many clients can cache an object as long as none changes it.
     pub async fn read(&self, name: impl AsRef<str>) -> Result<Option<Bytes>, Error> {
         Ok(self.read_all([name]).await?.pop().flatten())
     }
 
-    /// Like [`Journal::read`] for several objects. Returns the values that they all had at one moment,
-    /// in the order of `names`.
+    /// Like [`Journal::read`], but returns a consistent snapshot of several objects, in the order of
+    /// `names`.
     pub async fn read_all(
         &self,
         names: impl IntoIterator<Item = impl AsRef<str>>,
@@ -137,14 +137,14 @@ impl Journal {
         }
     }
 
-    /// Writes all changed objects and trims the log. The objects stay cached. A commit is durable
+    /// Writes all changed objects and trims the log. The objects stay cached. Commits are durable even
     /// without this call.
     pub async fn flush(&self) -> Result<(), Error> {
         self.cache.flush().await
     }
 
-    /// Writes all changed objects, releases the locks and deletes the log. This ends all clones,
-    /// also after an error. Another client then replays the log.
+    /// Writes all changed objects, releases the locks and deletes the log. All clones are closed even if
+    /// this fails, in which case another client replays the log.
     pub async fn close(&self) -> Result<(), Error> {
         let cache = Arc::clone(&self.cache);
         self.runtime.spawn(async move { cache.close().await }).await.unwrap_or(Err(Error::Ended))

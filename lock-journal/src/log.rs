@@ -15,7 +15,7 @@ use crate::format::SEAL;
 use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
-/// Largest size of a transaction's log entry, which has the names and values of the changed objects.
+/// Maximum size of a transaction's log entry, which contains the changed objects' names and values.
 pub const TRANSACTION_MAX_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]

@@ -9,8 +9,9 @@ use crate::error::Error;
 use crate::format::{Changes, Object};
 use crate::journal::Journal;
 
-/// Locked objects, and changes that [`Transaction::commit`] makes all at once. Dropping the transaction
-/// discards the changes and frees the objects. Access to any other object returns [`Error::NotLocked`].
+/// A set of locked objects, with changes that [`Transaction::commit`] applies atomically. Dropping it
+/// discards the changes and unlocks the objects. Accessing any other object returns
+/// [`Error::NotLocked`].
 #[derive(Debug)]
 #[must_use = "a transaction changes nothing until it is committed"]
 pub struct Transaction {
@@ -24,7 +25,7 @@ impl Transaction {
         Transaction { locked, changes: Changes::new(), journal }
     }
 
-    /// Returns the value of an object with this transaction's changes, or `None` if it does not exist.
+    /// Returns an object's value, including this transaction's changes, or `None` if it does not exist.
     pub fn get(&self, name: impl AsRef<str>) -> Result<Option<Bytes>, Error> {
         let name = name.as_ref();
         Ok(self.changes.get(name).unwrap_or(self.original(name)?).value.clone())
@@ -55,9 +56,9 @@ impl Transaction {
         self.locked.get(name).map(|locked| &locked.object).ok_or_else(|| Error::NotLocked(name.to_owned()))
     }
 
-    /// Makes all changes, and returns when they are durable. This takes one write to the storage. The
-    /// commits of one client are written one after the other. Dropping the future does not stop a commit
-    /// that has begun. An error other than [`Error::Uncertain`] means that nothing was changed.
+    /// Applies all changes in a single write to storage, and returns once they are durable. A client
+    /// writes its commits one at a time. Dropping the future does not cancel a commit that has started.
+    /// Any error other than [`Error::Uncertain`] means that nothing was changed.
     pub async fn commit(self) -> Result<(), Error> {
         let Transaction { locked, changes, journal } = self;
         if changes.is_empty() {

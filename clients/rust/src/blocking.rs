@@ -1,4 +1,4 @@
-//! The client for programs without async. Each call blocks its thread, and needs no runtime.
+//! A synchronous client, which blocks the calling thread and needs no async runtime.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), plumeria::Error> {
@@ -7,7 +7,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each method has its description and its errors at its async twin.
+//! See each method's async counterpart for its description and errors.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::engine::{Purpose, Wait};
 use crate::guard::Guards;
 use crate::{Builder, Claim, Error, Form, Job, Outcome, Request, State, Update, WatchedLock, nesting};
 
-/// The form of the guards of [`Client`].
+/// Marks the guards of the blocking [`Client`].
 #[derive(Debug)]
 pub enum Blocking {}
 
@@ -28,7 +28,7 @@ impl Form for Blocking {
 /// A guard whose methods block.
 pub type Guard = crate::Guard<Blocking>;
 
-/// The guards of a lock set, whose methods block.
+/// A lock set's guards, with blocking methods.
 pub type GuardSet = crate::GuardSet<Blocking>;
 
 /// See [`crate::Client`]. Clones are cheap, and share the session.
@@ -41,12 +41,12 @@ impl Client {
         Client::builder().build_blocking()
     }
 
-    /// Starts the settings of a client. End them with [`Builder::build_blocking`].
+    /// Returns a client builder. Finish with [`Builder::build_blocking`].
     pub fn builder() -> Builder {
         crate::Client::builder()
     }
 
-    /// The async client with the same session.
+    /// Returns an async client that shares this session.
     pub fn as_async(&self) -> &crate::Client {
         &self.0
     }
@@ -165,28 +165,28 @@ impl Guard {
         block_on(self.until_lost())
     }
 
-    /// Like `lost`, but returns `None` if the guard is not lost after `timeout`. Use it as the pause
-    /// between two rounds of work.
+    /// Like `lost`, but returns `None` if the guard is not lost within `timeout`. Use it to sleep between rounds of
+    /// work.
     pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
         block_within(timeout, self.until_lost())
     }
 
-    /// Publishes a text of at most 1 KiB with the lock. It disappears when the use ends.
+    /// Publishes a value of up to 1 KiB with the lock, until this acquisition ends.
     pub fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
         block_on(self.publish_value(value.as_ref()))
     }
 
-    /// Ends the guard and parks the lock for at most `within`. Returns the ticket for [`Client::claim`].
+    /// Consumes the guard and parks the lock for up to `within`. Returns a ticket for [`Client::claim`].
     pub fn transfer(self, within: Duration) -> Result<String, Error> {
         self.park(within)
     }
 
-    /// Like `transfer`, for the guard of a block.
+    /// Like `transfer`, but for a critical section's borrowed guard.
     pub fn park(&self, within: Duration) -> Result<String, Error> {
         block_on(self.park_lock(within))
     }
 
-    /// Like a drop, but returns an error if the guard was invalid.
+    /// Like dropping the guard, but returns an error if it was invalid.
     pub fn release(self) -> Result<(), Error> {
         self.release_blocking()
     }
@@ -203,12 +203,12 @@ impl GuardSet {
         block_on(self.until_lost())
     }
 
-    /// Like `lost`, but returns `None` if no guard is lost after `timeout`.
+    /// Like `lost`, but returns `None` if no guard is lost within `timeout`.
     pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
         block_within(timeout, self.until_lost())
     }
 
-    /// Like a drop, but returns an error if one of the guards was invalid.
+    /// Like dropping the guards, but returns an error if any was invalid.
     pub fn release(self) -> Result<(), Error> {
         self.release_blocking()
     }
@@ -225,7 +225,7 @@ impl Watch {
         block_on(self.0.next())
     }
 
-    /// Like [`Watch::next`], but returns `None` if no update comes within `timeout`.
+    /// Like [`Watch::next`], but returns `None` if no update arrives within `timeout`.
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Update>, Error> {
         block_within(timeout, self.0.next()).transpose()
     }

@@ -14,7 +14,7 @@ use crate::{Client, Error, blocking, listener};
 
 type Notice = Arc<dyn Fn() + Send + Sync>;
 
-/// Settings of a client. A setting that the program leaves out comes from its `LOCK_` variable, if it has one.
+/// Configures a client. Any setting you omit falls back to its `LOCK_` environment variable, if it has one.
 #[derive(Clone)]
 #[must_use]
 pub struct Builder {
@@ -40,84 +40,84 @@ impl Builder {
         }
     }
 
-    /// Addresses of the members, each as `HOST:PORT` or `unix:PATH`. Default: `LOCK_ENDPOINTS`, or else the
+    /// Sets the members' addresses, each as `HOST:PORT` or `unix:PATH`. Default: `LOCK_ENDPOINTS` if set, otherwise the
     /// addresses of `lock-server dev`.
     pub fn endpoints(mut self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.options.endpoints = Some(endpoints.into_iter().map(Into::into).collect::<Vec<_>>().join(","));
         self
     }
 
-    /// Name that operators see as the holder. Default: the program's name.
+    /// Sets the holder name that operators see. Default: the binary's name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.options.name = name.into();
         self
     }
 
-    /// Time for which the locks stay taken if the client is cut off or crashes. Default: 15 s.
+    /// Sets how long locks remain held if the client is cut off or crashes. Default: 15 s.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.options.lease_s = Some(lease.as_secs_f64());
         self
     }
 
-    /// Additional time for which exclusive locks stay closed after the session has expired. Use it for
-    /// resources that cannot check fencing tokens. Default: none.
+    /// Sets how much longer exclusive locks stay blocked after the session expires. Use it for resources that cannot
+    /// check fencing tokens. Default: none.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options.lock_delay_s = Some(delay.as_secs_f64());
         self
     }
 
-    /// Longest search for a primary that opens a session. Default: 10 s, or the timeout or outage grace of the call.
+    /// Limits the search for a primary when opening a session. Default: 10 s, or the call's timeout or grace period.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.options.connect_timeout_s = Some(timeout.as_secs_f64());
         self
     }
 
-    /// Whether the client keeps a lock after its use, until another client wants it.
+    /// Controls whether the client keeps a released lock cached until another client wants it.
     ///
-    /// By default, it keeps only locks that it uses very often, and only for a moment. With `true`, it keeps
-    /// all locks, and their uses share a fencing token. With `false`, it keeps none.
+    /// By default, only hot locks are cached, and only briefly. With `true`, all locks are cached, and acquisitions of
+    /// a cached lock share a fencing token. `false` disables caching.
     pub fn cache(mut self, cache: bool) -> Self {
         self.options.cache = Some(cache);
         self
     }
 
-    /// The line in the file `credentials` from `lock-server setup`, with the endpoints and all that TLS needs. Default:
-    /// `LOCK_CREDENTIALS`. The other settings take precedence over it.
+    /// Sets the endpoints and all TLS settings from the line in the `credentials` file that `lock-server setup` writes.
+    /// Other settings take precedence. Default: `LOCK_CREDENTIALS`.
     pub fn credentials(mut self, line: impl Into<String>) -> Self {
         self.credentials = Some(line.into());
         self
     }
 
-    /// File with the client's certificate. Default: `LOCK_TLS_CERT`. Without one, the client uses no TLS.
+    /// Sets the client's certificate file. Without one, TLS is off. Default: `LOCK_TLS_CERT`.
     pub fn tls_cert(mut self, file: impl Into<PathBuf>) -> Self {
         self.options.tls_cert = Some(file.into());
         self
     }
 
-    /// File with the client's private key. Default: `LOCK_TLS_KEY`.
+    /// Sets the client's private key file. Default: `LOCK_TLS_KEY`.
     pub fn tls_key(mut self, file: impl Into<PathBuf>) -> Self {
         self.options.tls_key = Some(file.into());
         self
     }
 
-    /// File with the CA of the members' certificates. Default: `LOCK_TLS_CA`.
+    /// Sets the CA file for verifying members' certificates. Default: `LOCK_TLS_CA`.
     pub fn tls_ca(mut self, file: impl Into<PathBuf>) -> Self {
         self.options.tls_ca = Some(file.into());
         self
     }
 
-    /// Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`, or else `plumeria`.
+    /// Sets the cluster name expected in members' certificates. Default: `LOCK_TLS_CLUSTER`, then `plumeria`.
     pub fn tls_cluster(mut self, name: impl Into<String>) -> Self {
         self.options.tls_cluster = Some(name.into());
         self
     }
 
-    /// Sets the hook that writes out what a lock protects, before the client gives the lock back. It turns
-    /// caching on, unless [`Builder::cache`] turns it off.
+    /// Sets the revoke hook, which flushes the data a lock protects before the client gives the lock back. This enables
+    /// caching, unless you disable it with [`Builder::cache`].
     ///
-    /// The hook runs on a thread of the client, in a tokio runtime. If it fails, panics or takes more than
-    /// 10 s, the client keeps the lock and calls the hook again. If the lease ends, the client drops the
-    /// hook's future. If the hook acquires a lock of its own client or closes it, that call fails at once.
+    /// The hook runs on a client thread, in a tokio runtime. If it fails, panics or takes more than 10 s, the client
+    /// keeps the lock and retries the hook. If the lease expires, the hook's future is dropped. Acquiring a lock from
+    /// the same client, or closing it, fails immediately inside the hook.
     pub fn on_revoke<Fut, E>(mut self, hook: impl Fn(Revocation) -> Fut + Send + Sync + 'static) -> Self
     where
         Fut: Future<Output = Result<(), E>> + Send + 'static,
@@ -129,8 +129,8 @@ impl Builder {
         self
     }
 
-    /// Like [`Builder::on_revoke`], for a hook that blocks. The client cannot stop it, so the hook must limit
-    /// each of its writes to [`Revocation::valid_for`].
+    /// Like [`Builder::on_revoke`], but for a blocking hook. The client cannot cancel it, so the hook must limit each
+    /// write to [`Revocation::valid_for`].
     pub fn on_revoke_blocking<E: Display>(
         self,
         hook: impl Fn(Revocation) -> Result<(), E> + Send + Sync + 'static,
@@ -138,31 +138,31 @@ impl Builder {
         self.on_revoke(move |revocation| ready(hook(revocation).map_err(|error| error.to_string())))
     }
 
-    /// Sets a function that is called once for each session that the cluster has ended, on a new thread. All
-    /// locks of that session are lost. The next call of the client opens a new session.
+    /// Sets a callback that runs on a new thread, once for each session that the cluster terminates. All of that
+    /// session's locks are lost, and the client's next call opens a new session.
     pub fn on_session_lost(mut self, notice: impl Fn() + Send + Sync + 'static) -> Self {
         self.on_session_lost = Some(Arc::new(notice));
         self
     }
 
-    /// Sets a function that gets each ended use and each change of the state, in order, on a thread of its own. If it
-    /// is 10,000 events behind, it misses some. [`listener::trace`] passes them to `tracing`.
+    /// Sets a callback that receives every finished acquisition and state change, in order, on a dedicated thread. If
+    /// it falls 10,000 events behind, some are dropped. [`listener::trace`] forwards them to `tracing`.
     pub fn listener(mut self, listener: impl Fn(&listener::Event) + Send + Sync + 'static) -> Self {
         self.listener = Some(Arc::new(listener));
         self
     }
 
-    /// For tests. With `true`, a [fenced block](crate::sql) fails if it has not used its transaction. Otherwise that is
-    /// a warning.
+    /// Enables strict mode, for tests. A [fenced closure](crate::sql) that never uses its transaction then fails,
+    /// instead of causing a warning.
     pub fn strict(mut self, strict: bool) -> Self {
         self.is_strict = strict;
         self
     }
 
-    /// Makes the client. It connects at its first use.
+    /// Creates the client, which connects on first use.
     ///
     /// # Errors
-    /// A setting or a variable is wrong or out of range, or a TLS file cannot be read.
+    /// A setting or environment variable is invalid or out of range, or a TLS file cannot be read.
     pub fn build(self) -> Result<Client, Error> {
         let Builder { options, credentials, on_revoke, on_session_lost, listener, is_strict } = self;
         let settings = Settings::with_credentials(&options, credentials.as_deref())?;
@@ -175,7 +175,7 @@ impl Builder {
         Ok(Client::of(sessions, hook_id, listening, is_strict))
     }
 
-    /// Like [`Builder::build`], for programs without async.
+    /// Like [`Builder::build`], but creates a blocking client.
     ///
     /// # Errors
     /// See [`Builder::build`].

@@ -18,11 +18,11 @@ use crate::{Async, Builder, Claim, Error, ErrorKind, Form, Guard, Request, State
 /// Longest wait of a close for the listener.
 const LISTENER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A client of the lock service. Make one for each process: clones are cheap, and share the session.
+/// A client for the lock service. Create one per process; clones are cheap and share the session.
 ///
-/// The session ends when the last clone and the last guard are dropped. That drop waits at most 50 ms for
-/// the cluster. Call [`Client::close`] if the client has a revoke hook, or if other tasks still work under
-/// its locks.
+/// The session ends when the last clone and the last guard are dropped, and that drop waits up to 50 ms for the
+/// cluster. Call [`Client::close`] if you use a revoke hook, or if other tasks are still working under the client's
+/// locks.
 #[derive(Clone)]
 pub struct Client(Arc<ProcessLocal<Inner>>);
 
@@ -37,15 +37,15 @@ struct Inner {
 }
 
 impl Client {
-    /// Makes a client with the settings of the `LOCK_` variables. It connects at its first use.
+    /// Creates a client from the `LOCK_` environment variables. It connects on first use.
     ///
     /// # Errors
-    /// A variable is wrong, or a TLS file cannot be read.
+    /// A variable is invalid, or a TLS file cannot be read.
     pub fn new() -> Result<Self, Error> {
         Client::builder().build()
     }
 
-    /// Starts the settings of a client.
+    /// Returns a client builder.
     pub fn builder() -> Builder {
         Builder::new()
     }
@@ -87,16 +87,16 @@ impl Client {
         if inner.hook.is_some_and(HookId::is_running) { Err(Error::in_hook()) } else { Ok(&inner.sessions) }
     }
 
-    /// Opens the session now, so that a program can fail at its start if the cluster is missing.
+    /// Opens the session now, so that your application can fail at startup if the cluster is unreachable.
     ///
     /// # Errors
-    /// No primary has opened a session within the connect timeout.
+    /// No primary opened a session within the connect timeout.
     pub async fn connect(&self) -> Result<(), Error> {
         self.sessions()?.connect().await
     }
 
-    /// Acquires a lock, a lock set or a permit. If the session is lost meanwhile, the wait goes on in a new
-    /// one. Dropping the future leaves the queue.
+    /// Acquires a lock, a lock set or a permit. If the session is lost while waiting, the call continues in a new
+    /// session. Dropping the future cancels the request.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -110,7 +110,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// After a timeout, [`Error::is_in_use`] and [`Error::is_unavailable`] tell a holder from an outage.
+    /// After a timeout, [`Error::is_in_use`] and [`Error::is_unavailable`] distinguish a busy lock from an outage.
     pub async fn lock<R: Request>(&self, request: R) -> Result<R::Guard<Async>, Error> {
         let plan = request.plan();
         if let Some(guard) = self.cached(&plan) {
@@ -125,43 +125,46 @@ impl Client {
         Ok(Guards::of_one(Guard::plain(guard, Examination::of(inner.is_strict, plan.options.allows_no_table))))
     }
 
-    /// Like [`Client::lock`], but returns `None` if the lock is in use. It ignores the request's timeout.
+    /// Like [`Client::lock`], but returns `None` if the lock is in use. The request's timeout is ignored.
     ///
     /// # Errors
-    /// If no primary says whether the lock is in use, the error [is unavailable](Error::is_unavailable).
+    /// If no primary reports whether the lock is in use, the error [counts as unavailable](Error::is_unavailable).
     pub async fn try_lock<R: Request>(&self, request: R) -> Result<Option<R::Guard<Async>>, Error> {
         self.try_acquire(request.plan()).await
     }
 
-    /// For a job that must start at most once. Other jobs use [`Lock::ticket`](crate::Lock::ticket).
+    /// Claims a lock parked by [`Guard::transfer`], ahead of all waiters and with a new token.
     ///
-    /// Takes the lock that [`Guard::transfer`] has parked, ahead of all waiters and with a new token. For a block, a
-    /// timeout or a maximum hold, pass a [`Claim`] to [`Client::with_lock`] or [`Client::lock`].
+    /// Use this for jobs that must start at most once, and [`Lock::ticket`](crate::Lock::ticket) for all others. To run
+    /// a critical section, or set a timeout or maximum hold time, pass a [`Claim`] to [`Client::with_lock`] or
+    /// [`Client::lock`].
     ///
-    /// A client without a session waits for up to an hour for a primary. After a timeout or a dropped future, the
-    /// ticket may be spent. The client then releases the lock.
+    /// A client without a session waits up to an hour for a primary. If the call times out or you drop the future, the
+    /// ticket may be spent, in which case the client releases the lock.
     ///
     /// # Errors
-    /// A ticket works once, see [`Error::is_spent`]. The kind is [`ErrorKind::Invalid`] if the ticket is damaged or
+    /// A ticket works only once; see [`Error::is_spent`]. Returns [`ErrorKind::Invalid`] if the ticket is corrupt or
     /// belongs to another cluster.
     pub async fn claim(&self, ticket: impl AsRef<str>) -> Result<Guard, Error> {
         self.lock(Claim::new(ticket)).await
     }
 
-    /// Frees the lock that [`Guard::transfer`] has parked. Returns false if the ticket was used or has expired. It does
-    /// not stop a queued job.
+    /// Frees a lock parked by [`Guard::transfer`]. Returns false if the ticket was already used or has expired. This
+    /// does not stop a queued job.
     ///
     /// # Errors
-    /// The ticket is damaged or belongs to another cluster, or no primary answered.
+    /// The ticket is corrupt or belongs to another cluster, or no primary responded.
     pub async fn cancel_ticket(&self, ticket: impl AsRef<str>) -> Result<bool, Error> {
         let ticket = ticket.as_ref().parse().map_err(Error::invalid)?;
         self.sessions_outside_hook()?.cancel_ticket(&ticket).await
     }
 
-    /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
-    /// for the block. A loss does not stop the block: it must watch its guard. If the session survives
-    /// the loss, the lock stays taken until the block ends. If the guard is suspended when the block returns,
-    /// the call waits for its confirmation, whatever the block's result is.
+    /// Runs a closure under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits for the
+    /// closure.
+    ///
+    /// Losing the lock does not interrupt the closure, so it must watch its guard. If the session survives the loss,
+    /// the lock remains held until the closure finishes. If the guard is suspended at that point, the call waits to
+    /// confirm it, whatever the closure returned.
     ///
     /// ```no_run
     /// # async fn ship(token: u64) -> std::io::Result<()> { Ok(()) }
@@ -171,8 +174,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The lock was not acquired, or it was lost before the block ended. In the second case, the error has
-    /// the kind [`ErrorKind::Lost`] and replaces the block's result.
+    /// The lock was not acquired, or was lost before the closure finished. In the latter case, an [`ErrorKind::Lost`]
+    /// error replaces the closure's result.
     pub async fn with_lock<R: Request, T>(
         &self,
         request: R,
@@ -192,16 +195,16 @@ impl Client {
         guards.release().await.map(|()| result)
     }
 
-    /// Returns the holders and waiters of a lock, with their values.
+    /// Returns a lock's holders and waiters, with their values.
     ///
     /// # Errors
-    /// The name is not valid, no primary answered, or the access rules do not allow the question.
+    /// The name is invalid, no primary responded, or the access rules deny the query.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<WatchedLock, Error> {
         let name = LockName::new(name).map_err(Error::invalid)?;
         self.sessions()?.inspect(&name).await.map_err(|error| error.about(&name))
     }
 
-    /// Returns the text that the first holder of a lock has published.
+    /// Returns the value published by a lock's first holder.
     ///
     /// # Errors
     /// See [`Client::inspect`].
@@ -212,7 +215,7 @@ impl Client {
     /// Watches the lock with exactly this name.
     ///
     /// # Errors
-    /// The name is not valid.
+    /// The name is invalid.
     pub fn watch(&self, name: impl Into<String>) -> Result<Watch, Error> {
         Watch::new(self.sessions()?, name.into(), false)
     }
@@ -220,30 +223,30 @@ impl Client {
     /// Watches all locks whose names begin with `prefix`.
     ///
     /// # Errors
-    /// The process has inherited the client through `fork()`.
+    /// The client was inherited through `fork()`.
     pub fn watch_prefix(&self, prefix: impl Into<String>) -> Result<Watch, Error> {
         Watch::new(self.sessions()?, prefix.into(), true)
     }
 
-    /// The state of the connection, for a health check. It never waits.
+    /// Returns the connection state without waiting, for health checks.
     pub fn state(&self) -> State {
         self.sessions().map_or(State::Closed, |sessions| sessions.state())
     }
 
-    /// The calls that wait and the uses that have not ended, for metrics. Only a client with a
-    /// [listener](Builder::listener) records them.
+    /// Returns the pending calls and active acquisitions, for metrics. They are recorded only if the client has a
+    /// [listener](Builder::listener).
     pub fn current_uses(&self) -> Vec<CurrentUse> {
         self.sessions().map(|sessions| sessions.current_uses().all()).unwrap_or_default()
     }
 
-    /// Makes all guards invalid, waits for running blocks, runs the revoke hook and releases all locks. Later
+    /// Invalidates all guards, waits for running critical sections, runs the revoke hook and releases all locks. Later
     /// calls fail.
     ///
-    /// It waits for blocks at most one lease or 15 s, whichever is shorter. Locks that are still in use then
-    /// stay taken until the lease ends. So do not call it inside a block.
+    /// The wait is limited to one lease or 15 s, whichever is shorter, and any locks still in use remain held until the
+    /// lease expires. For that reason, do not call this inside a critical section.
     ///
     /// # Errors
-    /// No primary confirmed the close, or the hook failed. In the second case, `close` can be called again.
+    /// No primary confirmed the close, or the hook failed. In the latter case, you can call `close` again.
     pub async fn close(&self) -> Result<(), Error> {
         let sessions = self.sessions_outside_hook()?;
         let listening = self.inner()?.listening.clone().and_then(|ended| Some((ended, sessions.timer().ok()?)));

@@ -14,13 +14,13 @@ use crate::engine::{Held, Sessions, transfer};
 use crate::sql::{Examination, is_in_transaction};
 use crate::{Error, Loss};
 
-/// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
+/// Selects async or blocking methods for a guard: [`Async`] or [`Blocking`](crate::blocking::Blocking).
 pub trait Form: Send + Sync + 'static {
     #[doc(hidden)]
     const BLOCKS: bool;
 }
 
-/// The form of the guards of [`Client`](crate::Client).
+/// Marks the guards of the async [`Client`](crate::Client).
 #[derive(Debug)]
 pub enum Async {}
 
@@ -28,10 +28,10 @@ impl Form for Async {
     const BLOCKS: bool = false;
 }
 
-/// The use of a lock or permit, until the guard is dropped or lost. Any thread or task can own it.
+/// Holds a lock or permit until the guard is dropped or lost. Any thread or task can own it.
 ///
-/// The drop of a blocking guard waits until the release has left the process, at most 1 s. The drop of an
-/// async guard does not wait. Neither reports a loss, but `release` does.
+/// Dropping a blocking guard waits up to 1 s for the release to be sent, whereas dropping an async guard does not wait.
+/// To find out whether the lock was lost, call `release` instead.
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct Guard<F: Form = Async> {
     /// `None` after the release, which consumes the guard.
@@ -78,7 +78,7 @@ impl<F: Form> Guard<F> {
         self.using.as_ref().expect("a released guard is not used")
     }
 
-    /// Name of the lock, semaphore or job.
+    /// Returns the name of the lock, semaphore or job.
     pub fn name(&self) -> &str {
         self.lock_name().as_str()
     }
@@ -90,10 +90,10 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// The fencing token. Present it to the resource with each read and each write.
+    /// Returns the fencing token. Send it to the resource with every read and write.
     ///
-    /// A later exclusive use has a greater one, because this call ends the grant with
-    /// this use. With explicit caching, the uses of one client share a token instead.
+    /// A later exclusive acquisition gets a higher token, because reading the token makes the grant end with this
+    /// acquisition. With explicit caching, a client's acquisitions share a token instead.
     pub fn token(&self) -> u64 {
         match self.using() {
             Use::Plain(guard) => guard.token().0,
@@ -101,7 +101,7 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// Mode in which the lock is used. A permit counts as shared.
+    /// Returns the mode in which the lock was acquired. A permit counts as shared.
     pub fn mode(&self) -> Mode {
         match self.using() {
             Use::Plain(guard) => guard.mode(),
@@ -109,25 +109,25 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// Whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+    /// Returns whether the lock was claimed with a ticket, meaning that nobody else has held it since the transfer.
     pub fn is_claimed(&self) -> bool {
         matches!(self.using(), Use::Held(held) if held.is_claimed())
     }
 
-    /// For a permit, the lowest number from 0 that no other permit of its semaphore had.
+    /// Returns a permit's slot: the lowest number, counting from 0, that no other permit of its semaphore was using.
     pub fn slot(&self) -> Option<u32> {
         if let Use::Held(held) = self.using() { held.slot() } else { None }
     }
 
-    /// For the run of a job, its period.
+    /// Returns the period, if this guard belongs to a job run.
     pub fn period(&self) -> Option<Period> {
         if let Use::Held(held) = self.using() { held.period() } else { None }
     }
 
-    /// Whether the lock is still held. An invalid guard stays invalid, unless it has an outage grace. If you
-    /// have seen such a guard invalid, call `confirm`. Otherwise its use ends as lost.
+    /// Returns whether the lock is still held. An invalid guard stays invalid unless it has a grace period. Once you
+    /// have seen such a guard invalid, call `confirm`, or the acquisition will be reported as lost.
     ///
-    /// The process can be paused between this call and its next write. [`Guard::token`] protects that write.
+    /// The process can be paused between this check and its next write, so protect that write with [`Guard::token`].
     pub fn is_valid(&self) -> bool {
         match self.using() {
             Use::Plain(guard) => guard.is_valid(),
@@ -135,8 +135,8 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// Time for which the guard stays valid even if the lease is not renewed. Zero if it is invalid. Use it
-    /// as the limit of an I/O timeout.
+    /// Returns how long the guard stays valid even if the lease is not renewed, or zero if it is invalid. Use it as an
+    /// upper bound for I/O timeouts.
     pub fn valid_for(&self) -> Duration {
         match self.using() {
             Use::Plain(guard) => guard.valid_for(),
@@ -144,10 +144,10 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// Like [`Guard::is_valid`], for the operator `?`.
+    /// Like [`Guard::is_valid`], but returns a `Result` for use with `?`.
     ///
     /// # Errors
-    /// The guard is invalid. [`Error::loss`] has the cause.
+    /// The guard is invalid. [`Error::loss`] gives the cause.
     pub fn check(&self) -> Result<(), Error> {
         if self.is_valid() { Ok(()) } else { Err(self.loss()) }
     }
@@ -256,8 +256,8 @@ impl<F: Form> Guard<F> {
 }
 
 impl Guard {
-    /// Waits while the guard is suspended; see [`Lock::outage_grace`](crate::Lock::outage_grace). If it is valid,
-    /// the call returns at once and sends no request.
+    /// Waits while the guard is suspended; see [`Lock::outage_grace`](crate::Lock::outage_grace). If the guard is
+    /// valid, returns immediately without sending a request.
     ///
     /// # Errors
     /// The guard is lost, or the call would wait inside a fenced transaction.
@@ -265,33 +265,34 @@ impl Guard {
         self.confirm_all().await
     }
 
-    /// Resolves when the guard is lost, with the cause. Stop the work, and then drop the guard.
+    /// Waits until the guard is lost, and returns the cause. Stop your work before dropping the guard.
     pub async fn lost(&self) -> Error {
         self.until_lost().await
     }
 
-    /// Publishes a text of at most 1 KiB with the lock, such as the address of a leader. It disappears when
-    /// the use ends.
+    /// Publishes a value of up to 1 KiB with the lock, such as a leader's address. The value disappears when this
+    /// acquisition ends.
     ///
     /// # Errors
-    /// The lock is lost, the text is too long, or no primary answered. A permit has no value.
+    /// The lock is lost, the value is too long, or no primary responded. Permits cannot have values.
     pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
         self.publish_value(value.as_ref()).await
     }
 
-    /// Ends the guard, runs the revoke hook, and parks the lock. Returns the ticket for
-    /// [`Client::claim`](crate::Client::claim). Without a claim, the lock stays taken for `within`, which is from 1 ms
-    /// to 1 hour. It can also stay taken if you drop this future.
+    /// Consumes the guard, runs the revoke hook, parks the lock, and returns a ticket for
+    /// [`Client::claim`](crate::Client::claim). Unless it is claimed, the lock stays parked for `within` (1 ms to 1
+    /// hour). It may also stay parked if you drop this future.
     ///
     /// # Errors
-    /// The lock is lost or not exclusive, the cluster refuses, or no primary answers within the lease or 5 s, whichever
-    /// is longer. If the error has a [ticket](Error::ticket), the lock may be parked. Otherwise the client releases it.
+    /// The lock is lost or not exclusive, the cluster rejects the transfer, or no primary responds within the lease or
+    /// 5 s, whichever is longer. If the error carries a [ticket](Error::ticket), the lock may be parked; otherwise, the
+    /// client releases it.
     pub async fn transfer(self, within: Duration) -> Result<String, Error> {
         self.park_lock(within).await
     }
 
-    /// Like [`Guard::transfer`], for the guard of a block or a fenced transaction. The guard is invalid afterwards, but
-    /// not lost, so the block and its transaction can still succeed.
+    /// Like [`Guard::transfer`], but for the borrowed guard in a critical section or fenced transaction. The guard
+    /// becomes invalid but not lost, so the critical section and its transaction can still succeed.
     ///
     /// # Errors
     /// See [`Guard::transfer`]. The guard stays valid if the lock is not exclusive, or `within` is out of range.
@@ -299,7 +300,7 @@ impl Guard {
         self.park_lock(within).await
     }
 
-    /// Releases the lock, and waits until the release has left the process, at most 1 s.
+    /// Releases the lock, and waits up to 1 s for the release to be sent.
     ///
     /// # Errors
     /// The guard was invalid before this call.
@@ -318,29 +319,29 @@ impl<F: Form> Drop for Guard<F> {
     }
 }
 
-/// It leaves out the token, because a program that has seen a token ends its grant.
+/// Omits the token, because reading a token ends its grant.
 impl<F: Form> fmt::Debug for Guard<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Guard").field("name", &self.name()).field("mode", &self.mode()).finish_non_exhaustive()
     }
 }
 
-/// The guards of a [`LockSet`](crate::LockSet), as a slice that is ordered by name.
+/// The guards of a [`LockSet`](crate::LockSet), as a slice sorted by name.
 #[must_use = "the locks are released as soon as the set is dropped"]
 pub struct GuardSet<F: Form = Async>(Vec<Guard<F>>);
 
 impl<F: Form> GuardSet<F> {
-    /// The guard of the lock with this name.
+    /// Returns the guard for the named lock.
     pub fn get(&self, name: &str) -> Option<&Guard<F>> {
         self.iter().find(|guard| guard.name() == name)
     }
 
-    /// Whether all locks are still held.
+    /// Returns whether all locks are still held.
     pub fn is_valid(&self) -> bool {
         self.iter().all(Guard::is_valid)
     }
 
-    /// The shortest [`Guard::valid_for`].
+    /// Returns the shortest [`Guard::valid_for`] in the set.
     pub fn valid_for(&self) -> Duration {
         self.iter().map(Guard::valid_for).min().unwrap_or_default()
     }
@@ -367,7 +368,7 @@ impl GuardSet {
         self.confirm_all().await
     }
 
-    /// Resolves when one of the guards is lost, with the cause.
+    /// Waits until any guard is lost, and returns the cause.
     pub async fn lost(&self) -> Error {
         self.until_lost().await
     }

@@ -1,4 +1,4 @@
-//! Locks, semaphores and leader election between processes and hosts, with the Plumeria lock service.
+//! Distributed locks, semaphores and leader election, backed by the Plumeria lock service.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), plumeria::Error> {
@@ -7,27 +7,27 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Client::new`] reads the addresses of the members from `LOCK_ENDPOINTS`. The futures run under any
-//! executor, and [`blocking::Client`] needs none.
+//! [`Client::new`] reads the members' addresses from `LOCK_ENDPOINTS`. The async client works with any
+//! executor, and [`blocking::Client`] does not need one.
 //!
-//! | to get | call |
+//! | goal | API |
 //! |---|---|
-//! | a block that reports the loss of its lock | [`Client::with_lock`] |
-//! | a manual guard, whose drop releases the lock | [`Client::lock`], [`Client::try_lock`] |
-//! | a shared lock, a timeout, a maximum hold | the same methods with a [`Lock`] |
-//! | work that survives an outage | [`Lock::outage_grace`], [`Guard::confirm`] |
-//! | several locks in one step | the same methods with a [`LockSet`] |
-//! | a permit | the same methods with a [`Semaphore`] |
-//! | a lock that passes to another process | [`Guard::park`], [`Lock::ticket`] |
-//! | one run of a job per period | [`Client::run_once`] |
-//! | the leader's address | [`Guard::publish`], [`Client::value`], [`Client::watch`] |
-//! | metrics of waits and holds | [`Builder::listener`] |
-//! | a cluster for tests | [`testing::Cluster`] |
+//! | Run a critical section that reports a lost lock | [`Client::with_lock`] |
+//! | Get a manual guard that releases the lock on drop | [`Client::lock`], [`Client::try_lock`] |
+//! | Share a lock, or set a timeout or maximum hold time | the same methods with a [`Lock`] |
+//! | Survive an outage | [`Lock::outage_grace`], [`Guard::confirm`] |
+//! | Acquire several locks atomically | the same methods with a [`LockSet`] |
+//! | Acquire a permit | the same methods with a [`Semaphore`] |
+//! | Pass a lock to another process | [`Guard::park`], [`Lock::ticket`] |
+//! | Run a job once per period | [`Client::run_once`] |
+//! | Share the leader's address | [`Guard::publish`], [`Client::value`], [`Client::watch`] |
+//! | Measure wait and hold times | [`Builder::listener`] |
+//! | Start a test cluster | [`testing::Cluster`] |
 //!
-//! The client opens its session at first use, and another one after a loss. A thread of the client renews
-//! the lease. Changes of the session are logged with [`tracing`], under the target `plumeria`.
+//! The client opens a session on first use, replaces it if it is lost, and renews the lease on a
+//! background thread. Session changes are logged through [`tracing`] under the `plumeria` target.
 //!
-//! Locks are not reentrant. A child of `fork()` must make a client of its own.
+//! Locks are not reentrant. After `fork()`, the child must create its own client.
 #![forbid(unsafe_code)]
 
 pub mod blocking;

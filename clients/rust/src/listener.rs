@@ -1,4 +1,4 @@
-//! What a client reports to its [listener](crate::Builder::listener) (C15).
+//! Events that a client reports to its [listener](crate::Builder::listener) (C15).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use lock_client::LockName;
 use lock_client::blocking::block_on;
 use tokio::sync::watch;
 
-/// A change of the client's state.
+/// A change in the client's state.
 pub use crate::engine::EventKind as Change;
 use crate::engine::Queue;
 use crate::{Error, ErrorKind};
@@ -16,80 +16,80 @@ use crate::{Error, ErrorKind};
 /// Shortest time between two reports of a listener's panic.
 const PANIC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The argument of a listener.
+/// An event passed to a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A use has ended, or a call has failed to begin it.
+    /// An acquisition has ended, or an acquire call has failed.
     Use(Use),
-    /// The state of the client has changed.
+    /// The client's state has changed.
     State(Change),
 }
 
-/// One use of a lock, permit or run. Each lock of a set has its own.
+/// One acquisition of a lock, permit or job run. Each lock in a set is reported separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Use {
     /// Name of the lock, semaphore or job.
     pub name: LockName,
-    /// What the call has asked for.
+    /// What the call requested.
     pub kind: Kind,
-    /// Time from the call to its grant or failure.
+    /// How long the call waited before it was granted or failed.
     pub wait: Duration,
-    /// Time from the grant to the end of the use. Zero without a grant.
+    /// How long the acquisition lasted, or zero if nothing was granted.
     pub hold: Duration,
-    /// How the use or the call has ended.
+    /// How the acquisition or call ended.
     pub outcome: Outcome,
 }
 
-/// A call that waits, or a use that has not ended. Each lock of a set has its own.
+/// A pending call or an active acquisition. Each lock in a set is listed separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CurrentUse {
     /// Name of the lock, semaphore or job.
     pub name: LockName,
-    /// What the call has asked for.
+    /// What the call requested.
     pub kind: Kind,
-    /// False while the call waits.
+    /// False while the call is waiting.
     pub is_granted: bool,
 }
 
-/// What a call asks for.
+/// What a call requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
-    /// A lock, also in a set or with a ticket.
+    /// A lock, including one in a lock set or claimed with a ticket.
     Lock,
-    /// A permit of a semaphore.
+    /// A semaphore permit.
     Permit,
-    /// The run of a job.
+    /// A job run.
     Run,
 }
 
-/// The end of a use. Only the first three variants follow a grant.
+/// How an acquisition or call ended. Only the first three variants imply a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The use was valid until its release.
+    /// The guard stayed valid until it was released.
     Released,
-    /// The program has begun its transfer.
+    /// The application started a transfer.
     Transferred,
-    /// The use became invalid before the program had ended it.
+    /// The guard became invalid before the application released it.
     Lost,
-    /// The lock was in use until the timeout, or at a try.
+    /// The lock was still in use at the timeout, or during a try-acquire.
     Timeout,
-    /// The job has run in this period, or still runs.
+    /// The job has already run in this period, or is still running.
     Skipped,
-    /// No primary answered.
+    /// No primary responded.
     Unavailable,
-    /// The program has stopped waiting.
+    /// The application stopped waiting.
     Cancelled,
-    /// The call has failed for another reason.
+    /// The call failed for another reason.
     Error,
 }
 
 impl Kind {
-    /// The name in lower case, which is the same in all languages.
+    /// Returns the lowercase name, which is the same in all languages.
     pub fn as_str(self) -> &'static str {
         match self {
             Kind::Lock => "lock",
@@ -100,7 +100,7 @@ impl Kind {
 }
 
 impl Outcome {
-    /// The name in lower case, which is the same in all languages.
+    /// Returns the lowercase name, which is the same in all languages.
     pub fn as_str(self) -> &'static str {
         match self {
             Outcome::Released => "released",
@@ -115,7 +115,7 @@ impl Outcome {
     }
 }
 
-/// A listener that passes each event to [`tracing`], with the target `plumeria::listener` and times in seconds.
+/// A listener that forwards events to [`tracing`] under the `plumeria::listener` target, with times in seconds.
 pub fn trace(event: &Event) {
     match event {
         Event::Use(Use { name, kind, wait, hold, outcome }) => tracing::info!(

@@ -7,7 +7,7 @@ use lock_client::{Holder, LockName, Mark, Period};
 use crate::engine::{self, Turn};
 use crate::{Client, Error, Form, Guard, Warning, nesting};
 
-/// A job for [`Client::run_once`]. Its runs hold the lock with its name, so they never overlap.
+/// A job for [`Client::run_once`]. Each run holds the lock of the same name, so runs never overlap.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Job {
@@ -27,8 +27,8 @@ enum Periods {
 }
 
 impl Job {
-    /// A job that runs once in each period of this length. Periods count from 1970 in UTC, by the clock of
-    /// this host.
+    /// Creates a job that runs once per `period`. Periods are counted from the Unix epoch, using this host's
+    /// clock.
     pub fn every(name: impl Into<String>, period: Duration) -> Self {
         Job {
             name: name.into(),
@@ -41,7 +41,7 @@ impl Job {
         }
     }
 
-    /// A job that runs once in the period from `start` until `end`, such as a month or a local day.
+    /// Creates a job that runs once between `start` and `end`, such as a month or a local day.
     pub fn between(name: impl Into<String>, start: SystemTime, end: SystemTime) -> Self {
         Job { periods: Periods::Between(start, end), ..Job::every(name, Duration::ZERO) }
     }
@@ -51,8 +51,8 @@ impl Job {
         Job { offset: Some(offset), ..self }
     }
 
-    /// Whether another caller may run the job in the same period after a failure. By default, the start of
-    /// a run uses up its period.
+    /// Sets whether another caller may retry a failed job in the same period. By default, starting a run
+    /// uses up the period.
     pub fn retry(self, retry: bool) -> Self {
         Job { retry, ..self }
     }
@@ -62,8 +62,8 @@ impl Job {
         Job { max_hold: Some(max_hold), ..self }
     }
 
-    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary. A
-    /// period that ends meanwhile ends the wait.
+    /// See [`Lock::outage_grace`](crate::Lock::outage_grace). The call also waits this long for a primary,
+    /// but gives up if the job's period ends first.
     pub fn outage_grace(self, grace: Duration) -> Self {
         Job { grace, ..self }
     }
@@ -94,18 +94,20 @@ impl Job {
 /// Whether a job has run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// This caller has run the job, with this result.
+    /// This caller ran the job, with this result.
     Ran(T),
-    /// The period has had its run. The mark names its client, host and process.
+    /// The job has already run in this period. The mark identifies the client, host and process.
     Done(Mark),
-    /// Another run has not ended. Its holder is missing if the cluster has not reported it.
+    /// Another run is still active. The holder is `None` if the cluster did not report it.
     Active(Option<Holder>),
 }
 
 impl Client {
-    /// Runs a job unless it has run in this period, on any host. It does not wait for another run. The job
-    /// is a block, as in [`Client::with_lock`]. The cluster records whether it returns `Ok` or `Err`. A job
-    /// that panics, is cancelled or exceeds its maximum hold counts as lost.
+    /// Runs a job unless any host has already run it in this period. Never waits for another run.
+    ///
+    /// The job is a critical section, as in [`Client::with_lock`], and the cluster records whether it
+    /// returns `Ok` or `Err`. A job that panics, is cancelled or exceeds its maximum hold time counts as
+    /// lost.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -117,8 +119,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The job's own error, or an error of the client. The kind [`Lost`](crate::ErrorKind::Lost) means that
-    /// the lock was lost before a successful job had ended.
+    /// The job's own error, or a client error. [`Lost`](crate::ErrorKind::Lost) means that the job
+    /// succeeded, but lost its lock before it finished.
     pub async fn run_once<T, E: From<Error>>(
         &self,
         job: &Job,

@@ -6,7 +6,7 @@ use lock_client::{Mode, Ticket, TicketError};
 
 use crate::guard::{Form, Guard, GuardSet, Guards};
 
-/// What [`Client::lock`](crate::Client::lock) can acquire: the name of an exclusive lock, a [`Lock`], a
+/// Anything that [`Client::lock`](crate::Client::lock) can acquire: the name of an exclusive lock, a [`Lock`], a
 /// [`LockSet`], a [`Semaphore`] or a [`Claim`].
 pub trait Request {
     /// A [`GuardSet`] for a lock set, and otherwise a [`Guard`].
@@ -46,41 +46,41 @@ pub(crate) struct RequestOptions {
     pub(crate) allows_no_table: bool,
 }
 
-/// A warning that [`Lock::allow`] turns off.
+/// A warning that [`Lock::allow`] can suppress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
-    /// A [fenced block](crate::sql) uses no table in its transaction.
+    /// A [fenced closure](crate::sql) did not use any table in its transaction.
     NoTable,
 }
 
 macro_rules! options_of_a_use {
     () => {
-        /// Longest wait, including the search for a primary. Zero is a try. Default: no limit.
+        /// Limits the wait, including the search for a primary. Zero means a try-acquire. Default: no limit.
         #[must_use]
         pub fn timeout(mut self, timeout: Duration) -> Self {
             self.options.timeout = Some(timeout);
             self
         }
 
-        /// Longest use. The guard is invalid after this time. A tenth of the lease later, the client
-        /// releases it, even if the program hangs. Default: no limit.
+        /// Sets the maximum hold time, after which the guard is invalid. The client releases the lock a tenth of the
+        /// lease later, even if your code hangs. Default: no limit.
         #[must_use]
         pub fn max_hold(mut self, max_hold: Duration) -> Self {
             self.options.max_hold = Some(max_hold);
             self
         }
 
-        /// Longest outage that the use survives, after the end of the lease, from 1 s to 24 hours. The guard is
-        /// invalid in that time, and [`Guard::confirm`] waits. A client that is cut off cannot tell that another holder
-        /// has begun, so confirm or fence each step of the work. Default: none.
+        /// Sets a grace period, from 1 s to 24 hours, for which the acquisition survives an outage after the lease runs
+        /// out. Meanwhile, the guard is invalid and [`Guard::confirm`] waits. A disconnected client cannot tell whether
+        /// another holder has taken over, so confirm or fence each step of your work. Default: none.
         #[must_use]
         pub fn outage_grace(mut self, grace: Duration) -> Self {
             self.options.grace = grace;
             self
         }
 
-        /// Declares that this use causes the warning on purpose. The client does not report it, even if it is strict.
+        /// Suppresses a warning that this acquisition causes on purpose, even in a strict client.
         #[must_use]
         pub fn allow(mut self, warning: Warning) -> Self {
             self.options.allows_no_table |= warning == Warning::NoTable;
@@ -89,7 +89,7 @@ macro_rules! options_of_a_use {
     };
 }
 
-/// One lock with options.
+/// A request for a single lock, with options.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -103,29 +103,30 @@ pub struct Lock<N = String> {
 }
 
 impl<N: AsRef<str>> Lock<N> {
-    /// An exclusive lock.
+    /// Requests an exclusive lock.
     pub fn new(name: N) -> Self {
         Lock { name, mode: Mode::Exclusive, options: RequestOptions::default() }
     }
 
-    /// A lock that any number of shared users can hold at the same time.
+    /// Requests a shared lock, which allows any number of shared holders at once.
     pub fn shared(name: N) -> Self {
         Lock { mode: Mode::Shared, ..Lock::new(name) }
     }
 
     options_of_a_use!();
 
-    /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
+    /// Overrides [`Builder::cache`](crate::Builder::cache) for this acquisition.
     #[must_use]
     pub fn cache(mut self, cache: bool) -> Self {
         self.options.cache = Some(cache);
         self
     }
 
-    /// Adds the result of [`Guard::transfer`]. If the ticket is good, the request claims the lock ahead of all waiters.
-    /// Otherwise it waits as usual, so a queue can repeat the job. [`Guard::is_claimed`] says which happened.
+    /// Adds a ticket from [`Guard::transfer`]. If the ticket is still valid, the request claims the lock ahead of all
+    /// waiters. Otherwise, it waits as usual, so a job queue can retry the job. [`Guard::is_claimed`] tells you which
+    /// happened.
     ///
-    /// If the ticket is damaged or belongs to another lock or cluster name, the call that gets this request fails.
+    /// The acquire call fails if the ticket is corrupt, or was issued for another lock or cluster name.
     #[must_use]
     pub fn ticket(self, ticket: impl AsRef<str>) -> Claim {
         Claim {
@@ -136,8 +137,8 @@ impl<N: AsRef<str>> Lock<N> {
     }
 }
 
-/// Up to 64 locks that are acquired in one step. Their order causes no deadlock. A name that occurs twice
-/// has the stronger mode.
+/// Up to 64 locks that are acquired atomically, so their order cannot cause a deadlock. A name listed twice gets the
+/// stronger mode.
 ///
 /// ```
 /// let transfer = plumeria::LockSet::new(["accounts/7", "accounts/3"]).and_shared("rates");
@@ -149,7 +150,7 @@ pub struct LockSet {
 }
 
 impl LockSet {
-    /// A set of exclusive locks.
+    /// Requests a set of exclusive locks.
     pub fn new(names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         LockSet {
             names: names.into_iter().map(|name| (name.into(), false)).collect(),
@@ -157,7 +158,7 @@ impl LockSet {
         }
     }
 
-    /// A set of shared locks.
+    /// Requests a set of shared locks.
     pub fn shared(names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         LockSet {
             names: names.into_iter().map(|name| (name.into(), true)).collect(),
@@ -174,7 +175,7 @@ impl LockSet {
 
     options_of_a_use!();
 
-    /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
+    /// Overrides [`Builder::cache`](crate::Builder::cache) for this acquisition.
     #[must_use]
     pub fn cache(mut self, cache: bool) -> Self {
         self.options.cache = Some(cache);
@@ -182,7 +183,7 @@ impl LockSet {
     }
 }
 
-/// A permit of a semaphore. Permits are never cached. Semaphores and locks have separate names.
+/// A request for a semaphore permit. Permits are never cached. Semaphores and locks have separate namespaces.
 #[derive(Clone, Copy, Debug)]
 pub struct Semaphore<N = String> {
     name: N,
@@ -192,12 +193,12 @@ pub struct Semaphore<N = String> {
 }
 
 impl<N: AsRef<str>> Semaphore<N> {
-    /// The weights of all permits add up to at most `limit`.
+    /// Requests a permit. The combined weight of all permits cannot exceed `limit`.
     pub fn new(name: N, limit: u32) -> Self {
         Semaphore { name, limit, weight: 1, options: RequestOptions::default() }
     }
 
-    /// The part of the limit that the permit takes. Default: 1.
+    /// Sets how many units the permit takes up. Default: 1.
     #[must_use]
     pub fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
@@ -207,7 +208,7 @@ impl<N: AsRef<str>> Semaphore<N> {
     options_of_a_use!();
 }
 
-/// The lock that a transfer has parked; see [`Lock::ticket`] and [`Client::claim`](crate::Client::claim).
+/// A request for a parked lock; see [`Lock::ticket`] and [`Client::claim`](crate::Client::claim).
 #[derive(Clone, Debug)]
 pub struct Claim {
     pub(crate) ticket: Result<Ticket, TicketError>,
@@ -217,7 +218,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Ignores spaces and line ends around the ticket. If the ticket is damaged, the call that gets this request fails.
+    /// Creates a claim, ignoring whitespace around the ticket. If the ticket is corrupt, the acquire call fails.
     pub fn new(ticket: impl AsRef<str>) -> Self {
         Claim { ticket: ticket.as_ref().parse(), fallback: None, options: RequestOptions::default() }
     }

@@ -1,4 +1,4 @@
-//! A throw-away cluster for the tests of your program.
+//! A throwaway cluster for your application's tests.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), plumeria::Error> {
@@ -12,8 +12,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! It needs the program `lock-server` in `PATH`, or its path in the variable `PLUMERIA_SERVER`. Its functions
-//! block their thread, and work in async tests, too.
+//! The `lock-server` binary must be on your `PATH`, or `PLUMERIA_SERVER` must point to it. All functions
+//! block the calling thread, but also work in async tests.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -22,8 +22,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use crate::engine::{Mutex, OF_TEST_CLUSTER};
 use crate::{Builder, Client, Error, ErrorKind, blocking};
 
-/// Real members on free ports of this host. They stop, and their data is removed, when this value is dropped
-/// or the process dies.
+/// A real cluster on free local ports. Its members are stopped, and their data removed, when this value is
+/// dropped or the process dies.
 #[derive(Debug)]
 pub struct Cluster {
     endpoints: Vec<String>,
@@ -38,16 +38,16 @@ struct Process {
 }
 
 impl Cluster {
-    /// Starts 1 to 9 members, and waits until they serve.
+    /// Starts 1 to 9 members, and waits until the cluster is available.
     ///
     /// # Errors
-    /// The program is missing, or the cluster did not start.
+    /// The binary is missing, or the cluster failed to start.
     pub fn start(members: u16) -> Result<Self, Error> {
         let program = std::env::var_os("PLUMERIA_SERVER").filter(|program| !program.is_empty());
         Cluster::start_with(program.unwrap_or_else(|| "lock-server".into()), members)
     }
 
-    /// Like [`Cluster::start`], with the path of `lock-server`.
+    /// Like [`Cluster::start`], but takes the path to `lock-server`.
     ///
     /// # Errors
     /// See [`Cluster::start`].
@@ -65,19 +65,19 @@ impl Cluster {
         Ok(Cluster { endpoints, process: Mutex::new(process) })
     }
 
-    /// The addresses of the members, in the order of their numbers.
+    /// Returns the members' addresses, ordered by member number.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
     /// Returns a builder for a client of this cluster.
     ///
-    /// The client ignores `LOCK_CREDENTIALS` and the variables for TLS.
+    /// The client ignores `LOCK_CREDENTIALS` and the TLS environment variables.
     pub fn builder(&self) -> Builder {
         Client::builder().endpoints(&self.endpoints).credentials(OF_TEST_CLUSTER)
     }
 
-    /// Kills a member. The first one has the number 1. Without a majority, the cluster is unavailable.
+    /// Kills a member. Members are numbered from 1. Without a majority, the cluster is unavailable.
     ///
     /// # Errors
     /// The cluster has no such member.
@@ -85,18 +85,18 @@ impl Cluster {
         self.process.lock().execute(&format!("stop {number}"))
     }
 
-    /// Starts a stopped member again with its data, and waits until it answers.
+    /// Restarts a stopped member with its data, and waits until it responds.
     ///
     /// # Errors
-    /// The cluster has no such member, or the member did not start.
+    /// The cluster has no such member, or the member failed to start.
     pub fn start_member(&self, number: u16) -> Result<(), Error> {
         self.process.lock().execute(&format!("start {number}"))
     }
 
-    /// Ends the session of an async or a blocking client as if it had expired. Its guards become invalid, no
-    /// revoke hook runs, and others can get its locks. Its next call opens a new session.
+    /// Simulates session expiry for an async or blocking client. Its guards become invalid, no revoke hook
+    /// runs, and other clients can acquire its locks. Its next call opens a new session.
     ///
-    /// If a guard has promised a time with `valid_for`, this waits until that time is over or the guard is
+    /// If `valid_for` was called on a guard, this waits until the reported time has passed or the guard is
     /// dropped.
     ///
     /// # Errors

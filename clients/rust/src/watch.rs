@@ -8,7 +8,7 @@ use lock_client::WatchedLock;
 use crate::engine::{ProcessLocal, Sessions, Watching};
 use crate::{Error, ErrorKind, Update};
 
-/// A watch. It goes on after a failover and after the loss of a session, and ends when it is dropped.
+/// A stream of lock changes. It survives failovers and lost sessions, and stops when dropped.
 pub struct Watch {
     watching: ProcessLocal<Watching>,
     is_prefix: bool,
@@ -24,10 +24,10 @@ impl Watch {
         Ok(Watch { watching, is_prefix, value: None, reported: None })
     }
 
-    /// Waits for the next update. The first one is the state. Dropping the future loses no update.
+    /// Waits for the next update, starting with the current state. Dropping the future never loses an update.
     ///
     /// # Errors
-    /// No primary has reported the first state, the access rules do not allow the watch, or the client is closed.
+    /// No primary reported the initial state, the access rules deny the watch, or the client is closed.
     pub async fn next(&mut self) -> Result<Update, Error> {
         let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
         let update = self.watching.get_mut().ok_or_else(forked)?.next().await?;
@@ -39,11 +39,11 @@ impl Watch {
         Ok(update)
     }
 
-    /// Returns the text that the lock's first holder has published. Each later call waits until it differs.
-    /// The result is `None` if the lock is free, its holder has published nothing, or no primary answers.
+    /// Returns the value published by the lock's first holder. Later calls wait until it changes. The result is `None`
+    /// if the lock is free, its holder has published nothing, or no primary responds.
     ///
     /// # Errors
-    /// See [`Watch::next`]. A watch of a prefix has no single value.
+    /// See [`Watch::next`]. Also fails for a prefix watch, which has no single value.
     pub async fn next_value(&mut self) -> Result<Option<String>, Error> {
         if self.is_prefix {
             return Err(Error::invalid("a watch of a prefix has no single value; call next()"));

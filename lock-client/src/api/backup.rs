@@ -22,10 +22,10 @@ const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFailure {
-    /// The member could not be asked, or its answer did not fit the question.
+    /// The member could not be queried, or sent an unexpected response.
     #[error(transparent)]
     Query(#[from] QueryError),
-    /// The member refused.
+    /// The member rejected the request.
     #[error("{0}")]
     Refused(#[from] Refusal),
     /// The backup could not be written, or the received state does not match its checksum.
@@ -33,13 +33,13 @@ pub enum BackupFailure {
     Write(#[from] io::Error),
 }
 
-/// Backs up the state of one member. Needs a tokio runtime.
+/// Backs up one member's state. Requires a tokio runtime.
 ///
-/// Calls `place` for the destination when the first part is ready. Returns the backup's header and
-/// the destination, which is not flushed.
+/// Calls `place` to obtain the destination once the first chunk is ready. Returns the backup's header
+/// and the destination, without flushing it.
 ///
 /// # Errors
-/// See [`BackupFailure`]. The destination then contains no usable backup.
+/// See [`BackupFailure`]. After an error, the destination does not contain a usable backup.
 pub async fn fetch_backup<W: Write>(
     endpoint: &str,
     tls: Option<&Tls>,

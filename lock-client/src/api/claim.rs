@@ -11,10 +11,11 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::transfer;
 
 impl LockClient {
-    /// Takes the lock that [`LockGuard::transfer`] has parked, ahead of all waiters and with a new token. A ticket
-    /// works once. The call waits for a primary without a limit, but it does not wait for a holder.
+    /// Claims a lock parked by [`LockGuard::transfer`], ahead of all waiters and with a new token. A ticket works only
+    /// once. The call waits indefinitely for a primary, but never for a holder.
     ///
-    /// If you drop the future after its request was sent, the ticket may be spent. The client then releases the lock.
+    /// If you drop the future after the request is sent, the ticket may be spent, in which case the client releases the
+    /// lock.
     ///
     /// # Errors
     /// See [`ClaimError`].
@@ -26,7 +27,7 @@ impl LockClient {
     /// Like [`LockClient::claim`], but waits at most `timeout`.
     ///
     /// # Errors
-    /// See [`ClaimError`]. A timeout is always [unavailable](AcquireError::is_unavailable).
+    /// See [`ClaimError`]. A timeout always counts as [unavailable](AcquireError::is_unavailable).
     pub async fn claim_timeout(&self, ticket: &Ticket, timeout: Duration) -> Result<LockGuard, ClaimError> {
         let shared = self.shared();
         let claim = timed(shared, timeout, self.claim(ticket), || timeout_reason(shared, false));

@@ -20,31 +20,31 @@ use crate::shell::parts::SessionParts;
 use crate::shell::shared::Shared;
 use crate::shell::state::SessionState;
 
-/// Most locks that [`LockClient::locks`] returns.
+/// Maximum number of locks that [`LockClient::locks`] returns.
 pub const LOCKS_MAX: usize = 1_000_000;
 
-/// A session with the lock service, and the cache of its locks. Clones are cheap and share the
-/// session.
+/// A session with the lock service, together with its lock cache. Clones are cheap and share the session.
 ///
-/// The client has a thread that renews the session, and another one if it has hooks. Its futures run
-/// under any executor. Many clients can share one connection and its thread, see
-/// [`Builder::share_connection`].
+/// The client runs one thread to renew the session, and a second if it has hooks. Its futures work with any
+/// executor. Many clients can share one connection and its thread; see [`Builder::share_connection`].
 ///
 /// # Drop
 ///
-/// The session ends when the last clone and the last guard are dropped. That drop blocks until the
-/// server has confirmed the end, at most 50 ms, so that a program can exit right after it and leave
-/// no lock behind. Nothing is dropped if a signal such as Ctrl-C ends the program, or if the
-/// program calls [`std::process::exit`], keeps the client in a `static`, or exits while another
-/// thread uses a lock. Then the locks stay taken until the lease ends. [`LockClient::close`] waits
-/// longer and reports errors: it gives the flushes and then the server up to one lease each.
+/// The session ends when the last clone and the last guard are dropped. That drop blocks for up to 50 ms
+/// until the server confirms, so the process can exit right away without leaving locks behind.
+/// [`LockClient::close`] reports errors and waits longer: up to one lease for the flushes, and another for
+/// the server.
+///
+/// Nothing is dropped if the process is killed by a signal such as Ctrl-C, calls [`std::process::exit`],
+/// keeps the client in a `static`, or exits while another thread is using a lock. In those cases, locks
+/// remain held until the lease expires.
 ///
 /// # Fork
 ///
-/// The session stays with the process that opened it. In a child of `fork()`, inherited guards are
-/// invalid, and calls on an inherited client, lock handle or watch fail at once as if the session
-/// were lost. Dropping them does nothing. [`LockClient::is_inherited`] tells this case apart. The
-/// child can connect a client of its own.
+/// The session belongs to the process that opened it. In a forked child, inherited guards are invalid, and
+/// calls on an inherited client, lock handle or watch fail immediately, as if the session were lost.
+/// Dropping them does nothing. Use [`LockClient::is_inherited`] to detect this case. The child can connect
+/// its own client.
 #[derive(Clone)]
 pub struct LockClient {
     handle: Arc<ClientHandle>,
@@ -78,8 +78,8 @@ impl Drop for ClientHandle {
 }
 
 impl LockClient {
-    /// Starts the configuration of a client. An endpoint is `HOST:PORT` or `unix:PATH`. One
-    /// reachable member is enough for the client to find the primary.
+    /// Returns a client builder. Each endpoint is `HOST:PORT` or `unix:PATH`. One reachable member is enough
+    /// for the client to find the primary.
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Builder {
         Builder::new(endpoints.into_iter().map(Into::into).collect())
     }
@@ -93,8 +93,8 @@ impl LockClient {
         LockClient { handle: Arc::new(ClientHandle { parts, link, runtime, served }), cache_mode: CacheMode::Explicit }
     }
 
-    /// Returns a clone whose acquires and lock handles have this cache mode. A new client has
-    /// [`CacheMode::Explicit`]. After [`Builder::no_cache`], no mode keeps a lock cached.
+    /// Returns a clone whose acquire calls and lock handles use this cache mode. The default is
+    /// [`CacheMode::Explicit`]. [`Builder::no_cache`] disables caching in every mode.
     #[must_use]
     pub fn with_cache_mode(&self, cache_mode: CacheMode) -> Self {
         LockClient { handle: Arc::clone(&self.handle), cache_mode }
@@ -116,7 +116,7 @@ impl LockClient {
         &self.handle.link
     }
 
-    /// Returns a handle of one lock, which makes repeated acquires faster.
+    /// Returns a handle to a lock, which speeds up repeated acquisitions.
     ///
     /// # Errors
     /// The name is not a valid lock name.
@@ -140,7 +140,7 @@ impl LockClient {
         Acquire { locks: &self.parts().locks, local, mode, cache_mode: self.cache_mode }
     }
 
-    /// Acquires a lock, and waits without a limit. Dropping the future leaves the queue.
+    /// Acquires a lock, waiting indefinitely. Dropping the future cancels the request.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -149,21 +149,21 @@ impl LockClient {
         self.request(wanted.local(), mode).unlimited().await
     }
 
-    /// Acquires the lock if it is free. Returns `None` if somebody is using it.
+    /// Acquires the lock if it is free, or returns `None` if it is in use.
     ///
-    /// A lock that another client only caches is free: it arrives within [`crate::TRY_WAIT`] after
-    /// the server's report.
+    /// A lock that another client has merely cached counts as free, because it is handed over within
+    /// [`crate::TRY_WAIT`] of the server's reply.
     ///
     /// # Errors
-    /// See [`AcquireError`]. `Timeout` means that no primary could report whether the lock is in
-    /// use. This takes at most about 6 s, or longer if the cluster has been answering slowly.
+    /// See [`AcquireError`]. `Timeout` means that no primary could report whether the lock is in use. This
+    /// takes up to about 6 s, or longer if the cluster has been responding slowly.
     pub async fn try_acquire(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
         let wanted = self.wanted(name.as_ref())?;
         self.request(wanted.local(), mode).attempt().await
     }
 
-    /// Like [`LockClient::try_acquire`], but returns `None` at once if another user of this client has
-    /// the lock in a conflicting mode. `try_acquire` gives that user [`crate::TRY_WAIT`] to finish.
+    /// Like [`LockClient::try_acquire`], but returns `None` immediately if this client has a local holder in
+    /// a conflicting mode. `try_acquire` gives that holder [`crate::TRY_WAIT`] to finish.
     ///
     /// # Errors
     /// See [`LockClient::try_acquire`].
@@ -172,17 +172,16 @@ impl LockClient {
         self.request(wanted.local(), mode).attempt_fast().await
     }
 
-    /// Acquires the lock if this client has it cached and free. Never asks the server and never
-    /// waits. From this call on, the client always keeps this lock after its use, within the limits of
-    /// [`Builder::cache`].
+    /// Acquires the lock if it is cached and free, without waiting or contacting the server. From then on,
+    /// the client always caches this lock, within the limits of [`Builder::cache`].
     pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         let local = self.local(name.as_ref()).ok()?;
         local.pin();
         LockGuard::cached(&local, mode, self.cache_mode)
     }
 
-    /// Like [`LockClient::acquire_cached`], but leaves it to the client whether it keeps the lock. Use it as
-    /// the fast path before another acquire.
+    /// Like [`LockClient::acquire_cached`], but lets the client decide whether to keep caching the lock. Use
+    /// it as a fast path before another acquire call.
     pub fn acquire_if_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         if self.is_inherited() {
             return None;
@@ -190,7 +189,7 @@ impl LockClient {
         LockGuard::cached(&self.parts().locks.table.find(name.as_ref())?, mode, self.cache_mode)
     }
 
-    /// Acquires a lock, and waits at most `timeout`.
+    /// Acquires a lock, waiting at most `timeout`.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -204,31 +203,29 @@ impl LockClient {
         self.request(wanted.local(), mode).within(timeout).await
     }
 
-    /// Invalidates all guards, flushes all locks and ends the session. Its locks are then free.
+    /// Invalidates all guards, flushes all locks and ends the session, which frees its locks.
     ///
-    /// Drop the guards first. If a guard has reported a time with [`LockGuard::valid_for`], this
-    /// function waits until the guard is dropped or that time has passed.
+    /// Drop your guards first. If you called [`LockGuard::valid_for`] on a guard, this waits until the guard
+    /// is dropped or the reported time has passed.
     ///
     /// # Errors
-    /// See [`CloseError`]. After `Unflushed` the session still exists, and `close` can be called
-    /// again.
+    /// See [`CloseError`]. After `Unflushed`, the session still exists and you can call `close` again.
     pub async fn close(&self) -> Result<(), CloseError> {
         self.end(self.parts().close()).await
     }
 
-    /// The first step of a close that waits for running work. All guards and permits become invalid,
-    /// and all acquires fail. The client keeps renewing the lease, and it neither flushes nor releases
-    /// a lock before its guards are dropped.
+    /// Starts a graceful close. All guards and permits become invalid, and all acquire calls fail. The
+    /// client keeps renewing the lease, and does not flush or release a lock until its guards are dropped.
     ///
-    /// Then wait for the work to stop, and call [`LockClient::close`] or [`LockClient::close_unused`].
+    /// Once your work has stopped, call [`LockClient::close`] or [`LockClient::close_unused`].
     pub fn begin_close(&self) {
         if !self.is_inherited() {
             self.parts().interrupt();
         }
     }
 
-    /// Like [`LockClient::close`], but leaves the locks and permits that still have a guard as a crash
-    /// would. No hook runs for them, and they stay taken for the lease and the lock delay.
+    /// Like [`LockClient::close`], but abandons locks and permits that still have a guard, as a crash would.
+    /// No hook runs for them, and they remain held for the lease plus the lock delay.
     ///
     /// # Errors
     /// See [`LockClient::close`].
@@ -250,42 +247,42 @@ impl LockClient {
         self.shared().confine(CloseError::SessionLost, ended).await
     }
 
-    /// Ends the session like a crash: nothing is flushed, and the locks are free when the lease
-    /// ends.
+    /// Abandons the session as a crash would: nothing is flushed, and the locks are freed when the lease
+    /// expires.
     pub fn abandon(&self) {
         if !self.is_inherited() {
             self.parts().abandon();
         }
     }
 
-    /// Like [`LockClient::abandon`], but the server ends the session at once. The lock delay and
-    /// the recovery that follow an expiry also begin at once. All guards are invalid before the
-    /// server is asked. This function waits only for guards and running hooks that have reported a time
-    /// with `valid_for`, until they have ended or that time has passed.
+    /// Like [`LockClient::abandon`], but the server expires the session immediately, which also starts the
+    /// lock delay and recovery. All guards are invalidated before the request is sent. The call waits only
+    /// for guards and running hooks that have called `valid_for`, until they finish or the reported time has
+    /// passed.
     ///
     /// # Errors
-    /// No primary confirmed the end. The locks are free when the lease ends.
+    /// No primary confirmed the request. The locks are freed when the lease expires.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
         self.end(self.parts().abandon_now()).await
     }
 
-    /// State of the session and its connection. This asks no server.
+    /// Returns the session and connection state, without contacting a server.
     pub fn state(&self) -> SessionState {
         self.shared().state()
     }
 
-    /// Id of the session, as `lockctl inspect` shows it.
+    /// Returns the session ID, as shown by `lockctl inspect`.
     pub fn session(&self) -> SessionId {
         self.shared().session_id()
     }
 
-    /// Lease that the server granted.
+    /// Returns the lease granted by the server.
     pub fn lease(&self) -> Duration {
         self.shared().lease_length()
     }
 
-    /// Whether this process has inherited the client through `fork()`, and so cannot use it. This
-    /// makes no system call.
+    /// Returns whether the client was inherited through `fork()`, and is therefore unusable. Makes no system
+    /// call.
     #[inline]
     pub fn is_inherited(&self) -> bool {
         self.shared().lease.origin.is_forked()
@@ -298,7 +295,7 @@ impl fmt::Debug for LockClient {
     }
 }
 
-/// Handle of one lock, for programs that acquire the same lock often.
+/// A handle to a lock that you acquire frequently.
 #[derive(Clone)]
 pub struct Lock {
     local: Arc<LocalLock>,
@@ -351,7 +348,7 @@ impl Lock {
         LockGuard::cached(&self.local, mode, self.client.cache_mode)
     }
 
-    /// Name of the lock.
+    /// Returns the lock's name.
     pub fn name(&self) -> &LockName {
         self.local.name()
     }

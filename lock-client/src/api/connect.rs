@@ -40,7 +40,7 @@ const FRESH_CHECK: Duration = Duration::from_millis(20);
 /// The recovery group and its hook, or why the group's name is not valid.
 type Recovery = Result<RecoveryHook, NameError>;
 
-/// Settings of a client; see [`LockClient::builder`] and [`crate::blocking::LockClient::builder`].
+/// Configures a client; see [`LockClient::builder`] and [`crate::blocking::LockClient::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
     endpoints: Vec<String>,
@@ -86,48 +86,44 @@ impl Builder {
         }
     }
 
-    /// Name that operators see as the holder of a lock, for example "indexer-7". Default: the
-    /// program's name.
+    /// Sets the holder name that operators see, such as "indexer-7". Default: the binary's name.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// Requested lease, between [`LEASE_MIN`] and [`LEASE_MAX`]. Default: 15 s.
+    /// Sets the lease to request, between [`LEASE_MIN`] and [`LEASE_MAX`]. Default: 15 s.
     ///
-    /// A guard is sure to survive an outage of 65 % of the lease, and a longer one with an
-    /// [outage grace](crate::LockGuard::set_outage_grace). If the client crashes,
-    /// its locks stay taken until the lease ends.
+    /// Guards are guaranteed to survive an outage lasting 65 % of the lease, or longer with a
+    /// [grace period](crate::LockGuard::set_outage_grace). If the client crashes, its locks remain held until the lease
+    /// expires.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(LEASE_MIN, LEASE_MAX);
         self
     }
 
-    /// Time for which this client's exclusive locks stay taken after its session expired or was
-    /// abandoned, at most [`LOCK_DELAY_MAX`]. Default: none. It does not apply to locks that the
-    /// client released, or if the client closed its session.
+    /// Sets how long this client's exclusive locks stay blocked after its session expires or is abandoned, up to
+    /// [`LOCK_DELAY_MAX`]. The delay does not apply after a release or a clean close. Default: none.
     ///
-    /// Use it for resources that cannot check fencing tokens. Late writes of this client then have
-    /// time to arrive.
+    /// Use it for resources that cannot check fencing tokens, to give this client's late writes time to arrive.
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay.min(LOCK_DELAY_MAX);
         self
     }
 
-    /// Makes this client a member of a recovery group. If its session expires or is abandoned, its
-    /// exclusive locks become free only after the hook of another member has recovered its
-    /// unfinished work, for example from its log. This client's hook is called for dead sessions of
-    /// the group, on a thread of its own. Several can run at the same time.
+    /// Joins a recovery group. If this client's session expires or is abandoned, its exclusive locks are freed only
+    /// after another member's hook has recovered its unfinished work, for example from its log. This client's hook is
+    /// likewise called for the group's dead sessions, on a dedicated thread. Several recoveries can run concurrently.
     ///
-    /// The server assigns each recovery to one member. If the server later assigns the recovery to
-    /// another member, the first one can learn of this late. So the hook must first make the store
-    /// refuse the dead session and all smaller values of [`DeadSession::token`]. If the hook fails,
-    /// the server asks another member. The client drops the hook's future when the recovery is
-    /// assigned to another member, and after [`Builder::recovery_limit`]. The hook must not acquire
-    /// locks of the dead session, because these locks stay closed until the recovery is done.
+    /// The server assigns each recovery to one member, but may reassign it before that member finds out. The hook must
+    /// therefore first make the store reject the dead session and all lower values of [`DeadSession::token`]. It must
+    /// not acquire the dead session's locks, which stay blocked until the recovery is done.
+    ///
+    /// If the hook fails, the server asks another member. The hook's future is dropped when the recovery is reassigned,
+    /// or after [`Builder::recovery_limit`].
     #[must_use]
     pub fn recovery_group<F, Fut>(self, name: impl AsRef<str>, hook: F) -> Self
     where
@@ -137,7 +133,7 @@ impl Builder {
         self.with_recovery(name.as_ref(), true, hook)
     }
 
-    /// Like [`Builder::recovery_group`], but this client leaves no work that needs recovery.
+    /// Like [`Builder::recovery_group`], but for a client whose own work never needs recovery.
     #[must_use]
     pub fn recovery_helper<F, Fut>(self, name: impl AsRef<str>, hook: F) -> Self
     where
@@ -160,70 +156,67 @@ impl Builder {
         self
     }
 
-    /// Longest run of the recovery hook. After it the server asks another member of the group.
-    /// Default: 10 min.
+    /// Limits how long the recovery hook may run before the server asks another group member. Default: 10 min.
     #[must_use]
     pub fn recovery_limit(mut self, limit: Duration) -> Self {
         self.recovery_limit = limit;
         self
     }
 
-    /// Longest search for a primary by `connect`. Default: 10 s.
+    /// Limits how long `connect` searches for a primary. Default: 10 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Longest run of the revoke hook. After it the client drops the hook's future and calls the
-    /// hook again. Default: 10 s.
+    /// Limits how long the revoke hook may run before the client drops its future and retries it. Default: 10 s.
     #[must_use]
     pub fn flush_limit(mut self, limit: Duration) -> Self {
         self.flush_limit = limit;
         self
     }
 
-    /// Most locks that are cached (default: 100,000), and longest time that an unused lock is
-    /// cached (default: 1 h). The client can hold more locks than the limit while they are in use.
+    /// Limits the number of cached locks (default: 100,000), and how long an unused lock stays cached (default: 1 h).
+    /// Locks that are in use can exceed the limit.
     ///
-    /// After this call, the client keeps every lock after its use. By default, a client without a
-    /// revoke hook or a recovery group does that only where it has paid recently.
+    /// Calling this makes the client cache every lock. By default, a client without a revoke hook or recovery group
+    /// caches only where that has recently paid off.
     #[must_use]
     pub fn cache(mut self, locks: usize, idle: Duration) -> Self {
         self.limits = CacheLimits { locks: locks.max(1), idle_ns: nanoseconds(idle), caching: Caching::Always };
         self
     }
 
-    /// Releases each lock when its last local user has stopped, also if the client has hooks.
+    /// Releases each lock as soon as its last local holder finishes, even if the client has hooks.
     #[must_use]
     pub fn no_cache(mut self) -> Self {
         self.limits.caching = Caching::Never;
         self
     }
 
-    /// Uses mutual TLS with this certificate. Without it, connections are not encrypted. New
-    /// connections use renewed certificate files.
+    /// Enables mutual TLS with this certificate; connections are otherwise unencrypted. New connections pick up renewed
+    /// certificate files.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
     }
 
-    /// Keeps the session in the same cluster as the other sessions with this identity. Use it for the
-    /// session that follows a lost one, and in a child of `fork()`. By default, each session belongs to
-    /// the cluster that opened it.
+    /// Pins the session to the same cluster as other sessions with this identity. Use it when replacing a lost session,
+    /// and in a forked child. By default, each session belongs to the cluster that opened it.
     ///
-    /// A client believes no server of another cluster. It moves only if its leases have ended, no known
-    /// address answers for its cluster, and more than half of its endpoints belong to one new cluster.
-    /// Its sessions are then lost. It opens no session in a cluster whose tokens are below one that it has seen.
+    /// A client does not trust servers from another cluster. It switches clusters, losing its sessions, only if its
+    /// leases have expired, no known address responds for its own cluster, and more than half of its endpoints belong
+    /// to the same new one. It never opens a session in a cluster whose tokens are lower than one it has seen.
     #[must_use]
     pub fn cluster(mut self, identity: &ClusterIdentity) -> Self {
         self.cluster = Some(identity.clone());
         self
     }
 
-    /// Sets a function that is called when the session is open, and at each change of its
-    /// [`state`](LockClient::state). It runs on the thread that renews the lease, so it must not block.
+    /// Sets a callback that runs when the session opens and whenever its [`state`](LockClient::state) changes. It runs
+    /// on the lease renewal thread, so it must not block.
     #[must_use]
     pub fn on_state_change(mut self, observer: impl Fn(&StateChange) + Send + Sync + 'static) -> Self {
         self.observer = Some(Observer::new(observer));
@@ -238,24 +231,22 @@ impl Builder {
         self
     }
 
-    /// Uses the connection and the thread of `client`, with its endpoints, cluster and certificate. The
-    /// new client has a session of its own, with its own name, lease, cache and places in queues. It
-    /// does not keep `client` alive, and does not end with it.
+    /// Shares the connection and thread of `client`, including its endpoints, cluster and certificate. The new client
+    /// has its own session, name, lease, cache and queue positions. It neither keeps `client` alive nor closes with it.
     ///
-    /// Use it if one process needs many sessions. Their renewals share messages. While the primary
-    /// has version 0.1.1 or an earlier one, and in a forked process, the new client gets a connection
-    /// of its own.
+    /// Use this if one process needs many sessions, so that their renewals are batched. In a forked process, or while
+    /// the primary runs version 0.1.1 or earlier, the new client gets its own connection.
     #[must_use]
     pub fn share_connection(mut self, client: &LockClient) -> Self {
         self.link = Some(Arc::clone(client.link()));
         self
     }
 
-    /// Opens a session. Works under any executor, because the client has its own thread. Programs
-    /// without async call [`Builder::connect_blocking`].
+    /// Opens a session. This works with any executor, because the client has its own thread. In synchronous code, use
+    /// [`Builder::connect_blocking`].
     ///
     /// # Errors
-    /// See [`ConnectError`], which contains the answer of each server that was tried.
+    /// See [`ConnectError`], which includes the response from each server tried.
     pub async fn connect(self) -> Result<LockClient, ConnectError> {
         let (link, started) = (self.link()?, Instant::now());
         if let Some(Err(error)) = &self.recovery {
@@ -279,11 +270,10 @@ impl Builder {
         link.origin.confine(forked, connect).await
     }
 
-    /// Finds the primary without opening a session, so it also succeeds in a full cluster. Only the
-    /// endpoints, [`Builder::tls`], [`Builder::cluster`] and [`Builder::connect_timeout`] apply.
+    /// Finds the primary without opening a session, so it works even if the cluster is full. Only the endpoints,
+    /// [`Builder::tls`], [`Builder::cluster`] and [`Builder::connect_timeout`] apply.
     ///
-    /// It needs a tokio runtime, on which a task keeps the connection. A child of `fork()` cannot use
-    /// the result.
+    /// Requires a tokio runtime, where a task maintains the connection. A forked child cannot use the result.
     ///
     /// # Errors
     /// See [`ConnectError`].

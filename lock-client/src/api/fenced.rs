@@ -35,21 +35,21 @@ use lock_protocol::FencingToken;
 
 use crate::shell::sync::unpoisoned;
 
-/// A conflicting holder with a greater fencing token has used the resource.
+/// A conflicting holder with a higher fencing token has accessed the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("fencing token {token} is stale: {greatest} has used the resource since")]
 pub struct StaleToken {
-    /// Token of the refused access.
+    /// The rejected token.
     pub token: FencingToken,
-    /// Greatest token that has written. For a refused write, the greatest that has read or written.
+    /// The highest token used for a write or, if a write was rejected, for any access.
     pub greatest: FencingToken,
 }
 
-/// A resource that one lock protects, with the greatest fencing tokens that have used it.
+/// A resource protected by one lock, which tracks the highest fencing tokens used to access it.
 ///
-/// Use one store for each lock, because tokens of different locks cannot be compared. If the
-/// resource outlives the process, store [`FencedStore::greatest`] and [`FencedStore::seen`] as
-/// durably as the resource before you answer a holder, and pass them to [`FencedStore::with_tokens`].
+/// Use one store per lock, because tokens from different locks are not comparable. If the resource
+/// outlives the process, persist [`FencedStore::greatest`] and [`FencedStore::seen`] as durably as the
+/// resource before replying to a holder, and restore them with [`FencedStore::with_tokens`].
 #[derive(Debug)]
 pub struct FencedStore<T> {
     state: Mutex<State<T>>,
@@ -65,28 +65,28 @@ struct State<T> {
 }
 
 impl<T> FencedStore<T> {
-    /// A resource that no holder has used. It accepts every token but 0, which no grant has.
+    /// Wraps a resource that no holder has used yet. It accepts any token except 0, which is never issued.
     pub fn new(resource: T) -> Self {
         FencedStore::with_greatest(resource, FencingToken(0))
     }
 
-    /// A resource that was stored with only the result of [`FencedStore::greatest`].
+    /// Restores a resource that was saved with only [`FencedStore::greatest`].
     ///
-    /// Such a store has forgotten its reads. That is safe only if each holder that writes also reads
-    /// through [`FencedStore::write`]. Otherwise use [`FencedStore::with_tokens`].
+    /// Such a store has forgotten its reads, which is safe only if every writer also does its reading
+    /// through [`FencedStore::write`]. Otherwise, use [`FencedStore::with_tokens`].
     pub fn with_greatest(resource: T, greatest: FencingToken) -> Self {
         FencedStore::with_tokens(resource, greatest, greatest)
     }
 
-    /// A resource that was stored with the results of [`FencedStore::greatest`] and [`FencedStore::seen`].
+    /// Restores a resource that was saved with [`FencedStore::greatest`] and [`FencedStore::seen`].
     pub fn with_tokens(resource: T, greatest: FencingToken, seen: FencingToken) -> Self {
         FencedStore { state: Mutex::new(State { written: greatest, seen: seen.max(greatest), resource }) }
     }
 
-    /// Changes the resource under an exclusive lock. The store refuses smaller tokens from then on.
+    /// Modifies the resource under an exclusive lock. From then on, the store rejects lower tokens.
     ///
     /// # Errors
-    /// A greater token has read or written. Nothing was changed.
+    /// A higher token was already used for a read or write. Nothing was changed.
     pub fn write<R>(&self, token: FencingToken, write: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
         check(token, state.seen)?;
@@ -94,10 +94,10 @@ impl<T> FencedStore<T> {
         Ok(write(&mut state.resource))
     }
 
-    /// Reads the resource under a lock. The store refuses the writes of smaller tokens from then on.
+    /// Reads the resource under a lock. From then on, the store rejects writes with lower tokens.
     ///
     /// # Errors
-    /// A greater token has written.
+    /// A higher token was already used for a write.
     pub fn read<R>(&self, token: FencingToken, read: impl FnOnce(&T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
         check(token, state.written)?;
@@ -105,12 +105,12 @@ impl<T> FencedStore<T> {
         Ok(read(&state.resource))
     }
 
-    /// Greatest token that has written; 0 if there was no write.
+    /// Returns the highest token used for a write, or 0 if none.
     pub fn greatest(&self) -> FencingToken {
         unpoisoned(self.state.lock()).written
     }
 
-    /// Greatest token that has read or written; 0 if there was no access.
+    /// Returns the highest token used for a read or write, or 0 if none.
     pub fn seen(&self) -> FencingToken {
         unpoisoned(self.state.lock()).seen
     }

@@ -11,21 +11,21 @@ use crate::shell::background::Background;
 use crate::shell::hooks::releaser::Revocation;
 
 impl LockClient {
-    /// Sets the hook that writes out what a lock protects, before the session releases or
+    /// Sets the revoke hook, which flushes the data a lock protects before the session releases or
     /// downgrades the lock.
     ///
-    /// The client calls it for exclusive and shared locks, but not for a lock that was never used.
-    /// It runs on the releaser's thread. If it fails or takes longer than
-    /// [`crate::Builder::flush_limit`], the session keeps the lock and calls the hook again after a
-    /// pause. The hook must not acquire the lock that it is called for.
+    /// The hook runs on the client's hook thread, for both exclusive and shared locks, but not for a
+    /// lock that was never used. If it fails or exceeds [`crate::Builder::flush_limit`], the session
+    /// keeps the lock and retries the hook after a delay. The hook must not acquire the lock it is
+    /// flushing.
     ///
-    /// The hook may write only while the lease is valid. If the lease ends first, the client drops
-    /// the hook's future at its next await, and calls the hook again if the session resumes. It
-    /// drops the future for good if the session has ended or an operator took the lock by force. A
-    /// hook that blocks and tasks that a hook spawned cannot be stopped: limit the time of each of
-    /// their writes to [`Revocation::valid_for`].
+    /// The hook may write only while the lease is valid. If the lease runs out first, the client drops
+    /// the hook's future at its next await, and calls the hook again if the session resumes. The future
+    /// is dropped for good if the session has ended or an operator forced the release. Blocking hooks
+    /// and spawned tasks cannot be cancelled, so limit each of their writes to
+    /// [`Revocation::valid_for`].
     ///
-    /// A hook that owns a clone of the client keeps the session alive. Such a client ends only with
+    /// A hook that owns a clone of the client keeps the session alive until you call
     /// [`LockClient::close`] or [`LockClient::abandon`].
     pub fn on_revoke<F, Fut>(&self, hook: F)
     where
@@ -40,20 +40,19 @@ impl LockClient {
         }
     }
 
-    /// Sets a hook that is called when the lease ends. All guards are invalid, and no lock can be
-    /// acquired.
+    /// Sets a hook that runs when the lease runs out. At that point, all guards are invalid and no lock
+    /// can be acquired.
     pub fn on_suspend(&self, hook: impl Fn() + Send + Sync + 'static) {
         self.on_event(SessionEvent::Suspended, Arc::new(hook));
     }
 
-    /// Sets a hook that is called when the lease is renewed after its end. The session still has
-    /// its cached locks.
+    /// Sets a hook that runs when the lease is renewed after running out. The session keeps its cached
+    /// locks.
     pub fn on_resume(&self, hook: impl Fn() + Send + Sync + 'static) {
         self.on_event(SessionEvent::Resumed, Arc::new(hook));
     }
 
-    /// Sets a hook that is called when the server has ended the session. What was not flushed is
-    /// lost.
+    /// Sets a hook that runs when the server has terminated the session. Any unflushed data is lost.
     pub fn on_lost(&self, hook: impl Fn() + Send + Sync + 'static) {
         self.on_event(SessionEvent::Lost, Arc::new(hook));
     }

@@ -17,8 +17,8 @@ use crate::shell::connection::line::Service;
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Opens a connection to one member and closes it again. Call it after a failure, to learn the cause
-/// as a type. Needs a tokio runtime.
+/// Opens and closes a connection to one member. Call it after a failure to get the cause as a typed error.
+/// Requires a tokio runtime.
 ///
 /// # Errors
 /// See [`ConnectionFault`].
@@ -32,15 +32,15 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
     }
 }
 
-/// Asks the primary to change the list of members. Returns the number of the view that made the
-/// change, or the member's refusal. Needs a tokio runtime.
+/// Asks the primary to change the cluster's membership. Returns the number of the view that applied the
+/// change, or the member's rejection. Requires a tokio runtime.
 ///
-/// The refusal is [`Refusal::Unknown`] if the connection broke or no answer came. Look at the list of
-/// members before you repeat such a change: a repeated [`MemberChange::Replace`] is harmless only
-/// while the new member is running or has not started yet, and only with a primary of version 0.1.9 or later.
+/// [`Refusal::Unknown`] means that the connection broke or no response arrived. Check the member list before
+/// retrying: repeating [`MemberChange::Replace`] is harmless only while the new member is running or has not
+/// started yet, and only if the primary runs version 0.1.9 or later.
 ///
 /// # Errors
-/// The endpoint is not an address, or the member could not be reached.
+/// The endpoint is invalid, or the member could not be reached.
 pub async fn change_members(
     endpoint: &str,
     tls: Option<&Tls>,
@@ -51,28 +51,28 @@ pub async fn change_members(
     Ok(answer.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Unknown)))
 }
 
-/// Returns the status that one member reports of itself. Needs a tokio runtime.
+/// Returns a member's self-reported status. Requires a tokio runtime.
 ///
 /// # Errors
-/// The endpoint is not an address, or the member did not answer.
+/// The endpoint is invalid, or the member did not respond.
 pub async fn member_status(endpoint: &str, tls: Option<&Tls>) -> Result<MemberStatus, QueryError> {
     ask_member(endpoint, tls, |service| async move { service.status(context()).await }).await
 }
 
-/// Returns the numbers of sessions and locks in one member's tables; `None` if the member has no
-/// state or is too busy. Needs a tokio runtime.
+/// Returns a member's session and lock counts, or `None` if it has no state or is too busy. Requires a tokio
+/// runtime.
 ///
 /// # Errors
-/// The endpoint is not an address, or the member did not answer.
+/// The endpoint is invalid, or the member did not respond.
 pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option<Activity>, QueryError> {
     ask_member(endpoint, tls, |service| async move { service.activity(context()).await }).await
 }
 
-/// Returns the cluster's name and the version of one member's program. `None` if the member has a
-/// version that does not report them. Needs a tokio runtime.
+/// Returns the cluster's name and a member's software version, or `None` if the member is too old to report
+/// them. Requires a tokio runtime.
 ///
 /// # Errors
-/// The endpoint is not an address, or the member did not answer.
+/// The endpoint is invalid, or the member did not respond.
 pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<About>, QueryError> {
     let Connected { server, .. } = &dial_member(endpoint, tls).await?;
     match server.revision < PERMIT_REVISION {
@@ -81,11 +81,11 @@ pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<Ab
     }
 }
 
-/// Returns dead sessions with retained locks, and whether there are more than these. Asks the
-/// primary. Needs a tokio runtime.
+/// Asks the primary for dead sessions with retained locks, and whether there are more. Requires a tokio
+/// runtime.
 ///
 /// # Errors
-/// The endpoint is not an address, or the member did not answer or is not the primary.
+/// The endpoint is invalid, or the member did not respond or is not the primary.
 pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<RetainedLocks>, bool), QueryError> {
     let limit = u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX);
     let query = Query::Kept { after: None, limit };

@@ -8,9 +8,9 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
 impl LockClient {
-    /// States that the older session `parent` cannot go on until this one has ended. The waits of this
-    /// session then count as the parent's in [`LockClient::deadlocks`]. It has no effect on locks.
-    /// Returns whether the cluster has stored it.
+    /// Declares that the older session `parent` cannot continue until this one ends, so that
+    /// [`LockClient::deadlocks`] counts this session's waits as the parent's. Locks are unaffected.
+    /// Returns whether the cluster stored the relationship.
     ///
     /// # Errors
     /// See [`QueryError`].

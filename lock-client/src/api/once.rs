@@ -21,15 +21,14 @@ use crate::shell::sync::atomic::Ordering;
 /// Whether another caller may run the job again in the same period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// The period is marked before the job starts. So it has at most one start, and a run that
-    /// crashes is lost.
+    /// The period is marked before the job starts, so the job starts at most once and a crashed run is lost.
     Never,
     /// The period is marked by [`Run::succeeded`]. A job can run twice if its host fails between
     /// the end of the work and that call.
     AfterFailure,
 }
 
-/// The run that a caller asks for.
+/// A request to run a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunRequest {
@@ -37,14 +36,14 @@ pub struct RunRequest {
     pub period: Period,
     /// Whether a failed run uses up the period.
     pub retry: Retry,
-    /// Schedule of the job, if it has one.
+    /// The job's schedule, if any.
     pub schedule: Option<Schedule>,
     reports_end: bool,
     grace: Duration,
 }
 
 impl RunRequest {
-    /// A run as [`LockClient::run_once`] asks for it.
+    /// Creates the request that [`LockClient::run_once`] would send.
     pub fn new(period: Period, retry: Retry) -> Self {
         RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO }
     }
@@ -55,14 +54,15 @@ impl RunRequest {
         RunRequest { schedule: Some(schedule), ..self }
     }
 
-    /// Gives the run's guard an [outage grace](LockGuard::set_outage_grace), from before the period is marked.
+    /// Gives the run's guard a [grace period](LockGuard::set_outage_grace), which applies even before the period is
+    /// marked.
     #[must_use]
     pub fn with_outage_grace(self, grace: Duration) -> Self {
         RunRequest { grace, ..self }
     }
 
-    /// Promises a call of [`Run::end`] or [`Run::succeeded`]. A run that ends without one then counts as
-    /// lost, instead of unknown.
+    /// Declares that you will call [`Run::end`] or [`Run::succeeded`]. If you do not, the run counts as lost rather
+    /// than unknown.
     #[must_use]
     pub fn reporting_end(self) -> Self {
         RunRequest { reports_end: true, ..self }
@@ -75,10 +75,10 @@ impl RunRequest {
 pub enum Once {
     /// The caller must run the job.
     Run(Run),
-    /// This period, or a later one, has had its run.
+    /// The job has already run in this period or a later one.
     Done(Mark),
-    /// Another run is still active. It can belong to an earlier period. The holder is `None` if the
-    /// client may not list it, or if the run has just ended.
+    /// Another run is still active, possibly from an earlier period. The holder is `None` if the client lacks
+    /// permission to list it, or if the run has just ended.
     Active(Option<Holder>),
 }
 
@@ -93,28 +93,27 @@ pub struct Run {
     number: u64,
 }
 
-/// Why it is unknown whether the caller may run the job, or why a period was not marked.
+/// Why the client could not decide whether to run the job, or could not mark a period.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OnceError {
-    /// The job's lock could not be tried.
+    /// The attempt to acquire the job's lock failed.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
     /// The job's lock is lost, or it is held in shared mode.
     #[error("the job's lock is not held exclusively, or was lost")]
     NotHeld,
-    /// A limit of the cluster is reached.
+    /// A cluster limit was reached.
     #[error("a limit is reached: {0}")]
     Limit(String),
-    /// The request failed. If the primary did not answer, it may have marked the period.
+    /// The request failed. If the primary did not respond, it may still have marked the period.
     #[error(transparent)]
     Query(#[from] QueryError),
 }
 
 impl LockClient {
-    /// Decides whether the caller runs a job in this period. Of all callers with the same name and
-    /// period, at most one gets [`Once::Run`], unless `retry` allows more. The function does not wait
-    /// for another run.
+    /// Decides whether the caller should run a job in this period. Among callers with the same name and period, at most
+    /// one gets [`Once::Run`], unless `retry` allows more. Never waits for another run.
     ///
     /// ```no_run
     /// # async fn example(client: lock_client::LockClient) -> Result<(), Box<dyn std::error::Error>> {
@@ -131,7 +130,7 @@ impl LockClient {
     /// # Ok(()) }
     /// ```
     ///
-    /// A run holds the exclusive lock with this name, so runs never overlap.
+    /// A run holds the exclusive lock of the same name, so runs never overlap.
     ///
     /// # Errors
     /// See [`OnceError`]. The caller must not run the job.
@@ -139,7 +138,7 @@ impl LockClient {
         self.run_once_with(name, RunRequest::new(period, retry)).await
     }
 
-    /// Like [`LockClient::run_once`], with further settings.
+    /// Like [`LockClient::run_once`], but with more options.
     ///
     /// # Errors
     /// See [`OnceError`]. The caller must not run the job.
@@ -155,8 +154,8 @@ impl LockClient {
         Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())))
     }
 
-    /// The latest run of a job. It needs only the right to acquire the name. Without the right to list
-    /// it, the run has no session, client, host and process.
+    /// Returns a job's latest run. This requires only the `acquire` permission for the name, but without `list`, the
+    /// session, client, host and process are omitted.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -168,7 +167,7 @@ impl LockClient {
 }
 
 impl Run {
-    /// The guard of the job's lock. Stop the job when it becomes invalid.
+    /// Returns the guard for the job's lock. Stop the job if it becomes invalid.
     pub fn guard(&self) -> &LockGuard {
         &self.guard
     }
@@ -178,14 +177,13 @@ impl Run {
         self.guard.finish()
     }
 
-    /// The period of this run.
+    /// Returns this run's period.
     pub fn period(&self) -> Period {
         self.period
     }
 
-    /// Reports that the job is done. With [`Retry::AfterFailure`] this marks the period. With
-    /// [`Retry::Never`] the period is marked already, so a report that fails is no error. The call waits through
-    /// an outage like [`Run::end`].
+    /// Reports that the job succeeded. With [`Retry::AfterFailure`], this marks the period. With [`Retry::Never`], the
+    /// period is already marked, so a failed report is not an error. Like [`Run::end`], the call waits out an outage.
     ///
     /// # Errors
     /// See [`OnceError`]. Another caller may then run the job again.
@@ -205,9 +203,8 @@ impl Run {
         Ok(())
     }
 
-    /// Reports the outcome. The first one stays. With [`Retry::AfterFailure`], a success marks the
-    /// period. Members of earlier versions store only that mark. During an outage, the call repeats its
-    /// request until the guard is lost.
+    /// Reports the outcome; only the first report counts. With [`Retry::AfterFailure`], a success marks the period, and
+    /// members running older versions store only that mark. During an outage, the call retries until the guard is lost.
     ///
     /// # Errors
     /// See [`OnceError`].
@@ -240,9 +237,9 @@ impl Run {
 }
 
 impl LockGuard {
-    /// The second step of [`LockClient::run_once_with`], for a caller that has acquired the exclusive
-    /// lock itself. Returns the run, or the mark that ends after the start of the period. During an outage, the
-    /// call repeats its request until the guard is lost.
+    /// Performs the second step of [`LockClient::run_once_with`], if you acquired the exclusive lock yourself. Returns
+    /// the run, or the existing mark if that ends after this period starts. During an outage, the call retries until
+    /// the guard is lost.
     ///
     /// # Errors
     /// See [`OnceError`].
@@ -290,9 +287,9 @@ impl LockGuard {
         }
     }
 
-    /// Marks a period as done for the name of this exclusive lock, without an outcome.
-    /// Returns `None` on success, and otherwise the mark that ends after the
-    /// start of this period. The session releases the lock after its use instead of caching it.
+    /// Marks a period as done for the job named after this exclusive lock, without an outcome. Returns `None` on
+    /// success, or the existing mark if that ends after this period starts. The session then releases the lock after
+    /// use instead of caching it.
     ///
     /// # Errors
     /// See [`OnceError`].

@@ -18,8 +18,8 @@ use crate::shell::sync::until;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl LockGuard {
-    /// Frees the lock like a drop. The result can wait until the release is written to the socket.
-    /// Then the lock becomes free even if the process is killed.
+    /// Like dropping the guard, but lets you wait until the release is written to the socket. After that, the lock is
+    /// freed even if the process is killed.
     #[inline]
     pub fn finish(self) -> Releasing {
         Releasing::new(self.end(true))
@@ -31,12 +31,11 @@ impl LockGuard {
     }
 }
 
-/// A release on its way to the socket; see [`LockGuard::finish`]. Dropping this value does not stop the
-/// release.
+/// A release that has yet to be written to the socket; see [`LockGuard::finish`]. Dropping this value does not cancel
+/// the release.
 ///
-/// A wait ends at most 1 s after the use. After a wait has reached that limit, no release waits until the
-/// primary answers again. There is also no wait if the lock stays cached, if a revoke hook must run
-/// first, or if the client has no connection.
+/// Waiting times out 1 s after the guard is released. After such a timeout, no release waits until the primary responds
+/// again. There is also no wait if the lock stays cached, a revoke hook must run first, or the client is disconnected.
 #[derive(Debug, Default)]
 pub struct Releasing(Option<Unwritten>);
 
@@ -53,7 +52,7 @@ impl Releasing {
         Releasing(release.map(|(shared, release)| Unwritten { shared, release, deadline: Instant::now() + WAIT_MAX }))
     }
 
-    /// Whether a wait would end at once.
+    /// Returns whether waiting would finish immediately.
     #[inline]
     pub fn is_done(&self) -> bool {
         self.0.as_ref().is_none_or(Unwritten::is_done)
@@ -68,7 +67,7 @@ impl Releasing {
         }
     }
 
-    /// Waits until the release is written. Works under any executor.
+    /// Waits until the release is written. Works with any executor.
     pub async fn written(self) {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
             let (shared, left) = (&unwritten.shared, unwritten.deadline.saturating_duration_since(Instant::now()));

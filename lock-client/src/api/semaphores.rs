@@ -22,14 +22,13 @@ use crate::shell::validity::{Loss, Standing};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PermitError {
-    /// The limit or the weight is not valid.
+    /// The limit or weight is invalid.
     #[error(transparent)]
     Size(#[from] PermitSizeError),
-    /// A member has a version without semaphores. Or this is the cluster's first use of them, and a
-    /// member is not connected.
+    /// A member runs a version without semaphores, or is disconnected when the cluster first uses them.
     #[error("{0}")]
     Unsupported(String),
-    /// A cause that can also keep a client from acquiring a lock.
+    /// An error that can also occur when acquiring a lock.
     #[error("{}", describe(.0))]
     Acquire(AcquireError),
 }
@@ -61,8 +60,8 @@ impl From<NameError> for PermitError {
 }
 
 impl LockClient {
-    /// Returns a handle of a semaphore, which lets at most `limit` users work at the same time.
-    /// Semaphores have names of their own: a lock with the same name is unrelated.
+    /// Returns a handle to a semaphore, which allows up to `limit` holders at once. Semaphores have
+    /// their own namespace, so a lock with the same name is unrelated.
     ///
     /// ```no_run
     /// # async fn example(client: lock_client::LockClient) -> Result<(), lock_client::PermitError> {
@@ -71,7 +70,7 @@ impl LockClient {
     /// # Ok(()) }
     /// ```
     ///
-    /// If programs use different limits for one name, each request's own limit applies.
+    /// If clients use different limits for the same name, each request's own limit applies.
     ///
     /// # Errors
     /// The name is not a valid lock name, or the limit is 0.
@@ -80,10 +79,10 @@ impl LockClient {
     }
 }
 
-/// Handle of one semaphore; see [`LockClient::semaphore`].
+/// A handle to a semaphore; see [`LockClient::semaphore`].
 ///
-/// Each acquire asks the server, because permits are not cached. Waiters are served in order. A user
-/// that holds a permit and waits for another can cause a deadlock, so ask for a weight instead.
+/// Permits are not cached, so every acquire call contacts the server. Waiters are served in order.
+/// Holding one permit while waiting for another can deadlock, so request a higher weight instead.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     name: LockName,
@@ -92,17 +91,17 @@ pub struct Semaphore {
 }
 
 impl Semaphore {
-    /// Name of the semaphore.
+    /// Returns the semaphore's name.
     pub fn name(&self) -> &LockName {
         &self.name
     }
 
-    /// Most units that all holders may have together.
+    /// Returns the maximum combined weight of all permits.
     pub fn limit(&self) -> u32 {
         self.size.limit()
     }
 
-    /// Returns a handle whose permits take `weight` units of the limit instead of one.
+    /// Returns a handle whose permits take up `weight` units instead of one.
     ///
     /// # Errors
     /// The weight is 0 or above the limit.
@@ -110,7 +109,7 @@ impl Semaphore {
         Ok(Semaphore { size: PermitSize::new(self.limit(), weight)?, ..self.clone() })
     }
 
-    /// Acquires a permit, and waits without a limit. Dropping the future leaves the queue.
+    /// Acquires a permit, waiting indefinitely. Dropping the future cancels the request.
     ///
     /// # Errors
     /// See [`PermitError`].
@@ -118,11 +117,11 @@ impl Semaphore {
         self.client.shared().confine(AcquireError::SessionLost.into(), self.wait(&Asked::default())).await
     }
 
-    /// Acquires a permit if it fits and no other request waits. Otherwise returns `None`.
+    /// Acquires a permit if there is room and no other request is waiting, or returns `None`.
     ///
     /// # Errors
-    /// See [`PermitError`]. A timeout means that no primary answered. This takes about 5 s, or longer
-    /// if the cluster has been answering slowly.
+    /// See [`PermitError`]. A timeout means that no primary responded. This takes about 5 s, or longer
+    /// if the cluster has been responding slowly.
     pub async fn try_acquire(&self) -> Result<Option<Permit>, PermitError> {
         let shared = self.client.shared();
         let tried = async {
@@ -134,7 +133,7 @@ impl Semaphore {
         shared.confine(AcquireError::SessionLost.into(), tried).await
     }
 
-    /// Acquires a permit, and waits at most `timeout`.
+    /// Acquires a permit, waiting at most `timeout`.
     ///
     /// # Errors
     /// See [`PermitError`].
@@ -180,10 +179,10 @@ impl Semaphore {
     }
 }
 
-/// A permit of a semaphore, until it is dropped or lost.
+/// A semaphore permit, held until it is dropped or lost.
 ///
-/// It keeps its session open, like a clone of the client. A permit that has become invalid still
-/// counts against the limit until it is dropped, its session ends, or a forced release takes effect.
+/// Like a clone of the client, it keeps the session open. An invalid permit still counts against the
+/// limit until it is dropped, its session ends, or a forced release takes effect.
 #[must_use = "the permit is released as soon as it is dropped"]
 pub struct Permit {
     /// Dropped before the client, so that the release comes before the end of the session.
@@ -192,29 +191,29 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Name of the semaphore.
+    /// Returns the semaphore's name.
     pub fn name(&self) -> &LockName {
         self.semaphore.name()
     }
 
-    /// Fencing token of the permit. A later permit of this semaphore has a greater one. Several
-    /// permits are valid at the same time, so a resource must compare tokens for each slot apart.
+    /// Returns the permit's fencing token. Later permits of this semaphore have higher tokens. Because
+    /// several permits are valid at once, a resource must compare tokens separately for each slot.
     pub fn token(&self) -> FencingToken {
         self.held.token
     }
 
-    /// The lowest number, from 0, that no other permit had when this one was granted. It is below the
-    /// limit. A permit has one slot, whatever its weight.
+    /// Returns the permit's slot: the lowest number, counting from 0, that no other permit had when it
+    /// was granted. It is always below the limit. A permit has one slot, whatever its weight.
     pub fn slot(&self) -> u32 {
         self.held.slot
     }
 
-    /// Units of the limit that the permit takes.
+    /// Returns how many units the permit takes up.
     pub fn weight(&self) -> u32 {
         self.semaphore.size.weight()
     }
 
-    /// Limit with which the permit was acquired.
+    /// Returns the limit with which the permit was acquired.
     pub fn limit(&self) -> u32 {
         self.semaphore.limit()
     }
@@ -224,7 +223,7 @@ impl Permit {
         self.held.is_valid()
     }
 
-    /// Like [`crate::LockGuard::valid_for`], with the same promise.
+    /// Like [`crate::LockGuard::valid_for`], with the same guarantee.
     pub fn valid_for(&self) -> Duration {
         self.held.valid_for()
     }
@@ -272,10 +271,10 @@ impl Permit {
         Releasing::new(held.release().map(|(_, release)| (Arc::clone(semaphore.client.shared()), release)))
     }
 
-    /// Releases the permit like a drop, and waits until the server has confirmed that.
+    /// Like dropping the permit, but waits for the server to confirm the release.
     ///
     /// # Errors
-    /// The session has ended, or no primary answered in time. In the second case the client keeps
+    /// The session has ended, or no primary responded in time. In the latter case, the client keeps
     /// trying.
     pub async fn release(self) -> Result<(), QueryError> {
         let Permit { held, semaphore } = self;

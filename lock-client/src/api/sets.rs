@@ -14,20 +14,20 @@ use crate::shell::locks::local_lock::Cells;
 use crate::shell::locks::sets;
 
 impl LockClient {
-    /// Acquires all of these locks, at most [`crate::LOCK_SET_MAX`], or none. Returns their guards,
-    /// ordered by name.
+    /// Atomically acquires up to [`crate::LOCK_SET_MAX`] locks, and returns their guards sorted by
+    /// name.
     ///
-    /// While the client waits, it holds none of these locks. So programs can name the locks in any
-    /// order without a deadlock. A lock that is named twice is acquired once, in the stronger mode.
-    /// Dropping the future leaves all queues.
+    /// The client holds none of the locks while it waits, so callers can list them in any order without
+    /// deadlocking. A lock listed twice is acquired once, in the stronger mode. Dropping the future
+    /// cancels the whole request.
     ///
-    /// A deadlock is possible if a program that uses one lock acquires a second with
-    /// [`LockClient::acquire`], while another program acquires both with this function. If any
-    /// program acquires two locks as a set, let all programs do so.
+    /// A deadlock is still possible if one process holds a lock and acquires a second with
+    /// [`LockClient::acquire`], while another requests both as a set. If any process acquires two locks
+    /// as a set, all of them should.
     ///
-    /// If the client has all of them cached and free, it does not ask the server. Otherwise it
-    /// first flushes and releases those that it has cached. The server then grants all in one step,
-    /// with the same fencing token.
+    /// If all the locks are cached and free, the client does not contact the server. Otherwise, it
+    /// first flushes and releases those it has cached, and the server then grants the whole set at
+    /// once, with the same fencing token.
     ///
     /// ```no_run
     /// # async fn f(client: lock_client::LockClient) -> Result<(), lock_client::AcquireError> {
@@ -64,8 +64,8 @@ impl LockClient {
         with_timeout(shared, &locals, timeout, sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode)).await
     }
 
-    /// Like [`LockClient::acquire_all`], but returns `None` if one of the locks is in use. It waits as
-    /// long as [`LockClient::try_acquire_fast`].
+    /// Like [`LockClient::acquire_all`], but returns `None` if any lock is in use. Waits as long as
+    /// [`LockClient::try_acquire_fast`].
     ///
     /// # Errors
     /// See [`LockClient::try_acquire`].

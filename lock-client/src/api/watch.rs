@@ -23,7 +23,7 @@ const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// can take turns within that time.
 const WAIT_IN_TURN_MS: u32 = 250;
 
-/// A watch of one lock, or of all locks whose names have a common prefix; see [`LockClient::watch`].
+/// A watch on one lock, or on all locks with a given prefix; see [`LockClient::watch`].
 #[derive(Debug)]
 pub struct Watch {
     operator: Operator,
@@ -31,19 +31,18 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits for the next event. The first one is the current state, unless no primary answers. An
-    /// outage is reported as [`WatchEvent::Silent`] within one lease, and its end as
-    /// [`WatchEvent::Resumed`]. Dropping the future loses no event.
+    /// Waits for the next event. The first is the current state, unless no primary responds. An outage is
+    /// reported as [`WatchEvent::Silent`] within one lease, and its end as [`WatchEvent::Resumed`].
+    /// Dropping the future never loses an event.
     ///
     /// # Errors
-    /// The access rules do not allow the watch, the server has an older version, or the session has
-    /// ended.
+    /// The access rules deny the watch, the server runs an older version, or the session has ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
         next_event(&self.operator, &mut self.watching).await
     }
 }
 
-/// A watch of all semaphores whose names have a common prefix; see [`LockClient::watch_semaphores`].
+/// A watch on all semaphores with a given prefix; see [`LockClient::watch_semaphores`].
 #[derive(Debug)]
 pub struct SemaphoreWatch {
     operator: Operator,
@@ -221,10 +220,10 @@ impl Operator {
 }
 
 impl LockClient {
-    /// Watches all locks whose names begin with `prefix`. The empty prefix means all locks.
+    /// Watches all locks whose names begin with `prefix`. An empty prefix matches all locks.
     ///
-    /// The watch first reports the current state, then each change in order, with the number of its
-    /// op. If it misses changes, it reports the state again.
+    /// The watch reports the current state, followed by each change in order, with its op number. If it
+    /// misses changes, it reports the state again.
     ///
     /// ```no_run
     /// # async fn example(client: lock_client::LockClient) -> Result<(), lock_client::QueryError> {
@@ -253,20 +252,19 @@ impl LockClient {
     /// # }
     /// ```
     ///
-    /// Events are about sessions. A lock that a client keeps cached is held, even if the client does
-    /// not use it.
+    /// Events describe sessions, so a cached lock appears as held even if its client is not using it.
     ///
-    /// The state has at most 1000 holders and 1000 waiters of a lock. If more sessions hold the lock,
-    /// it can look free while the others still hold it. [`LockClient::inspect`] returns the current
-    /// holders.
+    /// The state lists at most 1000 holders and 1000 waiters per lock. A lock with more holders can
+    /// therefore look free while the unlisted ones still hold it. Use [`LockClient::inspect`] to get the
+    /// current holders.
     ///
-    /// A client asks for the changes of 128 watches at a time. With more watches, they take turns,
-    /// and changes arrive about 250 ms later for each further 128 watches.
+    /// A client polls up to 128 watches at a time. Beyond that, watches take turns, and each additional 128
+    /// delay changes by about 250 ms.
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
         self.operator().watch(prefix)
     }
 
-    /// Like [`LockClient::watch`], for the lock with exactly this name.
+    /// Like [`LockClient::watch`], but for the lock with exactly this name.
     ///
     /// # Errors
     /// The name is not a valid lock name.
@@ -274,7 +272,7 @@ impl LockClient {
         self.operator().watch_exact(name)
     }
 
-    /// Like [`LockClient::watch`], for semaphores. The state has all their holders and waiters.
+    /// Like [`LockClient::watch`], but for semaphores. The state includes all holders and waiters.
     pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
         self.operator().watch_semaphores(prefix)
     }

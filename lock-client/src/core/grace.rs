@@ -13,9 +13,9 @@
 
 use std::time::Duration;
 
-/// Shortest outage grace that the libraries and `lockctl` accept, apart from none.
+/// Minimum non-zero grace period that the libraries and `lockctl` accept.
 pub const OUTAGE_GRACE_MIN: Duration = Duration::from_secs(1);
-/// Longest outage grace.
+/// Maximum grace period.
 pub const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The longest outage that a use survives, ms.

@@ -13,12 +13,12 @@ pub struct SemaphoreEntry {
     pub name: LockName,
     /// Holders, ordered by fencing token.
     pub holders: Vec<PermitEntry>,
-    /// Waiters in the order of the queue.
+    /// Waiters, in queue order.
     pub waiters: Vec<PermitEntry>,
 }
 
 impl SemaphoreEntry {
-    /// Sum of the holders' weights.
+    /// Returns the holders' combined weight.
     pub fn used(&self) -> u64 {
         self.holders.iter().map(|permit| u64::from(permit.size.weight())).sum()
     }
@@ -41,16 +41,16 @@ impl SemaphoreEntry {
     }
 }
 
-/// What a watch of semaphores reports.
+/// An event from a semaphore watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SemaphoreEvent {
-    /// The current state. It replaces everything that the watch has reported before. It comes first,
-    /// and again if changes were missed.
+    /// The current state, which replaces everything reported so far. It is sent first, and again
+    /// whenever changes were missed.
     State {
-        /// Number of the op at that moment. Later changes have greater op numbers.
+        /// The op number at that moment. Later changes have higher op numbers.
         op: u64,
-        /// The semaphores that have holders or waiters, by name.
+        /// The semaphores that have holders or waiters, sorted by name.
         semaphores: Vec<SemaphoreEntry>,
     },
     /// The next change.

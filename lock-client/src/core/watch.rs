@@ -6,27 +6,27 @@ use lock_protocol::{Changes, FetchChanges, LockEvent, LockName, LocksPage, PAGE_
 
 use crate::core::follower::{Follower, Question, Watched};
 
-/// What a watch reports.
+/// An event from a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchEvent {
-    /// The current state. It replaces everything that the watch has reported before. It comes first,
-    /// and again if changes were missed: after a failover, or if the program was too slow.
+    /// The current state, which replaces everything reported so far. It is sent first, and again if
+    /// changes were missed because of a failover or a slow consumer.
     State(WatchedState),
     /// The next change.
     Change(LockEvent),
-    /// No primary has answered for nine tenths of the client's lease. The locks may have changed
-    /// meanwhile, and another program may be the leader. The watch keeps trying.
+    /// No primary has responded for nine tenths of the client's lease. The locks may have changed since,
+    /// and another process may be the leader. The watch keeps trying.
     Silent,
-    /// A primary answers again. The events since [`WatchEvent::Silent`] have brought its state or the
-    /// first of the missed changes.
+    /// A primary is responding again. The events since [`WatchEvent::Silent`] delivered either its state
+    /// or the first of the missed changes.
     Resumed,
 }
 
-/// The locks that are held or waited for at one moment.
+/// A snapshot of the locks that have holders or waiters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchedState {
-    /// Number of the op at that moment. Later changes have greater op numbers.
+    /// The op number at that moment. Later changes have higher op numbers.
     pub op: u64,
     /// The locks, by name.
     pub locks: BTreeMap<LockName, WatchedLock>,

@@ -10,16 +10,16 @@ use lock_protocol::SessionId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionState {
-    /// The lease is in force, and the client has a connection to the primary.
+    /// The lease is valid, and the client is connected to the primary.
     Connected,
-    /// The client searches for the primary. Its guards stay valid until the lease ends.
+    /// The client is searching for the primary. Its guards stay valid until the lease runs out.
     Disconnected,
     /// The lease has run out, and all guards are invalid. The session resumes if it is renewed.
     Suspended,
-    /// The cluster has ended the session or was replaced. Or the process has inherited the client
-    /// through `fork()`.
+    /// The cluster terminated the session or was replaced, or the client was inherited through
+    /// `fork()`.
     Lost,
-    /// The program has closed or abandoned the session.
+    /// The application closed or abandoned the session.
     Closed,
 }
 
@@ -35,15 +35,15 @@ impl fmt::Display for SessionState {
     }
 }
 
-/// A change of a session's state; see [`crate::Builder::on_state_change`].
+/// A change in a session's state; see [`crate::Builder::on_state_change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateChange {
-    /// Id of the session.
+    /// The session ID.
     pub session: SessionId,
     /// The new state.
     pub state: SessionState,
-    /// One line for a log, with the cause.
+    /// A one-line log message that includes the cause.
     pub message: String,
 }
 

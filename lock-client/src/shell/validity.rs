@@ -134,13 +134,13 @@ impl Standing {
 pub enum Loss {
     /// The lease ran out before it was renewed.
     LeaseEnded,
-    /// The cluster has ended the session or was replaced, or the program has abandoned the session.
+    /// The cluster terminated the session or was replaced, or the application abandoned the session.
     SessionLost,
-    /// The program has closed the client.
+    /// The application closed the client.
     Closed,
-    /// An operator has taken the lock or permit by force.
+    /// An operator forced the release of the lock or permit.
     Forced,
-    /// This process has inherited it through `fork()`.
+    /// It was inherited through `fork()`.
     Inherited,
 }
 

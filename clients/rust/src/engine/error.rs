@@ -11,18 +11,18 @@ use lock_client::{
 
 const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
 
-/// What the caller can do about an error.
+/// The category of an error, for deciding how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// An argument or a variable is wrong.
+    /// An argument or environment variable is invalid.
     Invalid,
     /// The lock was not acquired within the timeout. [`Error::is_in_use`] and [`Error::is_unavailable`] say why.
     Timeout,
-    /// No primary answered.
+    /// No primary responded.
     Unavailable,
-    /// The access rules do not allow the call.
+    /// The access rules deny the call.
     Denied,
-    /// A limit of the cluster or the client is reached.
+    /// A cluster or client limit was reached.
     Limit,
     /// The lock is lost.
     Lost,
@@ -36,27 +36,27 @@ pub enum ErrorKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Loss {
-    /// The program has released it.
+    /// The application released it.
     Released,
-    /// Its maximum hold has passed.
+    /// Its maximum hold time has elapsed.
     MaxHold,
-    /// It belongs to the process that forked this one.
+    /// It was inherited from the parent process through `fork()`.
     Forked,
-    /// The program has closed the client.
+    /// The application closed the client.
     Closed,
-    /// The cluster has ended the session.
+    /// The cluster terminated the session.
     SessionLost,
-    /// The lease ended before a primary renewed it. With an outage grace, the guard is suspended, the grace period is
-    /// over, or the program has seen the guard invalid and has not confirmed it.
+    /// The lease expired before a primary renewed it. With a grace period, either the guard is suspended, the grace
+    /// period is over, or the application saw the guard invalid and has not confirmed it.
     LeaseEnded,
-    /// An operator took it by force.
+    /// An operator forced its release.
     Forced,
-    /// The program has begun its transfer.
+    /// The application started transferring it.
     Transferred,
 }
 
 impl Loss {
-    /// The name in lower case, with underscores.
+    /// Returns the name in snake case.
     pub fn as_str(self) -> &'static str {
         self.words().0
     }
@@ -87,7 +87,7 @@ impl From<lock_client::Loss> for Loss {
     }
 }
 
-/// A failed call.
+/// The error returned by a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     kind: ErrorKind,
@@ -104,48 +104,48 @@ pub struct Error {
 }
 
 impl Error {
-    /// What the caller can do about the error.
+    /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// The text that `Display` writes.
+    /// Returns the message that `Display` prints.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// Name of the lock, semaphore or job. For a lock set, it is the first name.
+    /// Returns the name of the lock, semaphore or job, or the first name in a lock set.
     pub fn name(&self) -> Option<&str> {
         self.name.as_ref().map(LockName::as_str)
     }
 
-    /// Whether a wait has ended without the lock, for any reason.
+    /// Returns whether the call timed out waiting for the lock, whatever the cause.
     pub fn is_timeout(&self) -> bool {
         self.kind == ErrorKind::Timeout
     }
 
-    /// Whether a request got no answer. A wait that ends during an outage is both this and a timeout. A
-    /// [limit](ErrorKind::Limit) that kept the primary busy until the timeout is also unavailable.
+    /// Returns whether a request went unanswered. A timeout during an outage matches both this and `is_timeout`. This
+    /// is also true if a [limit](ErrorKind::Limit) kept the primary busy until the timeout.
     pub fn is_unavailable(&self) -> bool {
         self.kind == ErrorKind::Unavailable || self.is_outage
     }
 
-    /// Whether a wait has ended because a server or a local user said that the lock is in use.
+    /// Returns whether the call timed out because a server or local holder reported the lock in use.
     pub fn is_in_use(&self) -> bool {
         self.is_timeout() && !self.is_outage
     }
 
-    /// Why the lock is invalid, for an error of the kind [`ErrorKind::Lost`].
+    /// Returns why the lock is invalid, for an [`ErrorKind::Lost`] error.
     pub fn loss(&self) -> Option<Loss> {
         self.loss
     }
 
-    /// Whether a claim has failed because its ticket was used, has expired, or was ended by an operator.
+    /// Returns whether a claim failed because its ticket was used, expired, or was cancelled by an operator.
     pub fn is_spent(&self) -> bool {
         self.is_spent
     }
 
-    /// The ticket of a transfer that got no answer. If the lock is parked, a claim by the same client gets it back.
+    /// Returns the ticket of an unanswered transfer. If the lock was parked, the same client can claim it back.
     pub fn ticket(&self) -> Option<String> {
         self.ticket.as_ref().map(ToString::to_string)
     }

@@ -9,21 +9,21 @@ use crate::listener::{self, Use};
 /// Most events that wait for the program's listener.
 const OBSERVED_MAX: usize = 10_000;
 
-/// What a health check can read.
+/// The client's connection state, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The client has no session, and no call needs one.
     Idle,
-    /// A primary answers.
+    /// A primary is responding.
     Connected,
-    /// The client has a session or wants one, but no primary answers.
+    /// The client has or needs a session, but no primary is responding.
     Disconnected,
-    /// The program has closed the client.
+    /// The application has closed the client.
     Closed,
 }
 
 impl State {
-    /// The name in lower case, which is the same in all languages.
+    /// Returns the lowercase name, which is the same in all languages.
     pub fn as_str(self) -> &'static str {
         match self {
             State::Idle => "idle",
@@ -49,19 +49,19 @@ pub struct Event {
     pub message: String,
 }
 
-/// What has happened to the session.
+/// What happened to the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// A primary answers.
+    /// A primary is responding.
     Connected,
-    /// No primary answers.
+    /// No primary is responding.
     Disconnected,
-    /// The lease has ended, and all guards are invalid.
+    /// The lease ran out, and all guards are invalid.
     Suspended,
-    /// The lease was renewed after its end.
+    /// The lease was renewed after it had run out.
     Resumed,
-    /// The cluster has ended the session.
+    /// The cluster terminated the session.
     Lost,
     /// A close has stopped waiting for blocks, whose locks stay taken until the lease ends.
     #[doc(hidden)]
@@ -75,7 +75,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// The name in lower case.
+    /// Returns the lowercase name.
     pub fn as_str(self) -> &'static str {
         match self {
             EventKind::Connected => "connected",
@@ -89,7 +89,7 @@ impl EventKind {
         }
     }
 
-    /// Whether the level in the log is "warning". Otherwise it is "info".
+    /// Returns whether the event is logged as a warning rather than as info.
     pub fn is_warning(self) -> bool {
         !matches!(self, EventKind::Connected | EventKind::Resumed | EventKind::Closed)
     }

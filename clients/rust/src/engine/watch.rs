@@ -9,10 +9,10 @@ use super::session::Session;
 use super::sessions::is_end_of_session;
 use super::{Error, Sessions};
 
-/// What a watch reports.
+/// An update from a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// All watched locks that have holders or waiters. They replace what was reported before.
+    /// All watched locks that have holders or waiters. This replaces any previously reported state.
     State(Vec<WatchedLock>),
     /// One lock has changed.
     Change {
@@ -21,7 +21,7 @@ pub enum Update {
         /// The lock after the change.
         lock: WatchedLock,
     },
-    /// No primary answers, so the reported state may be out of date.
+    /// No primary is responding, so the reported state may be out of date.
     Silent,
     /// The reported state is current again.
     Resumed,

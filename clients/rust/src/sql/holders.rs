@@ -11,7 +11,7 @@ use sealed::{Claim, Claims};
 /// Slot in the row of a lock. A semaphore of the same name has the slots from 0.
 const LOCK_SLOT: i32 = -1;
 
-/// A [`Guard`], a [`GuardSet`], or the [`Revocation`] that a revoke hook gets.
+/// A [`Guard`], a [`GuardSet`], or the [`Revocation`] passed to a revoke hook.
 pub trait Fenceable: Claims {}
 
 impl<F: Form> Fenceable for Guard<F> {}

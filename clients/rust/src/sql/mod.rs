@@ -1,11 +1,11 @@
-//! Fenced transactions in PostgreSQL. The feature `sqlx` adds `fenced`, and other drivers need an [`Adapter`].
+//! Fenced transactions for PostgreSQL. The `sqlx` feature provides `fenced`; other drivers need an [`Adapter`].
 //!
-//! The database refuses a holder whose lock has passed to another client. The libraries of all languages
-//! share its table `plumeria_fences`.
+//! The database rejects a holder whose lock has passed to another client. The libraries for all languages share the
+//! `plumeria_fences` table.
 //!
-//! That table is the *fence*. It has one row for each lock or permit slot, with the greatest fencing tokens so far. A
-//! *claim* is the token that a holder presents for one row. The row stays locked until the transaction ends. The *mark*
-//! is the database's id of the transaction, which `CHECK` returns. `spec/fence.sql` explains the statements.
+//! That table is the *fence*: it has one row per lock or permit slot, storing the highest fencing tokens seen. A
+//! *claim* is the token a holder presents for a row, which then stays locked until the transaction ends. The *mark* is
+//! the database's transaction ID, as returned by `CHECK`. See `spec/fence.sql` for the statements.
 
 mod examination;
 mod holders;
@@ -24,17 +24,17 @@ use statements::{ACTIVITY, CHECK, RAISE};
 #[cfg(feature = "sqlx")]
 pub use with_sqlx::{create_table, create_table_in, fenced, fenced_with};
 
-/// Connects the fence to a driver for PostgreSQL.
+/// Connects the fence to a PostgreSQL driver.
 pub trait Adapter: Sync {
-    /// An open transaction. Its drop must roll it back, and must not wait for a later use of the connection.
+    /// An open transaction. Dropping it must roll it back, without waiting for the connection's next use.
     type Transaction: Send;
-    /// The driver's error.
+    /// The driver's error type.
     type Error: Send;
 
     /// Begins the outermost transaction.
     fn begin(&self) -> impl Future<Output = Result<Self::Transaction, Self::Error>> + Send;
 
-    /// Runs a statement without parameters. Its result has one row with one text, which can be NULL.
+    /// Runs a parameterless statement that returns one row with a single, nullable text column.
     fn value(
         &self,
         transaction: &mut Self::Transaction,
@@ -44,29 +44,29 @@ pub trait Adapter: Sync {
     /// Commits the transaction.
     fn commit(&self, transaction: Self::Transaction) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// The database's code in an error.
+    /// Returns the error's SQLSTATE code.
     fn sqlstate(error: &Self::Error) -> Option<String>;
 
-    /// Identifies the pool, so that a nested call is refused. By default, it is the address of the adapter.
+    /// Identifies the pool, so that nested calls can be rejected. Defaults to the adapter's address.
     fn identity(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 }
 
-/// Runs `work` in a new transaction that no earlier holder of the lock can follow.
+/// Runs `work` in a new transaction, fenced so that no earlier holder of the lock can commit after it.
 ///
-/// The transaction commits if `work` succeeds, also if it only read. It rolls back after an error, a panic
-/// or the drop of the future. Do not use values that a failed transaction has read. Only the statements on
-/// the transaction that `work` gets are fenced. If the guard is suspended, the call confirms it first.
+/// The transaction commits if `work` succeeds, even if it only reads. It rolls back on an error or panic, or if the
+/// future is dropped; do not use values read by a failed transaction. Only statements on the transaction passed to
+/// `work` are fenced. A suspended guard is confirmed first.
 ///
 /// # Errors
-/// The error of `work` or of the database, or an [`Error`] of one of these kinds:
+/// An error from `work` or the database, or an [`Error`] of one of these kinds:
 ///
 /// - [`ErrorKind::Lost`]: the lock is invalid.
-/// - [`ErrorKind::Invalid`]: `work` has ended the transaction or ignored a failed statement, the call is
-///   inside another one on this pool, or the table or adapter is wrong. With a
-///   [strict](crate::Builder::strict) client, also if `work` has not used the transaction.
-/// - [`ErrorKind::Other`]: the fence has a greater token than a valid lock. An operator must act.
+/// - [`ErrorKind::Invalid`]: `work` ended the transaction or ignored a failed statement, the call is nested in another
+///   on the same pool, or the table or adapter is faulty. A [strict](crate::Builder::strict) client also returns this
+///   if `work` never used the transaction.
+/// - [`ErrorKind::Other`]: the lock is valid, but the fence has a higher token. An operator must intervene.
 pub async fn fenced_by<A: Adapter, T, E: From<Error> + From<A::Error>>(
     adapter: &A,
     held: &impl Fenceable,

@@ -1,6 +1,6 @@
 //! Copies of the statements in spec/fence.sql, which explains them.
 
-/// Creates the table `plumeria_fences`, unless the connection sees one.
+/// Creates the `plumeria_fences` table, unless the connection can already see one.
 pub const CREATE_TABLE: &str = "
 DO $$ DECLARE other TEXT; BEGIN
     IF to_regclass('plumeria_fences') IS NOT NULL THEN RETURN; END IF;

@@ -6,7 +6,7 @@ use super::statements::CREATE_IN_SCHEMA;
 use super::{Adapter, CREATE_TABLE, Fenceable, transact};
 use crate::Error;
 
-/// Like [`fenced_by`](super::fenced_by), for a pool of sqlx. It needs the feature `sqlx`.
+/// Like [`fenced_by`](super::fenced_by), but for an sqlx pool. Requires the `sqlx` feature.
 ///
 /// # Errors
 /// See [`fenced_by`](super::fenced_by).
@@ -62,18 +62,18 @@ impl Adapter for Sqlx {
     }
 }
 
-/// Creates the table `plumeria_fences`, unless the pool's connections see one.
+/// Creates the `plumeria_fences` table, unless the pool's connections can already see one.
 ///
 /// # Errors
-/// The database fails, or has the table in a schema that the connections do not search.
+/// A database error occurs, or the table exists in a schema outside the connections' search path.
 pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
     pool.execute(CREATE_TABLE).await.map(drop)
 }
 
-/// Creates a further table for a tenant that has its own schema and data.
+/// Creates a separate fence table for a tenant with its own schema and data.
 ///
 /// # Errors
-/// The database fails, or the name contains a quote, a backslash or `$`.
+/// A database error occurs, or the name contains a quote, a backslash or `$`.
 pub async fn create_table_in(pool: &PgPool, schema: &str) -> Result<(), sqlx::Error> {
     if schema.contains(['"', '\'', '\\', '$']) {
         let message = "the name of a schema must not contain a quote, a backslash or $";

@@ -1,4 +1,4 @@
-//! The client for programs without async. Each call blocks its thread.
+//! A synchronous client, whose calls block the calling thread.
 //!
 //! ```no_run
 //! use lock_client::{Mode, blocking::LockClient};
@@ -12,8 +12,8 @@
 //! }
 //! ```
 //!
-//! It needs no async runtime. In a thread that runs one, its calls block the other tasks of that
-//! thread.
+//! No async runtime is required. If you call it on a runtime's thread, it blocks that thread's other
+//! tasks.
 
 mod executor;
 mod semaphores;
@@ -43,12 +43,12 @@ pub struct LockClient {
 }
 
 impl LockClient {
-    /// Starts the configuration of a client; see [`crate::LockClient::builder`].
+    /// Returns a client builder; see [`crate::LockClient::builder`].
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Builder {
         crate::LockClient::builder(endpoints)
     }
 
-    /// Opens a session. [`Builder::connect_blocking`] does the same.
+    /// Opens a session. Equivalent to [`Builder::connect_blocking`].
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -56,7 +56,7 @@ impl LockClient {
         block_on(builder.connect()).map(|client| LockClient { client })
     }
 
-    /// The async client of the same session.
+    /// Returns an async client that shares this session.
     pub fn as_async(&self) -> &crate::LockClient {
         &self.client
     }
@@ -67,7 +67,7 @@ impl LockClient {
         LockClient { client: self.client.with_cache_mode(cache_mode) }
     }
 
-    /// Returns a handle of one lock; see [`crate::LockClient::lock`].
+    /// Returns a handle to a lock; see [`crate::LockClient::lock`].
     ///
     /// # Errors
     /// The name is not a valid lock name.
@@ -75,7 +75,7 @@ impl LockClient {
         self.client.lock(name).map(|lock| Lock { lock })
     }
 
-    /// Acquires a lock, and waits without a limit.
+    /// Acquires a lock, waiting indefinitely.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -109,7 +109,7 @@ impl LockClient {
         self.client.acquire_if_cached(name, mode)
     }
 
-    /// Acquires a lock, and waits at most `timeout`.
+    /// Acquires a lock, waiting at most `timeout`.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -171,9 +171,9 @@ impl LockClient {
 
     /// Sets the revoke hook; see [`crate::LockClient::on_revoke`].
     ///
-    /// The hook may block. Hooks then run one at a time on one thread, so a hook must not acquire
-    /// any lock. The client cannot stop a hook that blocks: the hook itself must limit each write
-    /// to [`Revocation::valid_for`].
+    /// The hook may block. Because blocking hooks run one at a time on a single thread, a hook must not
+    /// acquire any lock. The client cannot cancel it, so the hook must limit each write to
+    /// [`Revocation::valid_for`].
     pub fn on_revoke(&self, hook: impl Fn(Revocation) -> Result<(), FlushError> + Send + Sync + 'static) {
         self.client.on_revoke(move |revocation| std::future::ready(hook(revocation)));
     }
@@ -211,7 +211,7 @@ impl LockClient {
         block_on(self.client.close_unused())
     }
 
-    /// Ends the session like a crash; see [`crate::LockClient::abandon`].
+    /// Abandons the session as a crash would; see [`crate::LockClient::abandon`].
     pub fn abandon(&self) {
         self.client.abandon();
     }
@@ -229,12 +229,12 @@ impl LockClient {
         self.client.state()
     }
 
-    /// Id of the session.
+    /// Returns the session ID.
     pub fn session(&self) -> SessionId {
         self.client.session()
     }
 
-    /// Lease that the server granted.
+    /// Returns the lease granted by the server.
     pub fn lease(&self) -> Duration {
         self.client.lease()
     }
@@ -266,9 +266,9 @@ impl LockClient {
     }
 }
 
-/// A watch of one lock, or of all locks whose names have a common prefix; see [`crate::Watch`].
+/// A watch on one lock, or on all locks with a given prefix; see [`crate::Watch`].
 ///
-/// It is an iterator without an end. Each step waits for the next event.
+/// This is an endless iterator that blocks until the next event.
 #[derive(Debug)]
 pub struct Watch {
     watch: crate::Watch,
@@ -282,7 +282,7 @@ impl Iterator for Watch {
     }
 }
 
-/// Publishes a text with the lock; see [`LockGuard::publish`].
+/// Publishes a value with the lock; see [`LockGuard::publish`].
 ///
 /// # Errors
 /// See [`PublishError`].
@@ -311,14 +311,14 @@ pub fn lost(guard: &LockGuard) {
     block_on(guard.lost());
 }
 
-/// Handle of one lock; see [`crate::Lock`].
+/// A handle to a lock; see [`crate::Lock`].
 #[derive(Clone, Debug)]
 pub struct Lock {
     lock: crate::Lock,
 }
 
 impl Lock {
-    /// Acquires the lock, and waits without a limit.
+    /// Acquires the lock, waiting indefinitely.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -330,7 +330,7 @@ impl Lock {
         }
     }
 
-    /// Acquires the lock, and waits at most `timeout`.
+    /// Acquires the lock, waiting at most `timeout`.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -366,7 +366,7 @@ impl Lock {
         self.lock.acquire_if_cached(mode)
     }
 
-    /// Name of the lock.
+    /// Returns the lock's name.
     pub fn name(&self) -> &LockName {
         self.lock.name()
     }
@@ -378,10 +378,10 @@ impl Lock {
 }
 
 impl Builder {
-    /// Opens a session and blocks the thread until it is open.
+    /// Opens a session, blocking until it is ready.
     ///
     /// # Errors
-    /// See [`ConnectError`], which contains the answer of each server that was tried.
+    /// See [`ConnectError`], which includes the response from each server tried.
     pub fn connect_blocking(self) -> Result<LockClient, ConnectError> {
         LockClient::connect(self)
     }

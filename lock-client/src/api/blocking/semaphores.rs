@@ -11,7 +11,7 @@ use crate::core::permit_watch::SemaphoreEvent;
 use crate::error::QueryError;
 
 impl LockClient {
-    /// Returns a handle of a semaphore; see [`crate::LockClient::semaphore`].
+    /// Returns a handle to a semaphore; see [`crate::LockClient::semaphore`].
     ///
     /// # Errors
     /// The name is not a valid lock name, or the limit is 0.
@@ -49,19 +49,19 @@ impl LockClient {
     }
 }
 
-/// Handle of one semaphore; see [`crate::Semaphore`].
+/// A handle to a semaphore; see [`crate::Semaphore`].
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     semaphore: crate::Semaphore,
 }
 
 impl Semaphore {
-    /// Name of the semaphore.
+    /// Returns the semaphore's name.
     pub fn name(&self) -> &LockName {
         self.semaphore.name()
     }
 
-    /// Most units that all holders may have together.
+    /// Returns the maximum combined weight of all permits.
     pub fn limit(&self) -> u32 {
         self.semaphore.limit()
     }
@@ -124,9 +124,9 @@ impl Run {
     }
 }
 
-/// A watch of semaphores; see [`crate::SemaphoreWatch`].
+/// A watch on semaphores; see [`crate::SemaphoreWatch`].
 ///
-/// It is an iterator without an end. Each step waits for the next event.
+/// This is an endless iterator that blocks until the next event.
 #[derive(Debug)]
 pub struct SemaphoreWatch {
     watch: crate::SemaphoreWatch,

@@ -1,9 +1,9 @@
-//! The history of a cluster: long holds, long waits, losses, forced releases and runs.
+//! A cluster's history: long holds, long waits, lost locks, forced releases and job runs.
 //!
-//! Each member keeps its own. [`read`] asks all members and merges their answers. It needs no session
-//! and no primary.
+//! Each member keeps its own history. [`read`] queries all members and merges their responses, and needs neither a
+//! session nor a primary.
 //!
-//! A *view* lists the cluster's members with their addresses. A newer view has a greater id.
+//! A *view* lists the cluster's members and their addresses. Newer views have higher IDs.
 
 mod merge;
 
@@ -33,28 +33,28 @@ const ADDRESSES_MAX: usize = 64;
 /// First protocol revision whose members accept a [`HistoryFilter`].
 const FILTER_REVISION: u32 = CLOCK_REVISION;
 
-/// What the members know about a span of time. It serializes to the JSON of `lockctl history`.
+/// The members' records for a time range. Serializes to the same JSON as `lockctl history`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
-    /// Start of the span, in ms since 1970.
+    /// Start of the range, in ms since the Unix epoch.
     pub since_ms: u64,
-    /// End of the span, or the time of the answer if that is earlier.
+    /// End of the range, or the time of the response if that is earlier.
     pub until_ms: u64,
-    /// Greatest threshold of the members. Shorter holds and waits can be missing.
+    /// The highest threshold of any member. Shorter holds and waits may be missing.
     pub threshold_ms: u64,
-    /// Whether further records match.
+    /// Whether more records match.
     pub more: bool,
-    /// Text of the [`Position`] below which the next page begins. Only with [`HistoryFilter::by_position`].
+    /// The [`Position`] below which the next page starts, as text. Only set with [`HistoryFilter::by_position`].
     pub next: Option<String>,
-    /// The records, in the order of the query.
+    /// The records, in the requested order.
     pub records: Vec<Record>,
-    /// The times that no answering member covers, oldest first.
+    /// The intervals that no responding member covers, oldest first.
     pub gaps: Vec<Gap>,
     /// The latest 100 outages in the span, oldest first. Each is known to the member that ended it as primary.
     #[doc(hidden)]
     pub outages: Vec<Outage>,
-    /// Address and reason of each member that gave no history.
+    /// Each member that returned no history, with its address and the reason.
     pub unanswered: Vec<String>,
     /// The name in the certificate of each session that has one.
     #[doc(hidden)]
@@ -82,13 +82,13 @@ impl Serialize for History {
     }
 }
 
-/// Why no member gave its history.
+/// Why no member returned its history.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
     /// The access rules do not allow the client to list these names.
     #[error("{0}")]
     Denied(String),
-    /// The members have an older version, or their history is off.
+    /// The members run an older version, or have history disabled.
     #[error("{0}")]
     Unsupported(String),
     /// The members could not be reached, or were too busy.
@@ -96,8 +96,7 @@ pub enum HistoryError {
     Unavailable(String),
 }
 
-/// Reads the history of the members at these endpoints, and of the other members of their cluster.
-/// Needs a tokio runtime.
+/// Reads the history from these endpoints, and from the other members of their cluster. Requires a tokio runtime.
 ///
 /// # Errors
 /// See [`HistoryError`].
@@ -105,7 +104,7 @@ pub async fn read(endpoints: &[Endpoint], tls: Option<&Tls>, query: &HistoryQuer
     read_filtered(endpoints, tls, query, &HistoryFilter::default()).await
 }
 
-/// Like [`read`], with a filter. Members before 0.1.4 apply the limit first, and give no further pages.
+/// Like [`read`], but with a filter. Members older than 0.1.4 apply the limit first, and return no further pages.
 ///
 /// # Errors
 /// See [`HistoryError`].

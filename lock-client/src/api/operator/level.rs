@@ -14,10 +14,10 @@ type Request = Extended<LockServiceRequest, AddedCall>;
 type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
 
 impl Operator {
-    /// Returns the features that one member's state has enabled, and the files that it uses. Needs a tokio runtime.
+    /// Returns the features enabled in a member's state, and the files it uses. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] if the member has an older version, and [`Refusal::Unknown`] if it did not answer.
+    /// [`Refusal::Invalid`] if the member runs an older version, or [`Refusal::Unknown`] if it did not respond.
     pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
         ask_level(member, tls, AddedCall::Level).await
     }
@@ -46,11 +46,11 @@ impl Operator {
         }
     }
 
-    /// Enables all features of the primary's version. Older versions cannot run the cluster afterwards.
-    /// Repeating the call is safe. Needs a tokio runtime.
+    /// Enables all features of the primary's version, after which older versions cannot run the cluster. The call is
+    /// safe to retry. Requires a tokio runtime.
     ///
     /// # Errors
-    /// As [`Operator::level_at`], or the primary's refusal.
+    /// The same as for [`Operator::level_at`], or the primary's rejection.
     pub async fn upgrade_at(primary: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
         ask_level(primary, tls, AddedCall::Upgrade).await
     }

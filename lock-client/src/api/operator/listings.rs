@@ -22,7 +22,7 @@ use crate::shell::connection::dial::context;
 const DEADLOCK_PAUSE: Duration = Duration::from_secs(1);
 
 impl Operator {
-    /// Returns the semaphores with this prefix that have holders or waiters, by name.
+    /// Returns the semaphores with this prefix that have holders or waiters, sorted by name.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -60,7 +60,7 @@ impl Operator {
         self.all_pages(listing, take).await
     }
 
-    /// Takes a permit by force, and returns it if its session held it. See [`ForceRelease`].
+    /// Forces the release of a permit, and returns it if its session held it. See [`ForceRelease`].
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -72,8 +72,8 @@ impl Operator {
         .await
     }
 
-    /// Returns all sessions with their remaining leases, by id. A client that may list only some prefixes
-    /// gets the sessions of its own identity.
+    /// Returns all sessions and their remaining leases, sorted by ID. A client that may list only some
+    /// prefixes sees only its own identity's sessions.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -83,8 +83,8 @@ impl Operator {
         self.all_pages(listing, take).await
     }
 
-    /// Returns who waits for whom, among the locks and semaphores with this prefix. Only those with
-    /// waiters are transferred.
+    /// Returns who is waiting for whom among the locks and semaphores with this prefix. Only those with
+    /// waiters are fetched.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -92,7 +92,7 @@ impl Operator {
         self.wait_graph_among(&[prefix.to_owned()]).await
     }
 
-    /// Like [`Operator::wait_graph`], for several prefixes together. No prefix may begin with another one.
+    /// Like [`Operator::wait_graph`], but across several prefixes, which must not overlap.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -132,9 +132,9 @@ impl Operator {
         }
     }
 
-    /// Returns the possible deadlocks among the locks and semaphores with this prefix; see
-    /// [`WaitGraph::deadlocks`]. If there are cycles, it reads the waits again after a second, and
-    /// returns only cycles in which nothing has changed.
+    /// Returns possible deadlocks among the locks and semaphores with this prefix; see
+    /// [`WaitGraph::deadlocks`]. If it finds cycles, it checks again a second later, and returns only
+    /// those that are unchanged.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -142,7 +142,7 @@ impl Operator {
         self.deadlocks_among(&[prefix.to_owned()]).await
     }
 
-    /// Like [`Operator::deadlocks`], for several prefixes together. No prefix may begin with another one.
+    /// Like [`Operator::deadlocks`], but across several prefixes, which must not overlap.
     ///
     /// # Errors
     /// See [`QueryError`].

@@ -14,8 +14,7 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
 impl Operator {
-    /// Returns the locks with this prefix that have holders or waiters, by name, at most
-    /// [`LOCKS_MAX`].
+    /// Returns up to [`LOCKS_MAX`] locks with this prefix that have holders or waiters, sorted by name.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -34,8 +33,7 @@ impl Operator {
         }
     }
 
-    /// Returns one page of [`Operator::locks`] with the names after `after`, and whether there
-    /// are more.
+    /// Returns the page of [`Operator::locks`] that follows `after`, and whether there are more.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -52,8 +50,8 @@ impl Operator {
         }
     }
 
-    /// Like [`Operator::locks_page`], with the values that the holders have published. Servers of
-    /// the first version have no values.
+    /// Like [`Operator::locks_page`], but includes the holders' published values. The first server version
+    /// does not support values.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -87,7 +85,7 @@ impl Operator {
         }
     }
 
-    /// Returns the sender and the remaining time of a listed lock, if it waits for the claim of its ticket.
+    /// Returns a listed lock's sender and remaining time, if it is parked and waiting to be claimed.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -106,7 +104,7 @@ impl Operator {
         }
     }
 
-    /// Returns the parked locks with this prefix, by name.
+    /// Returns the parked locks with this prefix, sorted by name.
     ///
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
@@ -124,8 +122,7 @@ impl Operator {
         .await
     }
 
-    /// Returns the dead sessions after `after` that have retained locks, and whether there are
-    /// more.
+    /// Returns dead sessions with retained locks, starting after `after`, and whether there are more.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -137,7 +134,7 @@ impl Operator {
         }
     }
 
-    /// Ends grants by force, and returns the ones that it ended. See [`ForceRelease`].
+    /// Forces the release of grants, and returns those affected. See [`ForceRelease`].
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -146,9 +143,9 @@ impl Operator {
         self.call(0, ask).await
     }
 
-    /// Frees a retained lock without waiting for recovery or the lock delay. What the dead session
-    /// did not flush may be lost. Returns the ended grants; none if no dead session retains the
-    /// lock with this token.
+    /// Frees a retained lock without waiting for recovery or the lock delay, so the dead session's
+    /// unflushed data may be lost. Returns the released grants, or none if no dead session retains
+    /// the lock with this token.
     ///
     /// # Errors
     /// See [`QueryError`].

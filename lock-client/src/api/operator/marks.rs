@@ -11,8 +11,8 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
 impl Operator {
-    /// Returns the jobs with this prefix and their latest runs, by name. Servers of older versions know
-    /// only marks, so all their outcomes are [`RunOutcome::Unknown`].
+    /// Returns the jobs with this prefix and their latest runs, sorted by name. Older servers store
+    /// only marks, so they report every outcome as [`RunOutcome::Unknown`].
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -20,7 +20,7 @@ impl Operator {
         collect(|last: Option<&Job>| self.jobs_page(prefix, last.map(|last| last.run.name.clone()))).await
     }
 
-    /// Returns one page of [`Operator::jobs`] with the names after `after`.
+    /// Returns the page of [`Operator::jobs`] that follows `after`.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -48,7 +48,7 @@ impl Operator {
         Ok(self.jobs_page(name.as_str(), None).await?.entries.into_iter().find(|job| job.run.name == name))
     }
 
-    /// Returns the marks of [`crate::LockClient::run_once`] with this prefix, by name.
+    /// Returns the [`crate::LockClient::run_once`] marks with this prefix, sorted by name.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -56,7 +56,7 @@ impl Operator {
         collect(|last: Option<&Mark>| self.marks_page(prefix, last.map(|last| last.name.clone()))).await
     }
 
-    /// Returns one page of [`Operator::marks`] with the names after `after`.
+    /// Returns the page of [`Operator::marks`] that follows `after`.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -67,8 +67,8 @@ impl Operator {
         }
     }
 
-    /// Deletes the mark of a job, so that it can run again in the same period. Returns the mark, or
-    /// `None` if the job has none. The access rules must allow `list` and `force-release`.
+    /// Deletes a job's mark, so that the job can run again in the same period. Returns the mark, or
+    /// `None` if there was none. Requires the `list` and `force-release` permissions.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -85,9 +85,9 @@ impl Operator {
         Ok(Some(mark))
     }
 
-    /// Deletes the next marks with this prefix, at most 1000. The empty prefix means all marks. Begin
-    /// without `after`, and repeat the call with [`DeletedMarks::next`] until that is `None`. After a
-    /// failover, the count can be too small.
+    /// Deletes the next batch of up to 1000 marks with this prefix. An empty prefix matches all marks.
+    /// Start without `after`, then pass [`DeletedMarks::next`] until it is `None`. After a failover,
+    /// the count may be too low.
     ///
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.

@@ -20,11 +20,11 @@ use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::connection::sessionless::Sessionless;
 
-/// Lists and watches the state of a cluster, and ends locks and sessions by force. It follows the
-/// primary through failovers. Clones are cheap and share the connection.
+/// An administrative client that lists and watches a cluster's state, and forcibly ends grants and
+/// sessions. It follows the primary through failovers. Clones are cheap and share the connection.
 ///
-/// [`crate::Builder::connect_operator`] returns one without a session, which also works in a full
-/// cluster. [`LockClient::operator`] returns one that uses the connection of a session.
+/// [`crate::Builder::connect_operator`] creates one without a session, which works even if the cluster
+/// is full. [`LockClient::operator`] creates one that uses a session's connection.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {

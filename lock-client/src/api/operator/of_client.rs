@@ -20,14 +20,14 @@ use crate::error::QueryError;
 macro_rules! from_operator {
     ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {
         impl LockClient {$(
-            #[doc = concat!("See [`Operator::", stringify!($name), "`], also for the errors.")]
+            #[doc = concat!("See [`Operator::", stringify!($name), "`], including its errors.")]
             pub async fn $name(&self, $($argument: $type),*) -> Result<$answer, QueryError> {
                 self.operator().$name($($argument),*).await
             }
         )*}
 
         impl blocking::LockClient {$(
-            #[doc = concat!("See [`Operator::", stringify!($name), "`], also for the errors.")]
+            #[doc = concat!("See [`Operator::", stringify!($name), "`], including its errors.")]
             pub fn $name(&self, $($argument: $type),*) -> Result<$answer, QueryError> {
                 block_on(self.as_async().$name($($argument),*))
             }
@@ -56,16 +56,16 @@ from_operator! {
 }
 
 impl LockClient {
-    /// Returns all functions for operators, on the connection of this client. Like a clone, the result
-    /// keeps the session alive.
+    /// Returns the administrative API, using this client's connection. Like a clone, it keeps the
+    /// session alive.
     pub fn operator(&self) -> Operator {
         Operator(Via::Session(self.clone()))
     }
 
-    /// Returns the status that one member reports of itself.
+    /// Returns a member's self-reported status.
     ///
     /// # Errors
-    /// The member did not answer.
+    /// The member did not respond.
     pub async fn member_status(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
         self.shared().confine(QueryError::Closed, self.ask_member(endpoint)).await
     }

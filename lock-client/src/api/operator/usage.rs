@@ -9,7 +9,7 @@ use crate::error::QueryError;
 use crate::shell::connection::dial::context;
 
 impl Operator {
-    /// Returns the use and the limit of each resource, and the use and the quota of each identity.
+    /// Returns each resource's usage and limit, and each identity's usage and quota.
     ///
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
@@ -31,7 +31,7 @@ impl Operator {
         Ok(usage)
     }
 
-    /// Like [`Operator::sessions`], with the identity and the lock entries of each session.
+    /// Like [`Operator::sessions`], but includes each session's identity and lock entries.
     ///
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
@@ -43,9 +43,9 @@ impl Operator {
         .await
     }
 
-    /// Ends the session of any client. Its locks and permits stay taken until its lease has ended. With
-    /// `now`, they are free while the client may still use them; see [`crate::ForceRelease::now`]. The
-    /// access rules must allow `force-release` for all names.
+    /// Terminates any client's session. Its locks and permits remain held until its lease expires. With
+    /// `now`, they are freed even though the client may still be using them; see
+    /// [`crate::ForceRelease::now`]. Requires the `force-release` permission for all names.
     ///
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.

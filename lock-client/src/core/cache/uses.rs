@@ -8,21 +8,20 @@ use super::{CachedLock, Grant, State, Step};
 /// A hot lock is released when no use has begun for this time, ns.
 pub(crate) const HOT_IDLE_NS: u64 = 200_000_000;
 
-/// Whether a lock stays cached after a use; see [`crate::LockClient::with_cache_mode`].
+/// Whether a lock stays cached between acquisitions; see [`crate::LockClient::with_cache_mode`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CacheMode {
-    /// The lock stays cached within the limits of [`crate::Builder::cache`]. The uses of one grant
-    /// share its token.
+    /// The lock stays cached within the limits of [`crate::Builder::cache`]. Acquisitions under the
+    /// same grant share its token.
     #[default]
     Explicit,
-    /// The lock stays cached only while the client uses its locks again at a high rate: about 100
-    /// times a second, or as fast as the cluster answers. The client releases it after 200 ms without
-    /// a use.
+    /// The lock stays cached only while the client reacquires its locks rapidly: about 100 times a
+    /// second, or as fast as the cluster responds. It is released after 200 ms of disuse.
     ///
-    /// A use that reads [`crate::LockGuard::token`] ends the grant, and a use does not get a grant
-    /// whose token was read. Only shared uses that overlap have the same token.
+    /// Reading [`crate::LockGuard::token`] makes the grant end with that acquisition, and a grant whose
+    /// token was read is never reused. Only overlapping shared acquisitions see the same token.
     Hot,
-    /// The client releases the lock after the use. Tokens are as with `Hot`.
+    /// The client releases the lock after each acquisition. Tokens behave as with `Hot`.
     Never,
 }
 

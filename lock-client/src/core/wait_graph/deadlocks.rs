@@ -20,21 +20,21 @@ const EXCLUSIVE: u64 = 1 << 32;
 /// Sessions that wait for each other in a cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deadlock {
-    /// The session of each link's blocker is the waiter of the next link, or of the first one. It can
-    /// also be an outer session of that waiter; see [`WaitGraph::nested`].
+    /// Each link's blocker is the next link's waiter, wrapping around to the first. It can also be an
+    /// outer session of that waiter; see [`WaitGraph::nested`].
     pub links: Vec<WaitLink>,
 }
 
-/// One session waits for another, or for itself.
+/// One session waiting for another, or for itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitLink {
-    /// What the waiter waits for.
+    /// The resource being waited for.
     pub resource: Resource,
-    /// The session that waits.
+    /// The waiting session.
     pub waiter: Party,
-    /// A session that blocks the waiter, or blocks a waiter before it.
+    /// A session that blocks this waiter or one ahead of it.
     pub blocker: Party,
-    /// Whether the blocker holds the resource. Otherwise it is ahead in the queue with a lock set.
+    /// Whether the blocker holds the resource, rather than being queued ahead with a lock set.
     pub blocker_holds: bool,
 }
 
@@ -172,12 +172,12 @@ struct Visit<'a> {
 }
 
 impl WaitGraph {
-    /// The cycles in which no waiter can be served, if no session releases anything while it waits.
-    /// Each lock, semaphore and session is reported in at most one cycle.
+    /// Returns the cycles in which no waiter can proceed, assuming that no session releases anything
+    /// while it waits. Each lock, semaphore and session appears in at most one cycle.
     ///
-    /// A cycle is only a *possible* deadlock. A session can have many threads, and one of them may
-    /// release a lock while another waits. For example, two programs that each lead one service and
-    /// stand by for the other form a healthy cycle.
+    /// A cycle is only a *possible* deadlock, because one of a session's threads may release a lock
+    /// while another is waiting. For example, two processes that each lead one service and stand by for
+    /// the other form a healthy cycle.
     pub fn deadlocks(&self) -> Vec<Deadlock> {
         let reduced = Reduced::of(self);
         let visit = |node| Visit { node, edges: reduced.edges(node).into_iter(), followed: None };

@@ -18,8 +18,8 @@ type Place = (usize, usize);
 
 /// The locks and semaphores that have waiters; see [`crate::LockClient::wait_graph`].
 ///
-/// The servers know only sessions. They cannot tell whether the thread that waits for one lock is
-/// the one that uses another, and they do not see users that wait within a process.
+/// Servers only know about sessions. They cannot tell whether the thread waiting for one lock is the
+/// one holding another, nor can they see callers queued inside a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitGraph {
     queues: Vec<WaitQueue>,
@@ -34,28 +34,27 @@ pub struct WaitGraph {
 /// One lock or semaphore in the result of [`WaitGraph::chain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainStep<'a> {
-    /// Distance from the first step. The parent of a step is the last one before it with a smaller
-    /// depth.
+    /// Distance from the first step. A step's parent is the closest preceding step with a lower depth.
     pub depth: usize,
     /// The lock or semaphore, with its holders.
     pub queue: &'a WaitQueue,
-    /// The waiter in `queue` that leads here. Its session or an outer one holds the parent, or it waits
-    /// there with a lock set. `None` in the first step.
+    /// The waiter in `queue` that leads here. Either its session (or an outer one) holds the parent, or
+    /// it is queued there with a lock set. `None` for the first step.
     pub waiter: Option<&'a Party>,
-    /// Whether an earlier step has the same queue. Then this step has no children.
+    /// Whether an earlier step has the same queue, in which case this step has no children.
     pub is_repeated: bool,
     /// Whether that earlier step is an ancestor of this one.
     pub is_cycle: bool,
 }
 
 impl WaitGraph {
-    /// Makes the graph from the queues of all pages. It joins the parts of a queue, and leaves out
-    /// queues without waiters.
+    /// Builds the graph from the queues on all pages, merging split queues and omitting those without
+    /// waiters.
     pub fn new(parts: Vec<WaitQueue>) -> WaitGraph {
         WaitGraph::nested(parts, [])
     }
 
-    /// Like [`WaitGraph::new`]. A wait of an inner session also counts as a wait of its outer sessions.
+    /// Like [`WaitGraph::new`], but also attributes an inner session's waits to its outer sessions.
     pub fn nested(mut parts: Vec<WaitQueue>, nestings: impl IntoIterator<Item = Nesting>) -> WaitGraph {
         parts.sort_by(|one, other| one.resource.cmp(&other.resource));
         parts.dedup_by(|later, first| {
@@ -81,32 +80,33 @@ impl WaitGraph {
         WaitGraph { queues: parts, ..graph }
     }
 
-    /// The locks by name, and then the semaphores.
+    /// Returns the locks, sorted by name, followed by the semaphores.
     pub fn queues(&self) -> &[WaitQueue] {
         &self.queues
     }
 
-    /// The queue of a lock or semaphore. `None` if it has no waiters.
+    /// Returns a lock's or semaphore's queue, or `None` if it has no waiters.
     pub fn queue(&self, resource: &Resource) -> Option<&WaitQueue> {
         self.index_of(resource).map(|at| &self.queues[at])
     }
 
-    /// The sessions inside which this one runs, the nearest first; see [`Nesting`].
+    /// Returns the sessions that enclose this one, innermost first; see [`Nesting`].
     pub fn outer_sessions(&self, inner: SessionId) -> impl Iterator<Item = SessionId> {
         lineage(&self.parents, inner).skip(1)
     }
 
-    /// What a session and its inner sessions wait for, with the entry in each queue.
+    /// Returns the queues in which a session or its inner sessions are waiting, with each entry.
     pub fn waits_of(&self, session: SessionId) -> impl Iterator<Item = (&WaitQueue, &Party)> {
         self.places_of(session).iter().map(|&place| (&self.queues[place.0], self.waiter(place)))
     }
 
-    /// Follows the waits from a lock or semaphore to its holders, to what those wait for, and so on.
-    /// Returns the tree in depth-first order. It is empty if the resource has no waiters.
+    /// Follows the waits from a lock or semaphore to its holders, then to whatever they are waiting
+    /// for, and so on. Returns the tree in depth-first order, or nothing if the resource has no
+    /// waiters.
     ///
-    /// A lock set holds nothing, but blocks later waiters. So the chain also leads to the other locks
-    /// of a waiting set. If a session is reached again, only its first wait is listed again. So the
-    /// result grows only in proportion to the graph.
+    /// A waiting lock set holds nothing but blocks later waiters, so the chain also follows the set's
+    /// other locks. If a session is reached again, only its first wait is repeated, which keeps the
+    /// result linear in the size of the graph.
     pub fn chain(&self, resource: &Resource) -> Vec<ChainStep<'_>> {
         let mut open: Vec<_> = self.index_of(resource).map(|at| (0, at, None)).into_iter().collect();
         let (mut steps, mut path) = (Vec::new(), Vec::new());
@@ -149,8 +149,8 @@ impl WaitGraph {
         steps
     }
 
-    /// The holders and waiters that an earlier reading had, too. All of them existed together at the
-    /// moment between the two readings, although each reading consists of several pages.
+    /// Returns the holders and waiters that also appear in an earlier reading. They all existed at the
+    /// same moment between the two readings, even though each reading spans several pages.
     pub fn unchanged_since(&self, earlier: &WaitGraph) -> WaitGraph {
         let common = |now: &[Party], before: &[Party]| {
             let before: BTreeSet<_> = before.iter().map(|party| (party.session, party.number)).collect();

@@ -20,8 +20,8 @@ const MEMBERS_MAX: usize = 16;
 /// Attempts to lock a mutex of [`Known`]. Another thread holds it only to copy its value.
 const LOCK_ATTEMPTS: usize = 1000;
 
-/// The cluster that a client belongs to; see [`crate::Builder::cluster`]. It is unknown until the first
-/// session is open. Clones share it, and a child of `fork()` keeps what its parent knew.
+/// Identifies a client's cluster; see [`crate::Builder::cluster`]. It is unknown until the first session opens. Clones
+/// share it, and a forked child inherits what its parent knew.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterIdentity(Arc<Known>);
 
@@ -40,7 +40,7 @@ struct Known {
 }
 
 impl ClusterIdentity {
-    /// A number that differs between clusters. `None` until the first session is open.
+    /// Returns a number that distinguishes this cluster from others, or `None` until the first session opens.
     pub fn fingerprint(&self) -> Option<u64> {
         self.id().map(|id| id.0)
     }

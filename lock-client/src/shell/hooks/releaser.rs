@@ -38,7 +38,7 @@ const RETRY_MIN: Duration = Duration::from_millis(50);
 /// Longest pause after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// What a revoke hook needs to know.
+/// The argument passed to a revoke hook.
 #[derive(Clone, Debug)]
 pub struct Revocation {
     /// Name of the lock.
@@ -53,12 +53,12 @@ pub struct Revocation {
 }
 
 impl Revocation {
-    /// Time for which the hook may write, even if the lease is not renewed. Use it as the limit of
-    /// an I/O timeout.
+    /// Returns how long the hook may keep writing, even if the lease is not renewed. Use it as an upper
+    /// bound for I/O timeouts.
     ///
-    /// It is zero if the lease has ended, or if the lock or the session was taken away. Then
-    /// another client may get the lock soon. The client drops the future of an async hook in this
-    /// case. A hook that blocks must check this value before each write.
+    /// The result is zero if the lease has run out, or the lock or session was taken away, so another
+    /// client may soon get the lock. The client then drops an async hook's future, but a blocking hook
+    /// must check this value before each write.
     pub fn valid_for(&self) -> Duration {
         self.local.promise_hook(self.token)
     }

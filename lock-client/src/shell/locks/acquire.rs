@@ -19,9 +19,9 @@ use crate::shell::locks::maintenance::Locks;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
-/// How long [`crate::LockClient::try_acquire`] waits after the server reported that the lock is in
-/// use. A lock that is only cached by another client arrives within this time. The round trip to
-/// the server is added, because the other client's release takes as long.
+/// How long [`crate::LockClient::try_acquire`] waits after the server reports that the lock is in use.
+/// This is enough for another client to hand over a lock it has merely cached. One round trip to the
+/// server is added, to allow for that client's release.
 pub const TRY_WAIT: Duration = Duration::from_millis(100);
 /// Longest wait of a try for the server's report, which includes a search for a new primary. This
 /// limit and the next one grow if the cluster is slow, see [`Shared::timeout`].

@@ -9,27 +9,27 @@ use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::validity::{Loss, Standing};
 
 impl LockGuard {
-    /// Lets the guard survive outages that end less than `grace` after the end of the lease. A grace period above
-    /// [`crate::OUTAGE_GRACE_MAX`] is cut to it. Call this directly after the acquire. The call does nothing if
-    /// the guard is lost or has a grace period.
+    /// Lets the guard survive an outage that ends less than `grace` after the lease runs out. The grace period is
+    /// capped at [`crate::OUTAGE_GRACE_MAX`]. Call this right after acquiring the lock; it does nothing if the guard is
+    /// lost or already has a grace period.
     ///
-    /// When the lease runs out, the guard is *suspended*: it is invalid, but not [lost](LockGuard::lost). It is valid
-    /// again, with the same token, when a primary confirms that its grant has never ended.
+    /// When the lease runs out, the guard is *suspended*: invalid, but not [lost](LockGuard::lost). It becomes valid
+    /// again, with the same token, once a primary confirms that its grant never ended.
     ///
-    /// A client that is cut off cannot tell that another holder has begun. So call [`LockGuard::confirm`] before each
-    /// step of the work, or fence it.
+    /// A disconnected client cannot tell whether another holder has taken over, so either fence each step of your work
+    /// or call [`LockGuard::confirm`] before it.
     pub fn set_outage_grace(&mut self, grace: Duration) {
         if !grace.is_zero() && self.key.grace.is_none() && self.is_valid() {
             self.key = self.local.lock().begin_grace(self.key, Grace::new(grace)).unwrap_or(self.key);
         }
     }
 
-    /// Whether the guard is invalid for good.
+    /// Returns whether the guard is permanently invalid.
     pub fn is_lost(&self) -> bool {
         self.standing() == Standing::Lost
     }
 
-    /// Waits while the guard is suspended. If it is valid, the call returns at once and sends no request.
+    /// Waits while the guard is suspended. If it is valid, returns immediately without sending a request.
     ///
     /// # Errors
     /// The guard is lost.

@@ -22,11 +22,10 @@ use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 use crate::shell::validity::{Loss, Standing, Validity};
 
-/// The use of a lock, until the guard is dropped or lost.
+/// Holds a lock until the guard is dropped or lost.
 ///
-/// Dropping the guard frees the lock for the next user in this process. The session keeps the lock
-/// cached until another client wants it, unless caching has not paid recently. Finish your writes
-/// before you drop the guard.
+/// Dropping the guard frees the lock for the next caller in this process, so finish your writes first. The session
+/// keeps the lock cached until another client wants it, unless caching has not paid off recently.
 #[must_use = "the lock is free again as soon as the guard is dropped"]
 pub struct LockGuard {
     pub(super) local: Arc<LocalLock>,
@@ -59,20 +58,20 @@ impl LockGuard {
         local.start(mode, cache_mode).map(|key| LockGuard::new(local, key, cache_mode))
     }
 
-    /// Fencing token of the grant. A later grant of this lock has a greater token. Local users of
-    /// one grant have the *same* token. Present it with each read and each write, and let the
-    /// resource refuse smaller ones: see [`crate::FencedStore`].
+    /// Returns the grant's fencing token. Later grants of this lock have higher tokens, but local holders of one grant
+    /// share the *same* token. Send it with every read and write, and have the resource reject lower ones; see
+    /// [`crate::FencedStore`].
     ///
-    /// Without [`CacheMode::Explicit`], this call ends the grant after this use, so the next use has a
-    /// greater token.
+    /// Except with [`CacheMode::Explicit`], reading the token makes the grant end with this acquisition, so the next
+    /// one gets a higher token.
     #[inline]
     pub fn token(&self) -> FencingToken {
         self.local.on_token_read(self.key.token);
         self.key.token
     }
 
-    /// Like [`LockGuard::token`], but a later use may have the same token in any [`CacheMode`]. Use it
-    /// for logs, not for fencing.
+    /// Like [`LockGuard::token`], but a later acquisition may get the same token in any [`CacheMode`]. Use it for
+    /// logging, not for fencing.
     #[inline]
     pub fn peek_token(&self) -> FencingToken {
         self.key.token
@@ -93,21 +92,21 @@ impl LockGuard {
         !self.counts.load(Ordering::Relaxed)
     }
 
-    /// Mode in which the lock is used.
+    /// Returns the mode in which the lock is held.
     pub fn mode(&self) -> Mode {
         self.key.mode
     }
 
-    /// Name of the lock.
+    /// Returns the lock's name.
     pub fn name(&self) -> &LockName {
         self.local.name()
     }
 
-    /// Returns whether the lock is still held. An invalid guard stays invalid, unless it has an
-    /// [outage grace](LockGuard::set_outage_grace).
+    /// Returns whether the lock is still held. An invalid guard stays invalid unless it has a
+    /// [grace period](LockGuard::set_outage_grace).
     ///
-    /// The thread, process or machine can stop between this call and your next write, and the lease
-    /// can end in that time. [`LockGuard::token`] protects such a write.
+    /// The thread, process or machine can pause between this check and your next write, long enough for the lease to
+    /// expire. Protect such writes with [`LockGuard::token`].
     pub fn is_valid(&self) -> bool {
         !self.time_left().is_zero()
     }
@@ -117,17 +116,17 @@ impl LockGuard {
         self.validity.check(self.key.grace, || self.local.valid_for(self.key))
     }
 
-    /// Time for which the guard stays valid even if the lease is not renewed; zero if it is
-    /// invalid. Use it as the limit of an I/O timeout.
+    /// Returns how long the guard stays valid even if the lease is not renewed, or zero if it is invalid. Use it as an
+    /// upper bound for I/O timeouts.
     ///
-    /// The result is a promise. If the guard becomes invalid earlier, the client keeps the lock until
-    /// this time has passed or the guard is dropped. [`crate::LockClient::close`] waits for that, too.
-    /// Only an operator who takes the lock by force without waiting can break the promise.
+    /// The result is a guarantee: if the guard becomes invalid sooner, the client keeps the lock until this time has
+    /// passed or the guard is dropped, and [`crate::LockClient::close`] waits too. Only an operator who forces a
+    /// release without waiting can break it.
     pub fn valid_for(&self) -> Duration {
         self.validity.check(self.key.grace, || self.local.promise(self.key))
     }
 
-    /// Why the guard is invalid. `None` while it is valid.
+    /// Returns why the guard is invalid, or `None` while it is valid.
     pub fn loss(&self) -> Option<Loss> {
         let is_forced = || self.local.is_forced(self.key.token);
         (!self.is_valid()).then(|| Loss::of(self.local.lease(), self.local.shared().as_deref(), is_forced))
@@ -139,17 +138,15 @@ impl LockGuard {
         self.local.context()?.shared.identity.get().cloned()
     }
 
-    /// Whether this process has inherited the guard through `fork()`. Such a guard is invalid, and its
-    /// drop does nothing.
+    /// Returns whether the guard was inherited through `fork()`. Such a guard is invalid, and dropping it does nothing.
     pub fn is_inherited(&self) -> bool {
         self.local.is_inherited()
     }
 
-    /// Frees the lock like a drop, but the session does not keep it cached. The next user gets a
-    /// new grant with a greater token, also in this process. If other users of this process share
-    /// the lock, the session keeps it.
+    /// Like dropping the guard, but does not leave the lock cached. The next holder, even in this process, gets a new
+    /// grant with a higher token. If other local holders share the lock, the session keeps it.
     ///
-    /// Use it if the users of one client must be told apart by their tokens.
+    /// Use this if holders within one client need distinct tokens.
     pub fn release(mut self) {
         self.cache_mode = CacheMode::Never;
     }
@@ -166,12 +163,11 @@ impl LockGuard {
         Some((self.local.shared()?, release))
     }
 
-    /// Publishes a text of at most [`LockValue::MAX_BYTES`] with the lock, or replaces it. Watchers
-    /// and `lockctl inspect` show it. The text disappears when the grant ends. An upgrade begins a
-    /// new grant.
+    /// Publishes or replaces the lock's value, which can be up to [`LockValue::MAX_BYTES`] long and is visible to
+    /// watchers and `lockctl inspect`. The value disappears when the grant ends. An upgrade starts a new grant.
     ///
-    /// The session releases a lock with a value after its last use instead of keeping it cached. So
-    /// the value disappears when a leader stops.
+    /// A lock with a value is released rather than cached when its last holder finishes, so the value disappears when a
+    /// leader steps down.
     ///
     /// # Errors
     /// See [`PublishError`].
@@ -201,20 +197,18 @@ impl LockGuard {
         Some(shared)
     }
 
-    /// Makes an exclusive guard shared. Its token stays the same. Other users of this process can
-    /// then share the lock at once. Users of other clients can share it after the hook of
-    /// [`crate::LockClient::on_revoke`] has run.
+    /// Downgrades an exclusive guard to shared, keeping its token. Other callers in this process can share the lock
+    /// immediately, and other clients once the [`crate::LockClient::on_revoke`] hook has run.
     pub fn downgrade(&mut self) {
         let key = self.local.step(|cache, step| cache.downgrade(self.key, step));
         self.key = key.unwrap_or(GuardKey { mode: Mode::Shared, ..self.key });
     }
 
-    /// Makes a shared guard exclusive, if the lock has no other users or waiters. It never waits
-    /// for other users, because two users that upgrade would wait for each other.
+    /// Upgrades a shared guard to exclusive, if the lock has no other holders or waiters. It never waits for other
+    /// holders, because two concurrent upgrades would deadlock.
     ///
-    /// The guard has a new token if the session held the lock in shared mode. After `NotAlone`,
-    /// drop the guard, acquire the lock exclusively and read again what it protects. Dropping the
-    /// future releases the lock.
+    /// The guard gets a new token if the session held the lock in shared mode. After `NotAlone`, drop the guard,
+    /// acquire the lock exclusively, and reread the data it protects. Dropping the future releases the lock.
     ///
     /// # Errors
     /// See [`UpgradeError`].
@@ -255,24 +249,23 @@ impl LockGuard {
         }
     }
 
-    /// Resolves when the guard is lost: the lease or its grace period ended, the session was lost or closed,
-    /// or an operator took the lock by force. [`LockGuard::is_valid`] can report this earlier, because
-    /// this future must be polled.
+    /// Waits until the guard is lost: the lease or its grace period expired, the session was lost or closed, or an
+    /// operator forced a release. [`LockGuard::is_valid`] can report this sooner, because this future has to be polled.
     ///
-    /// Stop writing, then drop the guard. A lock that was taken by force is blocked for all clients
-    /// until the drop, at most for the time of a lease.
+    /// Stop writing, then drop the guard. After a forced release, the lock is blocked for all clients until the guard
+    /// is dropped, for at most one lease.
     pub async fn lost(&self) {
         self.until(Standing::Lost).await;
     }
 }
 
-/// Why a shared guard did not become exclusive.
+/// Why a shared guard could not be upgraded.
 #[derive(Debug, thiserror::Error)]
 pub enum UpgradeError {
-    /// Others hold the lock or wait for it, or the guard was invalid. Contains the unchanged guard.
+    /// The lock has other holders or waiters, or the guard was invalid. Contains the unchanged guard.
     #[error("others hold '{}' or wait for it", .0.name())]
     NotAlone(LockGuard),
-    /// The session ended during the upgrade, and the guard with it.
+    /// The session ended during the upgrade, so the guard is gone.
     #[error(transparent)]
     Ended(AcquireError),
 }

@@ -22,11 +22,11 @@ use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
 impl LockGuard {
-    /// Ends the guard, runs the revoke hook, and parks the lock. The lock stays taken until a client passes the
-    /// ticket to [`crate::LockClient::claim`], or until `within` has passed.
+    /// Consumes the guard, runs the revoke hook, and parks the lock until a client passes the ticket to
+    /// [`crate::LockClient::claim`] or `within` elapses.
     ///
-    /// The call waits for at most the lease, or 5 s if that is longer. If you drop the future after its request
-    /// was sent, the lock can stay parked for `within`.
+    /// The call waits for up to one lease or 5 s, whichever is longer. If you drop the future after the request is
+    /// sent, the lock may stay parked for `within`.
     ///
     /// # Errors
     /// After [`TransferError::Unknown`], the lock may be parked. After any other error, the client releases it.
@@ -43,7 +43,7 @@ impl LockGuard {
         origin.confine(TransferError::NotHeld, self.transfer_with(secret, within)).await
     }
 
-    /// Makes the checks with which [`LockGuard::transfer`] begins, and keeps the guard.
+    /// Performs the initial checks of [`LockGuard::transfer`] without consuming the guard.
     ///
     /// # Errors
     /// [`TransferError::Invalid`] or [`TransferError::NotHeld`].
