@@ -12,13 +12,13 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Mode is the way in which a lock is held. A Mode is also an [Option].
+// Mode specifies whether a lock is exclusive or shared. A Mode can be passed as an [Option].
 type Mode uint8
 
 const (
-	// Exclusive admits no other holder. It is the default.
+	// Exclusive allows only one holder. It is the default.
 	Exclusive Mode = iota
-	// Shared admits other shared holders.
+	// Shared allows any number of shared holders.
 	Shared
 )
 
@@ -48,8 +48,8 @@ func (m Mode) apply(o options) options {
 	return o
 }
 
-// Option changes one acquire. It is a [Mode], a [Caching], a [MaxWait], a [MaxHold], an [OutageGrace], a [Ticket],
-// or the result of [Allow].
+// Option configures a single acquire call. It is a [Mode], a [Caching], a [MaxWait], a [MaxHold], an [OutageGrace], a
+// [Ticket], or the result of [Allow].
 type Option interface{ apply(options) options }
 
 type options struct {
@@ -97,36 +97,37 @@ func (o options) check() error {
 	return checkMaxHold(o.maxHold)
 }
 
-// Guard is the use of a lock or of a lock set. Its methods are safe for concurrent use.
+// Guard represents one acquisition of a lock or lock set. Its methods are safe for concurrent use.
 type Guard struct {
 	*hold
 	sentinel *sentinel
 }
 
-// Acquire waits for a lock until ctx ends. A cached lock needs no request. Waiters are served in
-// their order, and a wait outlasts a failover or the loss of the session.
+// Acquire blocks until the lock is granted or ctx is done. A cached lock is acquired without a request. Waiters are
+// served in order, and keep waiting through a failover or a lost session.
 //
-// Locks are not reentrant. Goroutines of one client exclude each other like separate programs.
+// Locks are not reentrant. Goroutines that share a client exclude each other just as separate processes do.
 func (c *Client) Acquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
 	return c.acquireOne(ctx, name, given, options{})
 }
 
-// TryAcquire is like [Client.Acquire], but returns [ErrInUse] instead of waiting for another user.
-// It revokes a lock that another client only caches, and waits 100 ms for it. If no primary reports
-// the state of the lock within 5 s, or within a longer [OutageGrace], the error is [ErrUnavailable].
+// TryAcquire is like [Client.Acquire], but returns [ErrInUse] instead of waiting for the current holder. If another
+// client merely caches the lock, TryAcquire revokes it and waits up to 100 ms. It returns [ErrUnavailable] if no
+// primary reports the lock's state within 5 s, or within the [OutageGrace] if that is longer.
 func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
 	return c.acquireOne(ctx, name, given, options{isTry: true})
 }
 
-// Do acquires a lock, calls work and releases the lock. The context of work ends with ctx, and when
-// the lock is lost. [Client.Close] waits for the work. The error matches [ErrNotStarted] if work was not called.
+// Do acquires a lock, calls work and releases the lock. The context passed to work is derived from ctx, and is
+// cancelled if the lock is lost. [Client.Close] waits for work to return. If work was never called, the error matches
+// [ErrNotStarted].
 //
-// After a loss, the error matches [ErrLost] as well as the error of work. It matches [context.Canceled]
+// If the lock is lost, the error matches both [ErrLost] and the error that work returned. It matches [context.Canceled]
 // only if ctx was cancelled. If work succeeds while the guard is suspended, Do waits like [Guard.Confirm].
 //
-// While work runs on after the end of its lease, the client does not give the lock back, and calls of Do on other
-// goroutines wait for it. A call that begins after the loss waits for at most a lease.
-// [Client.Acquire] passes the stale critical section: the client releases its grant, and asks for a new one.
+// If work keeps running after its lease has expired, the client does not give the lock back, and Do calls on other
+// goroutines wait for this stale critical section. A call made after the loss waits at most one lease. [Client.Acquire]
+// does not wait for it: the client releases its grant and requests a new one.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {
@@ -135,8 +136,8 @@ func (c *Client) Do(ctx context.Context, name string, work func(context.Context,
 	return guard.do(ctx, func(ctx context.Context) error { return work(ctx, guard) })
 }
 
-// AcquireAll acquires 1 to 64 locks in one step. It holds none of them while it waits, so two sets
-// never wait for each other. All locks have the same token, and the guard is lost if one of them is.
+// AcquireAll acquires 1 to 64 locks atomically. It holds none of them while waiting, so two lock sets never deadlock.
+// The locks share one token, and the guard is lost if any of them is lost.
 func (c *Client) AcquireAll(ctx context.Context, locks map[string]Mode, caching ...Caching) (*Guard, error) {
 	var given []Option
 	for _, one := range caching {
@@ -145,17 +146,17 @@ func (c *Client) AcquireAll(ctx context.Context, locks map[string]Mode, caching 
 	return c.acquireSet(ctx, locks, given, options{})
 }
 
-// AcquireAllWith is like [Client.AcquireAll], and also takes options such as [MaxHold].
+// AcquireAllWith is like [Client.AcquireAll], but also accepts options such as [MaxHold].
 func (c *Client) AcquireAllWith(ctx context.Context, locks map[string]Mode, given ...Option) (*Guard, error) {
 	return c.acquireSet(ctx, locks, given, options{})
 }
 
-// TryAcquireAll is like [Client.AcquireAll], but does not wait for other users, like [Client.TryAcquire].
+// TryAcquireAll is like [Client.AcquireAll] but, as with [Client.TryAcquire], does not wait for current holders.
 func (c *Client) TryAcquireAll(ctx context.Context, locks map[string]Mode, given ...Option) (*Guard, error) {
 	return c.acquireSet(ctx, locks, given, options{isTry: true})
 }
 
-// DoAll is like [Client.Do] for the locks of [Client.AcquireAll].
+// DoAll is like [Client.Do], but acquires a lock set as [Client.AcquireAll] does.
 func (c *Client) DoAll(ctx context.Context, locks map[string]Mode, work func(context.Context, *Guard) error,
 	given ...Option) error {
 	guard, err := c.acquireSet(ctx, locks, given, options{isBlock: true})

@@ -5,22 +5,21 @@ import (
 	"time"
 )
 
-// Caching says whether a lock stays with the client after its use. A cached lock is acquired again
-// without a request, but another client must first revoke it. A Caching is also an [Option].
+// Caching controls whether the client keeps a lock between acquisitions. A cached lock can be reacquired without a
+// request, but must be revoked before another client can acquire it. A Caching can be passed as an [Option].
 type Caching uint8
 
 const (
-	// AdaptiveCache is explicit caching for locks that stay with this client. It caches a lock if its last
-	// stay in the cache ended in a reuse, or if that held for most of the other recently cached locks.
+	// AdaptiveCache enables explicit caching for locks that this client tends to reuse. A lock is cached if it was
+	// reused the last time it was cached, or if most other recently cached locks were reused.
 	AdaptiveCache Caching = iota + 1
-	// AlwaysCache is explicit caching for all locks. It keeps a lock until another client wants it or
-	// the cache evicts it.
+	// AlwaysCache enables explicit caching for all locks. The client keeps a lock until another client wants it or it
+	// is evicted from the cache.
 	AlwaysCache
-	// NeverCache releases a lock after each use, so the next user gets a greater token.
+	// NeverCache releases a lock after every acquisition, so the next holder gets a higher token.
 	NeverCache
-	// HotCache is the default. It caches only while the client repeats at least 100 uses per second, and
-	// gives a lock back after about 200 ms without use. An exclusive use that reads its token has a token
-	// of its own.
+	// HotCache is the default. It caches locks only while the client reacquires them at least 100 times per second, and
+	// releases a lock after about 200 ms of inactivity. An exclusive acquisition that reads its token never shares it.
 	HotCache
 )
 

@@ -7,20 +7,21 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Claim is for a job that must start at most once. Other jobs use the option [Ticket].
+// Claim acquires a lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. Use it for jobs
+// that must start at most once, and the [Ticket] option for all others.
 //
-// It takes the lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. It does
-// not wait for another holder. The options are a [MaxHold], an [OutageGrace] and a [Caching]. If the
-// client has no session and ctx has no deadline, Claim searches for a primary for an hour, or for a longer grace.
+// Claim does not wait for another holder. It accepts the [MaxHold], [OutageGrace] and [Caching] options. If the client
+// has no session and ctx has no deadline, it searches for a primary for an hour, or for the grace period if that is
+// longer.
 //
-// A used or expired ticket gives [ErrTicketSpent]. A damaged ticket, or one of another cluster, gives
-// [ErrInvalid]. If ctx ends while the request is under way, the ticket may be spent, and the client then
-// releases the lock.
+// It returns [ErrTicketSpent] if the ticket was already used or has expired, and [ErrInvalid] if the ticket is damaged
+// or belongs to another cluster. If ctx is done while the request is in flight, the ticket may be spent, in which case
+// the client releases the lock.
 func (c *Client) Claim(ctx context.Context, ticket string, given ...Option) (*Guard, error) {
 	return c.claim(ctx, ticket, options{}.with(c, given))
 }
 
-// DoClaim is like [Client.Do] for the lock of [Client.Claim].
+// DoClaim is like [Client.Do], but acquires the lock as [Client.Claim] does.
 func (c *Client) DoClaim(ctx context.Context, ticket string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.claim(ctx, ticket, options{isBlock: true}.with(c, given))
 	if err != nil {

@@ -9,10 +9,10 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Client is a connection to a cluster. Make one for the whole program. It is safe for concurrent use.
+// Client is a connection to a cluster. Create one for your whole application. It is safe for concurrent use.
 //
-// A client has one session at a time. If the cluster ends the session, its guards stay invalid, and the
-// next call opens a new one.
+// A client has one session at a time. If the cluster ends the session, its guards become permanently invalid, and the
+// next call opens a new session.
 type Client struct {
 	config       Config
 	certificates *certificates
@@ -43,8 +43,8 @@ type opening struct {
 	err  error
 }
 
-// Connect opens a session. ctx limits only this call. Give it a deadline to wait for the end of an outage:
-// see [Config.ConnectTimeout]. The caller must call [Client.Close].
+// Connect creates a client and opens a session. The context applies only to this call; give it a deadline to wait out
+// an outage (see [Config.ConnectTimeout]). The caller must call [Client.Close].
 func Connect(ctx context.Context, config Config) (*Client, error) {
 	if err := config.complete(); err != nil {
 		return nil, err
@@ -74,17 +74,16 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	return c, nil
 }
 
-// Close gives all locks and permits back. Go runs no code when a program exits, so call it before:
-// otherwise its guards and cached locks stay taken until the lease ends.
+// Close releases all locks and permits. Go has no exit handlers, so call Close before your process exits. Otherwise,
+// its locks, including cached ones, remain held until the lease expires.
 //
-// Close ends all waits and makes all guards invalid. It waits for the running work of [Client.Do] and
-// similar calls, for at most a lease or 15 s, whichever is shorter. It does not wait for work that has
-// called it on its own goroutine, and that work continues without its lock.
-// A lock whose work has not stopped stays taken as after a crash, and no hook runs for it.
+// Close cancels all waits and invalidates all guards. It waits for work running under [Client.Do] and similar calls,
+// for at most one lease or 15 s, whichever is shorter. If the work itself calls Close on its own goroutine, Close does
+// not wait for it, and it continues without its lock. A lock whose work does not stop in time remains held, as after a
+// crash, and no hook runs for it.
 //
-// Then Close waits for guards that have reported a time with ValidFor, for the revoke hooks, and about
-// 5 s for a primary. If it returns an error, locks stay taken until the lease ends. Further calls return
-// the same result.
+// Close then waits for guards that have promised a time through ValidFor, for the revoke hooks, and about 5 s for a
+// primary. If it returns an error, locks remain held until the lease expires. Later calls return the same result.
 func (c *Client) Close() error {
 	// First, because another call of Close may already wait for this caller.
 	if s := c.current.Load(); s != nil {

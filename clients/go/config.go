@@ -18,64 +18,65 @@ import (
 	"example.org/plumeria/clients/go/internal/testhook"
 )
 
-// Config has the settings of a client. The zero value reads the variables of lockctl.
+// Config holds a client's settings. The zero value reads the same environment variables as lockctl.
 type Config struct {
-	// Endpoints are addresses of members: HOST:PORT or unix:PATH. Default: LOCK_ENDPOINTS, or else
-	// the addresses of "lock-server dev".
+	// Endpoints lists member addresses, as HOST:PORT or unix:PATH. Default: LOCK_ENDPOINTS, or else the addresses used
+	// by "lock-server dev".
 	Endpoints []string
-	// Name is what operators see as the holder of a lock. Default: the name of the program.
+	// Name identifies the lock holder to operators. Default: the name of the executable.
 	Name string
-	// Lease is between 500 ms and 1 h. If the program crashes, its locks stay taken for this time. A guard
-	// is sure to survive an outage of only 65 % of it, unless the use has an [OutageGrace]. Default: 15 s.
+	// Lease is how long locks remain held if the process crashes, from 500 ms to 1 h. Without an [OutageGrace], a guard
+	// is only guaranteed to survive an outage of up to 65 % of the lease. Default: 15 s.
 	Lease time.Duration
-	// LockDelay is an additional time, at most 1 h, for which the exclusive locks of an expired session
-	// stay taken. Use it for resources that cannot check fencing tokens.
+	// LockDelay is extra time, up to 1 h, for which an expired session's exclusive locks remain held. Use it for
+	// resources that cannot check fencing tokens.
 	LockDelay time.Duration
-	// ConnectTimeout limits the search for a primary while the client has no session. By default, Connect and
-	// a waiting acquire search until the deadline of their context. Without a deadline, a call searches for 10 s
-	// or for its longer [OutageGrace], and a claim for an hour.
+	// ConnectTimeout limits how long a client without a session searches for a primary. By default, Connect and
+	// blocking acquire calls search until their context's deadline. Without a deadline, a call searches for 10 s, or
+	// for its [OutageGrace] if that is longer, and a claim searches for an hour.
 	ConnectTimeout time.Duration
 
-	// Credentials is the line in the file "credentials" from "lock-server setup", with the endpoints and all that
-	// TLS needs. Default: LOCK_CREDENTIALS. The other settings take precedence over it.
+	// Credentials is the line in the "credentials" file written by "lock-server setup", which contains the endpoints
+	// and everything needed for TLS. The other settings override it. Default: LOCK_CREDENTIALS.
 	Credentials string
-	// TLSCert, TLSKey and TLSCA are PEM files: the client's certificate, its key, and the CA of the
-	// members. A new connection reads changed files. Defaults: LOCK_TLS_CERT, LOCK_TLS_KEY and
-	// LOCK_TLS_CA. Without them, connections are not encrypted.
+	// TLSCert, TLSKey and TLSCA are PEM files containing the client's certificate, its key, and the members' CA. New
+	// connections pick up changes to the files. Without them, connections are not encrypted. Defaults: LOCK_TLS_CERT,
+	// LOCK_TLS_KEY and LOCK_TLS_CA.
 	TLSCert, TLSKey, TLSCA string
 	// TLSCluster is the cluster's name in the members' certificates. Default: LOCK_TLS_CLUSTER, or
 	// else "plumeria".
 	TLSCluster string
 
-	// Caching says whether a lock stays with the client after its use. Default: [AlwaysCache] if
-	// OnRevoke, CacheLocks or CacheIdle is set, otherwise [HotCache].
+	// Caching controls whether the client keeps locks between acquisitions. Default: [AlwaysCache] if OnRevoke,
+	// CacheLocks or CacheIdle is set, otherwise [HotCache].
 	Caching Caching
-	// CacheLocks is the greatest number of unused locks that the client keeps. Default: 100,000.
+	// CacheLocks is the maximum number of idle locks that the client caches. Default: 100,000.
 	CacheLocks int
-	// CacheIdle is the longest time for which the client keeps an unused lock. Default: 1 h.
+	// CacheIdle is how long the client may cache an idle lock. Default: 1 h.
 	CacheIdle time.Duration
 
-	// OnRevoke is the revoke hook. It writes out what a lock protects, before the client gives back a
-	// lock that was used. If it fails or panics, the client keeps the lock and calls it again after a pause.
+	// OnRevoke is the revoke hook, which runs before the client gives back a lock that was used. Use it to flush the
+	// data that the lock protects. If it fails or panics, the client keeps the lock and retries after a pause.
 	//
-	// The context ends when the hook may not write any more, or after FlushTimeout. Hooks of different
-	// locks run concurrently. A hook may acquire other locks with its context, also while the client
-	// closes. If it would wait for its own lock, the error is [ErrInvalid].
+	// The hook's context is cancelled when it is no longer safe to write, or after FlushTimeout. Hooks for different
+	// locks run concurrently. A hook may acquire other locks using its context, even while the client is closing, but a
+	// call that would wait for the hook's own lock fails with [ErrInvalid].
 	OnRevoke func(context.Context, *Revocation) error
-	// FlushTimeout limits one call of OnRevoke. Default: 10 s.
+	// FlushTimeout limits each call to OnRevoke. Default: 10 s.
 	FlushTimeout time.Duration
-	// OnSessionLost is called in a goroutine of its own when the cluster has ended a session. The cached
-	// locks of that session are gone, and OnRevoke is not called for them.
+	// OnSessionLost is called on its own goroutine when the cluster ends a session. The session's cached locks are
+	// already lost, and OnRevoke is not called for them.
 	OnSessionLost func()
-	// Listener gets each use and each change of the session. It may also be a [WaitTracer] and a [UseCounter].
+	// Listener is notified of every acquisition and session change. It may also implement [WaitTracer] and
+	// [UseCounter].
 	Listener Listener
-	// Logf receives one line for each change of the session, each failed hook, and a wait of 5 s. Default:
-	// [log.Printf], without the lines about the start and the normal end of a session.
+	// Logf receives one line for each session change, failed hook, or wait that reaches 5 s. Default: [log.Printf],
+	// omitting the lines about a session's start and normal end.
 	Logf func(format string, arguments ...any)
-	// Strict is for tests. With it, [Database.Fenced] fails with [ErrUnsafeTransaction] if its work has not used the
-	// transaction. Otherwise that is a warning. See also [Allow].
+	// Strict is for tests. It makes [Database.Fenced] fail with [ErrUnsafeTransaction] if the work did not use the
+	// transaction, which normally causes only a warning. See also [Allow].
 	Strict bool
-	// Dial opens connections, for example through a proxy. Default: the DialContext of a [net.Dialer].
+	// Dial opens connections, for example through a proxy. Default: the DialContext method of a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 	// The content of Credentials or of its variable.

@@ -1,6 +1,6 @@
-// Package plumeria is the Go client of Plumeria, a replicated lock service. It has locks with fencing
-// tokens, semaphores, leader election and jobs that run once per period. It talks to the members
-// directly and needs only the standard library.
+// Package plumeria is the Go client for Plumeria, a replicated lock service. It provides locks with fencing tokens,
+// semaphores, leader election and jobs that run once per period. It talks directly to the cluster's members and depends
+// only on the standard library.
 //
 //	client, err := plumeria.Connect(ctx, plumeria.Config{})
 //	if err != nil {
@@ -12,12 +12,12 @@
 //		return ship(ctx, order)
 //	})
 //
-// A lock is a lease that the client renews in the background. If it cannot, the guard's context ends
-// before another client gets the lock. A paused program can still act late, so a resource for which
-// that would do damage needs a fence. See [Database.Fenced].
+// A lock is held under a lease that the client renews in the background. If renewal fails, the guard's context is
+// cancelled before another client acquires the lock. A paused process can still act too late, however, so fence any
+// resource that a late write could damage. See [Database.Fenced].
 //
-// After its use, a lock can stay cached. See [Caching].
+// The client may keep a lock cached between acquisitions. See [Caching].
 //
-// Comments cite the rules of the protocol by their numbers, such as L13. They are listed in
-// crates/lock-protocol/src/lib.rs. Those of the contract, such as C3, are in docs/clients/contract.md.
+// Comments cite rules by number. Protocol rules, such as L13, are listed in crates/lock-protocol/src/lib.rs, and
+// contract rules, such as C3, in docs/clients/contract.md.
 package plumeria

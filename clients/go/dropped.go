@@ -46,11 +46,11 @@ func (h *hold) warnIfHeld() {
 	}
 }
 
-// Release ends the use. It waits until the release is written to the connection, for at most 1 s. It does
-// not wait for an answer, a connection or a revoke hook, or if the lock stays cached.
+// Release releases the lock, and waits up to 1 s for the request to be written to the connection. It does not wait for
+// a response, a new connection or a revoke hook, and does not wait at all if the lock stays cached.
 //
-// It returns an error that matches [ErrLost] if the guard was lost before, if it is suspended, or if the
-// program has seen it suspended and has not confirmed it since. Further calls do nothing and return the same result.
+// The error matches [ErrLost] if the guard was already lost, is suspended, or has been seen suspended and not confirmed
+// since. Later calls do nothing and return the same result.
 func (g *Guard) Release() error {
 	// With a method of hold, a deferred Release would not keep the guard reachable.
 	defer runtime.KeepAlive(g)
@@ -63,7 +63,7 @@ func (p *Permit) Release() error {
 	return p.releaseAndWrite()
 }
 
-// String returns the lock's name for [fmt] and for logs. Without it, fmt would read a field that the timer writes.
+// String returns the lock's name for [fmt] and logs. Without it, fmt would read a field that the timer writes.
 func (g *Guard) String() string { return fmt.Sprintf("plumeria.Guard(%q)", g.Name()) }
 
 // GoString is like [Guard.String].

@@ -7,55 +7,55 @@ import (
 	"strings"
 )
 
-// The kinds of errors. Test for them with [errors.Is].
+// These are the kinds of error that calls return. Check for them with [errors.Is].
 var (
-	// ErrInUse means that the lock or semaphore was in use at a try, or until the deadline of a wait.
+	// ErrInUse means that the lock or semaphore was in use during a try-acquire, or until a wait's deadline.
 	ErrInUse = errors.New("in use")
-	// ErrNotStarted means that [Client.Do] or a similar call has failed without calling its work. The error also
-	// matches its cause. If work returns such an error of a nested call, the outer error does not match ErrNotStarted.
+	// ErrNotStarted means that [Client.Do] or a similar call failed before calling its work. The error also matches its
+	// cause. If work returns such an error from a nested call, the outer error does not match ErrNotStarted.
 	ErrNotStarted = errors.New("the work has not started")
 	// ErrLost means that a guard became invalid while it was in use. See also [Guard.Err].
 	ErrLost = errors.New("lost")
-	// ErrReleased means that the program has released or transferred the guard.
+	// ErrReleased means that the application has released or transferred the guard.
 	ErrReleased = errors.New("released")
-	// ErrClosed means that the program has closed the client.
+	// ErrClosed means that the application has closed the client.
 	ErrClosed = errors.New("the client is closed")
-	// ErrUnavailable means that no primary answered.
+	// ErrUnavailable means that no primary responded.
 	ErrUnavailable = errors.New("no primary answers")
-	// ErrDenied means that a certificate was refused, or that the access rules forbid the call.
+	// ErrDenied means that a certificate was rejected, or that the access rules forbid the call.
 	ErrDenied = errors.New("denied")
-	// ErrLimit means that a quota or a limit of the cluster is reached. For a session or a watch, the error
-	// can also match ErrDenied, ErrInvalid or ErrUnavailable, so test for ErrLimit first.
+	// ErrLimit means that a quota or cluster limit was reached. For a session or a watch, the error can also match
+	// ErrDenied, ErrInvalid or ErrUnavailable, so check for ErrLimit first.
 	ErrLimit = errors.New("limit reached")
-	// ErrInvalid means that an argument, a variable or a TLS file is wrong, or that the cluster
-	// refused a request as invalid.
+	// ErrInvalid means that an argument, environment variable or TLS file is invalid, or that the cluster rejected a
+	// request as invalid.
 	ErrInvalid = errors.New("invalid")
-	// ErrTooOld means that the members run a version that this library cannot use.
+	// ErrTooOld means that the members run a version that is too old for this library.
 	ErrTooOld = errors.New("the members are too old")
-	// ErrStaleToken means that a later holder has passed the fence. The guard is invalid.
+	// ErrStaleToken means that the fence has already seen a later holder. The guard is invalid.
 	ErrStaleToken = errors.New("stale token")
-	// ErrTokenRegressed means that a fence refuses a guard that is still valid. Retrying does not help.
+	// ErrTokenRegressed means that a fence rejected a guard that is still valid. Retrying will not help.
 	ErrTokenRegressed = errors.New("tokens have regressed")
 	// ErrUnsafeTransaction means that a fence cannot protect this transaction.
 	ErrUnsafeTransaction = errors.New("unsafe transaction")
-	// ErrTicketSpent means that the ticket of a claim was already used, has expired, or was ended by an operator.
+	// ErrTicketSpent means that the ticket was already used, has expired, or was invalidated by an operator.
 	ErrTicketSpent = errors.New("the ticket is spent")
-	// ErrTransferUnknown means that a transfer got no answer, so the lock may be parked. The error also
-	// matches ErrUnavailable.
+	// ErrTransferUnknown means that a transfer got no response, so the lock may be parked. The error also matches
+	// ErrUnavailable.
 	ErrTransferUnknown = errors.New("the outcome of the transfer is unknown")
 )
 
-// Error is the type of the errors of this package.
+// Error is the error type returned by this package.
 //
-// If a context ends a call, the error matches the context's error. It also matches
-// [ErrUnavailable] if the client had no primary at that moment, or if the deadline passed before the
-// request got an answer.
+// If a call fails because its context is done, the error matches the context's error. It also matches [ErrUnavailable]
+// if the client had no primary at that moment, or if the deadline passed before the request got a response.
 type Error struct {
-	// Name of the lock or semaphore, or "". For a set, it is a lock that this client uses, or else the first one.
+	// Name is the name of the lock or semaphore, or "". For a lock set, it is a lock that this client is using, or else
+	// the first lock.
 	Name string
-	// Kind is one of the Err variables of this package, or the error of a context.
+	// Kind is one of this package's Err variables, or a context error.
 	Kind error
-	// Reason describes the cause for people.
+	// Reason is a human-readable description of the cause.
 	Reason string
 
 	// The names of a set, which replace Name in the text.
@@ -84,11 +84,11 @@ func (e *Error) Error() string {
 	return strings.Join(parts, ": ")
 }
 
-// Unwrap returns the kind.
+// Unwrap returns e.Kind.
 func (e *Error) Unwrap() error { return e.Kind }
 
-// Is supports [errors.Is] for errors with several causes. A loss does not match [context.Canceled]
-// unless the program has cancelled the work, because programs treat that error as a normal end.
+// Is supports [errors.Is] for errors with several causes. A lost lock matches [context.Canceled] only if the
+// application cancelled the work, because applications treat that error as a normal exit.
 func (e *Error) Is(target error) bool {
 	if target == ErrNotStarted {
 		return e.isBeforeStart
@@ -98,7 +98,7 @@ func (e *Error) Is(target error) bool {
 	return e.also != nil && errors.Is(e.also, target) || e.inner != nil && errors.Is(e.inner, target)
 }
 
-// As supports [errors.As] for the error of the work that a loss has interrupted.
+// As lets [errors.As] find the error returned by work that was interrupted by a lost lock.
 func (e *Error) As(target any) bool { return e.inner != nil && errors.As(e.inner, target) }
 
 // markNotStarted marks the error of a call whose work has not started, for [ErrNotStarted].

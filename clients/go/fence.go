@@ -8,20 +8,20 @@ import (
 	"strings"
 )
 
-// Dialect is the SQL of a database. A transaction of database/sql does not reveal it.
+// Dialect identifies a database's SQL dialect, which a database/sql transaction does not expose.
 type Dialect uint8
 
-// The dialects.
+// The supported dialects.
 const (
 	PostgreSQL Dialect = iota + 1
-	// MySQL also stands for MariaDB.
+	// MySQL also covers MariaDB.
 	MySQL
-	// SQLite needs version 3.24 or newer.
+	// SQLite requires version 3.24 or newer.
 	SQLite
 )
 
-// FenceTable returns a plain CREATE TABLE for a migration. Unlike [Database.CreateTable], it does not look
-// for the table in PostgreSQL's other schemas.
+// FenceTable returns a plain CREATE TABLE statement for use in a migration. Unlike [Database.CreateTable], it does not
+// look for the table in other PostgreSQL schemas.
 func (d Dialect) FenceTable() string {
 	switch d {
 	case PostgreSQL:
@@ -32,12 +32,12 @@ func (d Dialect) FenceTable() string {
 	return sqliteCreate
 }
 
-// FenceError has the numbers of a refusal. Get it with [errors.As] from an error that matches
-// [ErrStaleToken] or [ErrTokenRegressed].
+// FenceError reports the tokens that caused a fence to reject a holder. Use [errors.As] to extract it from an error
+// that matches [ErrStaleToken] or [ErrTokenRegressed].
 type FenceError struct {
-	// Token of the refused holder.
+	// Token is the rejected holder's token.
 	Token uint64
-	// Greatest token of a conflicting holder that has passed the fence.
+	// Greatest is the highest token that the fence has accepted from a conflicting holder.
 	Greatest uint64
 }
 
@@ -45,20 +45,20 @@ func (e *FenceError) Error() string {
 	return fmt.Sprintf("the fence has token %d, and this holder has token %d", e.Greatest, e.Token)
 }
 
-// Fence keeps earlier holders out of a transaction that the program manages.
-// Call Fence before any read, and commit before the release, also if the transaction only reads.
-// The guard of a lock set passes the fence of each of its locks.
+// Fence keeps earlier holders out of a transaction that you manage yourself. Call it before any read, and commit before
+// releasing the lock, even if the transaction only reads. A lock set's guard is checked against the fence of each of
+// its locks.
 //
-// After an error, Fence has rolled the transaction back. The error is that of the database, that of Err
-// if the guard was invalid, or it matches one of these:
+// On error, Fence rolls the transaction back. The error comes from the database, or from Err if the guard was invalid,
+// or it matches one of the following:
 //
-//   - [ErrStaleToken] and [ErrLost]: a later holder has passed the fence.
-//   - [ErrTokenRegressed]: the fence has a greater token although the guard is valid.
-//   - [ErrUnsafeTransaction]: the transaction has read before the call, or the table is wrong.
+//   - [ErrStaleToken] and [ErrLost]: the fence has already seen a later holder.
+//   - [ErrTokenRegressed]: the fence has seen a higher token, although the guard is valid.
+//   - [ErrUnsafeTransaction]: the transaction read data before the call, or the fence table is set up incorrectly.
 //   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
 //
-// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release.
-// Use [Database.Fenced], and call Fence only inside its work, for a further guard or permit.
+// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release. Use
+// [Database.Fenced], and call Fence only inside its work, to fence an additional guard or permit.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	claims, err := h.claims()
 	if err == nil {
@@ -71,7 +71,7 @@ func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	return err
 }
 
-// Fence is like [Guard.Fence] for the writes of a revoke hook.
+// Fence is like [Guard.Fence], but protects a revoke hook's writes.
 //
 // Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release.
 // Pass the revocation to [Database.Fenced] instead.

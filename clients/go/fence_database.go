@@ -9,27 +9,27 @@ import (
 	"example.org/plumeria/clients/go/internal/testhook"
 )
 
-// Database runs fenced transactions, whose type is Tx. Get one from [SQL], or from the modules pgxfence,
-// gormfence and sqlxfence. Only the adapter of a driver uses the fields.
+// Database runs fenced transactions of type Tx. Create one with [SQL], or with the pgxfence, gormfence or sqlxfence
+// module. Its fields are only for driver adapters.
 type Database[Tx any] struct {
 	Dialect Dialect
-	// Pool is a pointer that identifies the pool or connection, to detect nested calls.
+	// Pool is a pointer that identifies the pool or connection, so that nested calls can be detected.
 	Pool any
-	// Begin starts the outermost transaction. If one is open, it returns [ErrUnsafeTransaction] itself.
+	// Begin starts the outermost transaction. If one is already open, it returns [ErrUnsafeTransaction] unwrapped.
 	Begin func(context.Context) (Tx, Transaction, error)
 }
 
-// Transaction is what the adapter of a driver provides for [Database].
+// Transaction holds the operations that a driver adapter provides to [Database].
 type Transaction struct {
-	// Exec runs a statement, and returns the number of changed rows. If a timeout of the adapter has ended the
+	// Exec runs a statement and returns the number of affected rows. If the adapter's own timeout has aborted the
 	// transaction, the error is [context.DeadlineExceeded].
 	Exec func(ctx context.Context, statement string, values ...any) (int64, error)
-	// Query runs a statement, and scans its only row.
+	// Query runs a statement and scans the single row it returns.
 	Query func(ctx context.Context, statement string, values []any, into ...any) error
 	// Commit commits the transaction.
 	Commit func(context.Context) error
-	// Close rolls back unless the transaction has ended, and frees the connection. It runs exactly once.
-	// It waits for statements that are under way, and Tx must refuse all later ones, as a [sql.Tx] does.
+	// Close rolls back the transaction if it is still open, and frees the connection. It is called exactly once. It
+	// waits for statements in progress, and Tx must reject all later ones, as a [sql.Tx] does.
 	Close func()
 	// ErrDone is the driver's error for a statement after a commit or rollback.
 	ErrDone error
@@ -41,16 +41,16 @@ type Fenceable interface{ fencedHold() *hold }
 func (h *hold) fencedHold() *hold       { return h }
 func (r *Revocation) fencedHold() *hold { return r.hold }
 
-// Fenced runs work in a new transaction that no earlier holder of the lock can follow. It commits if work
-// returns nil, also if work only read. It rolls back after an error or a panic. Do not use values that a
-// failed transaction has read. Only the statements on tx are fenced. For a further lock or permit with
-// database/sql, call its Fence first in work.
+// Fenced runs work in a new transaction, after which the database rejects all earlier holders of the lock. It commits
+// if work returns nil, even if work only read, and rolls back after an error or a panic. Do not use values read by a
+// failed transaction. Only statements run on tx are fenced. To fence an additional lock or permit with database/sql,
+// call its Fence method at the start of work.
 //
-// The error is that of work, of the database, or of [Guard.Fence]. It matches [ErrUnsafeTransaction] if
-// another transaction encloses the call, or if work ends the transaction. Work runs at most once.
+// The error comes from work, the database, or [Guard.Fence]. It matches [ErrUnsafeTransaction] if the call is nested in
+// another transaction, or if work ends the transaction. Work runs at most once.
 //
-// While the guard is suspended (see [OutageGrace]), Fenced waits outside of a transaction. A suspension during
-// work does not prevent the commit, because the fence protects it.
+// If the guard is suspended (see [OutageGrace]), Fenced waits outside any transaction. A suspension while work is
+// running does not prevent the commit, because the fence protects it.
 func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx context.Context, tx Tx) error) error {
 	h := held.fencedHold()
 	for conflicts := 0; ; {
@@ -118,8 +118,8 @@ func (h *hold) countTransaction(change int32) {
 	h.transactions += change
 }
 
-// CreateTable creates the table plumeria_fences, unless it is visible. The libraries of all languages share
-// this table. In PostgreSQL, it is an error if only a schema outside the search path has the table.
+// CreateTable creates the plumeria_fences table unless it is already visible. The libraries for all languages share
+// this table. In PostgreSQL, it fails if the table exists only in a schema outside the search path.
 func (d Database[Tx]) CreateTable(ctx context.Context) error {
 	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
 		create := d.Dialect.FenceTable()
@@ -137,7 +137,7 @@ func (d Database[Tx]) CreateTable(ctx context.Context) error {
 	})
 }
 
-// CreateTableIn creates a further table in PostgreSQL, for a tenant that has its own schema and data.
+// CreateTableIn creates an additional fence table in PostgreSQL, for a tenant with its own schema and data.
 func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	if d.Dialect != PostgreSQL {
 		return invalid("only PostgreSQL has schemas; call CreateTable")

@@ -8,7 +8,7 @@ import (
 	"example.org/plumeria/clients/go/internal/autocommit"
 )
 
-// SQL adapts a pool of database/sql. The options choose the isolation level, and may be nil.
+// SQL adapts a database/sql pool for fenced transactions. The options set the isolation level, and may be nil.
 func SQL(db *sql.DB, dialect Dialect, options *sql.TxOptions) Database[*sql.Tx] {
 	return Database[*sql.Tx]{Dialect: dialect, Pool: db, Begin: func(ctx context.Context) (*sql.Tx, Transaction, error) {
 		if dialect == MySQL {
@@ -19,7 +19,7 @@ func SQL(db *sql.DB, dialect Dialect, options *sql.TxOptions) Database[*sql.Tx] 
 	}}
 }
 
-// SQLTransaction is for the adapter of a library that wraps database/sql.
+// SQLTransaction converts tx to a Transaction. Use it to write an adapter for a library that wraps database/sql.
 func SQLTransaction(tx *sql.Tx) Transaction {
 	return Transaction{
 		Exec: func(ctx context.Context, statement string, values ...any) (int64, error) {

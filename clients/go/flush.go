@@ -18,21 +18,21 @@ const (
 	flushPauseMax = 5 * time.Second
 )
 
-// Revocation tells the revoke hook which lock the client gives back.
+// Revocation tells the revoke hook which lock the client is about to give back.
 type Revocation struct {
-	// Name of the lock.
+	// Name is the lock's name.
 	Name string
-	// Token is the fencing token of the grant.
+	// Token is the grant's fencing token.
 	Token uint64
-	// Mode in which the session holds the lock.
+	// Mode is the mode in which the session holds the lock.
 	Mode Mode
-	// KeepsShared is true if the session keeps the lock as a shared one.
+	// KeepsShared is true if the session will keep the lock in shared mode.
 	KeepsShared bool
 
 	hold *hold
 }
 
-// ValidFor returns the time for which the hook may write, like [Guard.ValidFor].
+// ValidFor returns how long the hook may keep writing, like [Guard.ValidFor].
 func (r *Revocation) ValidFor() time.Duration { return r.hold.ValidFor() }
 
 // flush releases or downgrades the grant, after the hook has succeeded if the grant was used (L17).

@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// State says whether a client can get locks. Use it in a health check.
+// State indicates whether a client can acquire locks. Use it in health checks.
 type State string
 
-// The states of a client.
+// The possible client states.
 const (
 	// StateIdle means that the client has lost its session. The next call opens a new one.
 	StateIdle State = "idle"
-	// StateConnected means that the lease is in force and a primary answers.
+	// StateConnected means that the lease is valid and a primary is responding.
 	StateConnected State = "connected"
-	// StateDisconnected means that the client has or wants a session, but no primary answers.
+	// StateDisconnected means that the client has or needs a session, but no primary is responding.
 	StateDisconnected State = "disconnected"
-	// StateClosed means that the program has called [Client.Close].
+	// StateClosed means that the application has called [Client.Close].
 	StateClosed State = "closed"
 )
 
-// State returns the current state, without a request.
+// State returns the current state without sending a request.
 func (c *Client) State() State {
 	c.mu.Lock()
 	isClosed, isOpening, s := c.context.Err() != nil, c.opening != nil, c.current.Load()

@@ -67,7 +67,7 @@ type hold struct {
 	cancels []*context.CancelFunc
 }
 
-// Name returns the name of the lock or semaphore. For a lock set, it is the smallest name.
+// Name returns the name of the lock or semaphore. For a lock set, it returns the name that sorts first.
 func (h *hold) Name() string {
 	if h == nil {
 		return ""
@@ -83,8 +83,8 @@ func (h *hold) enter() {
 	}
 }
 
-// Context returns a context that is cancelled when the guard is lost or released. Without an
-// [OutageGrace], a loss cancels it before another client can get the lock. It does not depend on the context of the acquire.
+// Context returns a context that is cancelled when the guard is lost or released. Without an [OutageGrace], losing the
+// lock cancels it before another client can acquire the lock. It is independent of the acquire call's context.
 func (h *hold) Context() context.Context {
 	h.enter()
 	defer h.session.mu.Unlock()
@@ -109,11 +109,11 @@ func (c leaseContext) Err() error {
 	return c.Context.Err()
 }
 
-// Err returns nil while the guard is valid. Afterwards it returns an error that matches [ErrLost] or
-// [ErrReleased]. A nil result promises nothing about the future.
+// Err returns nil while the guard is valid, and afterwards an error that matches [ErrLost] or [ErrReleased]. A nil
+// result does not guarantee that the guard will remain valid.
 //
-// While the guard is suspended, the error matches [ErrLost] and [ErrUnavailable]. The use then ends as lost
-// unless the program calls [Guard.Confirm] afterwards.
+// While the guard is suspended, the error matches both [ErrLost] and [ErrUnavailable]. Once you have seen this error,
+// you must call [Guard.Confirm], or the acquisition is reported as lost.
 func (h *hold) Err() error {
 	h.enter()
 	defer h.session.mu.Unlock()
@@ -143,10 +143,10 @@ func (h *hold) left() time.Duration {
 	return s.lease.left(s.now)
 }
 
-// ValidFor returns the time for which no conflicting grant follows, even if the lease is not renewed.
-// It is 0 if the guard is invalid. Use it as the timeout of a write to a resource that cannot check
-// tokens. The client keeps this promise until the guard is released, even in [Client.Close].
-// A result of 0 for a suspended guard has the same effect as an error of [Guard.Err].
+// ValidFor returns how long no conflicting grant can be made, even if the lease is not renewed, or 0 if the guard is
+// invalid. Use it as the timeout for writes to a resource that cannot check tokens. The client keeps this promise until
+// the guard is released, even in [Client.Close]. Seeing 0 for a suspended guard has the same effect as seeing an error
+// from [Guard.Err].
 func (h *hold) ValidFor() time.Duration {
 	s := h.session
 	h.enter()

@@ -7,95 +7,95 @@ import (
 	"time"
 )
 
-// Listener gets the events of a client. The module plumeriaotel has one for OpenTelemetry.
+// Listener receives a client's events. The plumeriaotel module provides one for OpenTelemetry.
 //
-// The client calls it in order, one call at a time, and never on a goroutine that uses a lock or renews the lease.
-// If 10,000 events wait, the client drops further ones and logs a warning. It also logs a panic, and continues.
-// [Client.Close] waits for queued events for at most 1 s.
+// Events are delivered in order, one at a time, and never on a goroutine that uses a lock or renews the lease. If
+// 10,000 events are queued, the client drops new ones and logs a warning. If the listener panics, the client logs the
+// panic and continues. [Client.Close] waits up to 1 s for queued events.
 type Listener interface {
-	// OnUse is called once for each lock, permit or run that a call has asked for, when the use has ended or the
-	// call has failed. Each lock of a set is a use.
+	// OnUse is called once for each requested lock, permit or job run, when the acquisition ends or the call fails.
+	// Each lock in a lock set is reported separately.
 	OnUse(Use)
-	// OnChange is called for each change of the client's session.
+	// OnChange is called whenever the state of the client's session changes.
 	OnChange(Change)
 }
 
-// WaitTracer is an optional interface of a [Listener], for spans in the caller's trace.
+// WaitTracer is an optional interface that a [Listener] can implement to add spans to the caller's trace.
 type WaitTracer interface {
-	// BeginWait is called before an acquire that the cache does not serve at once, with its context and its first
-	// name. The client calls end with the error of the acquire, or nil. Both run on the goroutine of the acquire,
-	// so they must be fast and safe for concurrent use. A panic is logged, and the acquire continues.
+	// BeginWait is called before any acquire call that is not served immediately from the cache, with the call's
+	// context and first lock name. The client later calls end with the call's error, or nil. Both run on the acquiring
+	// goroutine, so they must be fast and safe for concurrent use. A panic is logged, and the call continues.
 	BeginWait(ctx context.Context, name string, kind UseKind) (end func(error))
 }
 
-// UseCounter is an optional interface of a [Listener], for metrics of what is happening now.
+// UseCounter is an optional interface that a [Listener] can implement to count current waiters and holders.
 type UseCounter interface {
-	// BeginCounting is called once by [Connect]. The function current returns the calls that wait and the uses that
-	// have not ended. It first waits for at most 1 s until the listener has got all earlier events, so call it at an
-	// export, and not from the listener. The client calls end when it is closed.
+	// BeginCounting is called once by [Connect]. The current function returns the waiting calls and active
+	// acquisitions. It first waits up to 1 s for the listener to receive all earlier events, so call it when exporting
+	// metrics, not from the listener. The client calls end when it is closed.
 	BeginCounting(current func() []CurrentUse) (end func())
 }
 
-// CurrentUse is a call that waits, or a use that has not ended. Each lock of a set has its own.
+// CurrentUse is a waiting call or an active acquisition. Each lock in a lock set has its own entry.
 type CurrentUse struct {
 	Name      string
 	Kind      UseKind
 	IsGranted bool
 }
 
-// Use describes a use that has ended, or a call that got no grant.
+// Use describes a finished acquisition, or a call that was not granted.
 type Use struct {
 	Name    string
 	Kind    UseKind
 	Outcome Outcome
-	// Wait is the time from the call to the grant or failure.
+	// Wait is the time from the call until it was granted or failed.
 	Wait time.Duration
-	// Hold is the time from the grant to the end of the use, or 0 without a grant.
+	// Hold is the time from the grant until the acquisition ended, or 0 if there was no grant.
 	Hold time.Duration
 }
 
-// UseKind says what a call has asked for.
+// UseKind identifies what a call requested.
 type UseKind string
 
-// The kinds of uses. A claim is a lock.
+// The kinds of acquisition. A claim counts as a lock.
 const (
 	KindLock   UseKind = "lock"
 	KindPermit UseKind = "permit"
 	KindRun    UseKind = "run"
 )
 
-// Outcome says how a use or call has ended.
+// Outcome describes how an acquisition or call ended.
 type Outcome string
 
-// The outcomes.
+// The possible outcomes.
 const (
-	// OutcomeReleased means that the guard was valid until its release.
+	// OutcomeReleased means that the guard was valid until it was released.
 	OutcomeReleased Outcome = "released"
-	// OutcomeTransferred means that [Guard.Transfer] has ended the guard.
+	// OutcomeTransferred means that the lock was passed on with [Guard.Transfer].
 	OutcomeTransferred Outcome = "transferred"
-	// OutcomeLost means that the guard was lost. The client reports it at the release or after the [MaxHold].
+	// OutcomeLost means that the guard was lost. It is reported on release, or when the [MaxHold] expires.
 	OutcomeLost Outcome = "lost"
-	// OutcomeTimeout means that the lock was in use until the deadline, or during a try.
+	// OutcomeTimeout means that the lock was in use until the deadline, or during a try-acquire.
 	OutcomeTimeout Outcome = "timeout"
-	// OutcomeSkipped means that another run of the job is active, or has marked the period.
+	// OutcomeSkipped means that another run of the job is active, or has already marked the period.
 	OutcomeSkipped Outcome = "skipped"
-	// OutcomeUnavailable means that no primary answered.
+	// OutcomeUnavailable means that no primary responded.
 	OutcomeUnavailable Outcome = "unavailable"
-	// OutcomeCancelled means that the program cancelled the context of the call.
+	// OutcomeCancelled means that the application cancelled the call's context.
 	OutcomeCancelled Outcome = "cancelled"
-	// OutcomeError stands for all other failures of a call.
+	// OutcomeError means that the call failed for any other reason.
 	OutcomeError Outcome = "error"
 )
 
-// IsGranted reports whether the call got its lock, permit or run.
+// IsGranted reports whether the call was granted its lock, permit or job run.
 func (o Outcome) IsGranted() bool {
 	return o == OutcomeReleased || o == OutcomeTransferred || o == OutcomeLost
 }
 
-// Change is a change of a client's session.
+// Change describes a change in the state of a client's session.
 type Change string
 
-// The changes.
+// The possible changes.
 const (
 	// ChangeConnected means that the client has opened a session, or has found a primary again.
 	ChangeConnected Change = "connected"
@@ -103,11 +103,11 @@ const (
 	ChangeDisconnected Change = "disconnected"
 	// ChangeSuspended means that the lease has run out. Guards without an [OutageGrace] are lost.
 	ChangeSuspended Change = "suspended"
-	// ChangeResumed means that the lease is in force again.
+	// ChangeResumed means that the lease is valid again.
 	ChangeResumed Change = "resumed"
 	// ChangeLost means that the cluster has ended the session.
 	ChangeLost Change = "lost"
-	// ChangeClosed means that the program has closed the client.
+	// ChangeClosed means that the application has closed the client.
 	ChangeClosed Change = "closed"
 )
 

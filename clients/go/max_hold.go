@@ -2,9 +2,9 @@ package plumeria
 
 import "time"
 
-// MaxHold is an [Option] that ends a use after this time, even if the program hangs. The guard is then
-// lost. The client gives the lock back a tenth of the lease later, at least 50 ms. Zero ends the use at
-// once, like a timeout of a context.
+// MaxHold is an [Option] that limits how long an acquisition may keep its lock, even if the application hangs. When the
+// time expires, the guard is lost, and the client releases the lock a tenth of the lease later (at least 50 ms). As
+// with a context timeout, zero expires immediately.
 type MaxHold time.Duration
 
 func (m MaxHold) apply(o options) options {

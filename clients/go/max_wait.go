@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// MaxWait is an [Option] that limits the wait for a lock, but not the work of [Client.Do]. The error matches [ErrInUse]
-// or [ErrUnavailable]. Zero is a try, like [Client.TryAcquire].
+// MaxWait is an [Option] that limits how long a call waits for a lock, but not how long the work of [Client.Do] runs.
+// On timeout, the error matches [ErrInUse] or [ErrUnavailable]. Zero means a try-acquire, like [Client.TryAcquire].
 type MaxWait time.Duration
 
 func (m MaxWait) apply(o options) options {

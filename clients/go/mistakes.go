@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// Warning names a mistake that a client reports. See [Allow].
+// Warning identifies a usage mistake that the client reports. See [Allow].
 type Warning string
 
-// NoTable is the warning that the work of [Database.Fenced] has used no table in its transaction.
+// NoTable warns that the work passed to [Database.Fenced] did not use any table in its transaction.
 const NoTable Warning = "no-table"
 
-// Allow is an [Option] that declares these mistakes as intended in one use. The client then does not look for them,
-// even with [Config.Strict]. An unknown name gives [ErrInvalid].
+// Allow is an [Option] that disables the given warnings for one acquisition. The client then skips those checks, even
+// with [Config.Strict]. An unknown warning causes [ErrInvalid].
 func Allow(warnings ...Warning) Option { return allowed(0).and(warnings) }
 
 // allowed is a set of warnings.

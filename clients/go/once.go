@@ -8,14 +8,14 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Schedule divides time into periods, which count from 1970 in UTC by the caller's clock.
+// Schedule divides time into periods, counted from the Unix epoch (UTC) on the caller's clock.
 type Schedule struct {
 	// Period is the length of a period, from 1 ms to 366 days.
 	Period time.Duration
-	// Offset shifts the boundaries. It is shorter than a period.
+	// Offset shifts the period boundaries. It must be shorter than the period.
 	Offset time.Duration
-	// RetryAfterFailure marks the period only after the job has succeeded. Then another caller runs the
-	// job again after a failure or crash, so it can run more than once.
+	// RetryAfterFailure marks the period only once the job has succeeded. After a failure or crash, another caller runs
+	// the job again, so it may run more than once.
 	RetryAfterFailure bool
 }
 
@@ -24,20 +24,20 @@ type Period struct{ Start, End time.Time }
 
 // Job describes a run for [Client.RunJob].
 type Job struct {
-	// Name of the job and of its lock.
+	// Name is the name of the job and its lock.
 	Name string
-	// Period lasts from 1 ms to 366 days, and begins at most 5 minutes in the future. The job is skipped
-	// unless it begins at or after the end of the last marked period. See also [Schedule.PeriodAt].
+	// Period must last from 1 ms to 366 days, and start at most 5 minutes in the future. The job is skipped if the
+	// period starts before the end of the last marked period. See also [Schedule.PeriodAt].
 	Period Period
-	// RetryAfterFailure is as in [Schedule].
+	// RetryAfterFailure has the same meaning as in [Schedule].
 	RetryAfterFailure bool
-	// MaxHold is as in [MaxHold], except that the zero value of this field sets no limit.
+	// MaxHold works like the [MaxHold] option, except that zero means no limit.
 	MaxHold time.Duration
 }
 
-// Run is given to a job of [Client.RunOnce].
+// Run is the argument that [Client.RunOnce] passes to a job.
 type Run struct {
-	// Guard of the exclusive lock that has the name of the job.
+	// Guard holds the exclusive lock named after the job.
 	Guard  *Guard
 	Period Period
 }
@@ -46,18 +46,18 @@ type Run struct {
 type Once struct {
 	// Ran reports whether this call started the job.
 	Ran bool
-	// Period in which the call was made.
+	// Period is the period in which the call was made.
 	Period Period
-	// Done describes the run that has marked this period or a later one. If it is nil and the job was
-	// skipped, another run is still active.
+	// Done describes the run that marked this period or a later one. If the job was skipped and Done is nil, another
+	// run is still active.
 	Done *Mark
 }
 
 // JobResult is the result of [Client.RunJob].
 type JobResult struct {
 	Once
-	// Active is the holder of the job's lock if another run is still active. It is nil if that run has
-	// just ended, or if the access rules do not allow listing the lock.
+	// Active is the holder of the job's lock if another run is still active. It is nil if that run has just finished,
+	// or if the access rules do not allow listing the lock.
 	Active *Holder
 }
 
@@ -65,18 +65,18 @@ type JobResult struct {
 type Mark struct {
 	Process
 	Period Period
-	// Started is the start of the run, by the clock of its host.
+	// Started is when the run started, according to its host's clock.
 	Started time.Time
-	// Token is the fencing token of the run.
+	// Token is the run's fencing token.
 	Token uint64
 }
 
-// RunOnce runs job unless another caller has started it in the current period, or still runs it. Of
-// all callers in one period, at most one starts the job. Skipping is not an error.
+// RunOnce runs job unless another caller has already started it in the current period, or is still running it. At most
+// one caller starts the job in each period. Skipping the job is not an error.
 //
-// The job runs under the exclusive lock with this name. Its context and the error are as in [Client.Do].
-// Operators see the run as failed if job returns an error or panics, and as lost if its lock ends first.
-// During an outage, RunOnce repeats the report of a success until the guard is lost.
+// The job runs under an exclusive lock of the same name. Its context and the returned error behave as in [Client.Do].
+// Operators see the run as failed if job returns an error or panics, and as lost if it loses its lock before finishing.
+// During an outage, RunOnce keeps trying to report a success until the guard is lost.
 func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	job func(context.Context, Run) error) (Once, error) {
 	period, err := schedule.PeriodAt(time.Unix(0, int64(c.config.clock().wall)))
@@ -93,14 +93,14 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	return once, err
 }
 
-// RunJob is like [Client.RunOnce] for a period with any start and end, such as a month or a local day.
-// Its result also names a run that is still active.
+// RunJob is like [Client.RunOnce], but takes a period with an arbitrary start and end, such as a month or a local day.
+// Its result also identifies any run that is still active.
 func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context, Run) error) (JobResult, error) {
 	return c.RunJobWith(ctx, job, work)
 }
 
-// RunJobWith is like [Client.RunJob], and also takes an [OutageGrace], a [MaxHold] or [Allow]. With a grace period, the
-// call waits for a primary at most until the period ends, unless that period has ended before the call.
+// RunJobWith is like [Client.RunJob], but also accepts [OutageGrace], [MaxHold] and [Allow]. With a grace period, the
+// call stops waiting for a primary when the job's period ends, unless that period was already over.
 func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Context, Run) error,
 	given ...Option) (JobResult, error) {
 	once, err := c.runJob(ctx, job, work, given)
@@ -182,7 +182,7 @@ func (p Period) check() error {
 	return nil
 }
 
-// PeriodAt returns the period that contains this time.
+// PeriodAt returns the period that contains now.
 func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	length, offset, ms := s.Period.Milliseconds(), s.Offset.Milliseconds(), now.UnixMilli()
 	switch {

@@ -29,7 +29,7 @@ func canBeSecret(text string) bool {
 	return secretForms.MatchString(text)
 }
 
-// String returns the settings for [fmt] and for logs, with a placeholder for each secret.
+// String formats the settings for [fmt] and logs, replacing each secret with a placeholder.
 func (c Config) String() string {
 	if c.line = (credentials{}); c.Credentials != "" {
 		c.Credentials = hidden
@@ -46,7 +46,7 @@ func (c Config) String() string {
 	return fmt.Sprintf("%+v", withoutMethods(c))
 }
 
-// String returns only the client's name for [fmt] and for logs.
+// String returns only the client's name, for [fmt] and logs.
 func (c *Client) String() string {
 	return fmt.Sprintf("plumeria.Client(%q)", c.config.Name)
 }
@@ -57,5 +57,5 @@ func (c Config) GoString() string { return c.String() }
 // GoString is like [Client.String].
 func (c *Client) GoString() string { return c.String() }
 
-// GoString returns a placeholder. The verbs %s and %v print the ticket, so that a program can send it.
+// GoString returns a placeholder. The %s and %v verbs still print the ticket, so that you can send it.
 func (Ticket) GoString() string { return hidden }

@@ -4,5 +4,5 @@ package plumeria
 
 import "log/slog"
 
-// LogValue returns a placeholder, because the reader of a log could claim the lock.
+// LogValue returns a placeholder, because anyone who read the ticket in a log could claim the lock.
 func (Ticket) LogValue() slog.Value { return slog.StringValue(hidden) }

@@ -8,8 +8,8 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Semaphore admits several holders at once. Its name is independent of the names of locks. Waiters are
-// served in their order, and permits are never cached.
+// Semaphore allows several holders at once. Semaphore names are separate from lock names. Waiters are served in order,
+// and permits are never cached.
 type Semaphore struct {
 	client        *Client
 	name          string
@@ -18,66 +18,66 @@ type Semaphore struct {
 	given options
 }
 
-// Semaphore returns a semaphore whose holders have at most limit units together. If programs name
-// different limits, each request's own limit applies. The acquires report wrong arguments.
+// Semaphore returns a semaphore whose holders may take at most limit units in total. If clients specify different
+// limits, each request's own limit applies. Invalid arguments are reported when you acquire a permit.
 func (c *Client) Semaphore(name string, limit int) Semaphore {
 	return Semaphore{client: c, name: name, limit: limit, weight: 1}
 }
 
-// WithWeight returns a copy whose permits take this many units instead of one. Use it instead of
-// acquiring one permit after the other, which can deadlock.
+// WithWeight returns a copy whose permits take weight units instead of one. Prefer it to acquiring several permits one
+// by one, which can deadlock.
 func (m Semaphore) WithWeight(weight int) Semaphore {
 	m.weight = weight
 	return m
 }
 
-// WithMaxHold returns a copy whose permits end after this time, as [MaxHold] describes.
+// WithMaxHold returns a copy whose permits have a maximum hold time. See [MaxHold].
 func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
 	m.given = MaxHold(maxHold).apply(m.given)
 	return m
 }
 
-// WithOutageGrace returns a copy whose permits wait for the end of an outage, as [OutageGrace] describes.
+// WithOutageGrace returns a copy whose permits have a grace period for outages. See [OutageGrace].
 func (m Semaphore) WithOutageGrace(grace time.Duration) Semaphore {
 	m.given.grace = grace
 	return m
 }
 
-// WithMaxWait returns a copy whose calls wait for at most this time, as [MaxWait] describes.
+// WithMaxWait returns a copy whose calls wait at most maxWait for a permit. See [MaxWait].
 func (m Semaphore) WithMaxWait(maxWait time.Duration) Semaphore {
 	m.given.maxWait, m.given.isTry = maxWait, maxWait == 0
 	return m
 }
 
-// WithAllow returns a copy whose permits may make these mistakes, as [Allow] describes.
+// WithAllow returns a copy that disables the given warnings for its permits. See [Allow].
 func (m Semaphore) WithAllow(warnings ...Warning) Semaphore {
 	m.given.allowed = m.given.allowed.and(warnings)
 	return m
 }
 
-// Permit is the use of a semaphore. It ends like a [Guard], and each permit has a token of its own.
-// A lost permit counts until it is released or its session ends.
+// Permit represents one acquisition of a semaphore. It is released or lost like a [Guard], and has its own token. A
+// lost permit counts towards the limit until it is released or its session ends.
 type Permit struct {
 	*hold
 	slot     int
 	sentinel *sentinel
 }
 
-// Slot returns the lowest number, from 0, that no other permit had at the grant. Tokens rise for each
-// slot. Use it to choose a port or a device.
+// Slot returns the lowest number, starting from 0, that no other permit had when this one was granted. Use it to choose
+// a port or a device. Tokens increase within each slot.
 func (p *Permit) Slot() int { return p.slot }
 
-// Acquire waits for a permit until ctx ends.
+// Acquire blocks until a permit is granted or ctx is done.
 func (m Semaphore) Acquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx) }
 
-// TryAcquire returns [ErrInUse] if the permit does not fit or another request waits. If no primary
-// answers within 5 s, or within a longer outage grace, the error is [ErrUnavailable].
+// TryAcquire acquires a permit, or returns [ErrInUse] if the permit does not fit or another request is waiting. It
+// returns [ErrUnavailable] if no primary responds within 5 s, or within the grace period if that is longer.
 func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
 	m.given.isTry = true
 	return m.acquire(ctx)
 }
 
-// Do is like [Client.Do] for a permit.
+// Do is like [Client.Do], but acquires a permit.
 func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) error) error {
 	m.given.isBlock = true
 	permit, err := m.acquire(ctx)

@@ -7,16 +7,16 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// LockState shows who holds a lock and who waits for it. A lock that a client only caches is held.
+// LockState lists a lock's holders and waiters. A client that merely caches the lock counts as a holder.
 type LockState struct {
 	Name string
-	// Holders in the order of their tokens, at most 1000.
+	// Holders lists up to 1000 holders, ordered by token.
 	Holders []Holder
-	// Waiters in the order of the queue, at most 1000.
+	// Waiters lists up to 1000 waiters, in queue order.
 	Waiters []Waiter
 }
 
-// Process identifies a client for people. The cluster does not verify the names.
+// Process is a human-readable description of a client. The cluster does not verify the names.
 type Process struct {
 	Session      uint64
 	Client, Host string
@@ -32,13 +32,13 @@ type Holder struct {
 	Value string
 }
 
-// Waiter is a session that waits for a lock.
+// Waiter is a session that is waiting for a lock.
 type Waiter struct {
 	Process
 	Mode Mode
 }
 
-// Value returns the value of the first holder that has one, or "". In an election, it names the leader.
+// Value returns the value of the first holder that has published one, or "". In an election, it identifies the leader.
 func (l LockState) Value() string {
 	for _, holder := range l.Holders {
 		if holder.Value != "" {
@@ -48,8 +48,7 @@ func (l LockState) Value() string {
 	return ""
 }
 
-// Inspect reads the current state of a lock. If no primary answers within 5 s, the error is
-// [ErrUnavailable].
+// Inspect returns a lock's current state, or [ErrUnavailable] if no primary responds within 5 s.
 func (c *Client) Inspect(ctx context.Context, name string) (LockState, error) {
 	if err := checkName(name); err != nil {
 		return LockState{}, err

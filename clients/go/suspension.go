@@ -15,15 +15,15 @@ import (
 //     those holds are lost before that. So a hold is valid again only if its grant has never ended.
 //   - Each step first loses the holds whose grace period is over, so a late renewal does not save them.
 
-// OutageGrace is an [Option] that lets a use wait for the end of an outage, for at most this time after the end
-// of the lease. The guard is then suspended: Err fails and ValidFor is 0, but its contexts do not end. It is
-// valid again, with the same token, if the cluster confirms that the lock was never free. Zero means no grace period,
-// and any other value is from 1 s to 24 h.
+// OutageGrace is an [Option] that sets a grace period: how long an acquisition may wait for an outage to end after its
+// lease has run out. In the meantime, the guard is suspended: Err returns an error and ValidFor returns 0, but its
+// contexts are not cancelled. It becomes valid again, with the same token, if the cluster confirms that the lock was
+// never free. The value must be from 1 s to 24 h, or zero for no grace period.
 //
-// A client that is cut off cannot tell that another holder has begun. So call [Guard.Confirm] before each step
-// of the work, or use [Database.Fenced].
+// A client that is cut off cannot tell whether another holder has taken over, so call [Guard.Confirm] before each step
+// of your work, or use [Database.Fenced].
 //
-// The grace period also lets the acquire wait for a primary, even if it is a try.
+// The grace period also lets the acquire call wait for a primary, even in a try-acquire.
 type OutageGrace time.Duration
 
 func (g OutageGrace) apply(o options) options {
@@ -99,14 +99,16 @@ func (l *lock) hasSuspendedUser() bool {
 	return l.session.firstUser(func(h *hold) bool { return h.isSuspended() && h.uses(l) }) != nil
 }
 
-// Confirm returns nil if the guard is valid, without a request. If the guard is suspended (see [OutageGrace]), it
-// waits until the guard is valid again or lost. The error is that of Err, or matches [ErrUnavailable] if ctx ends.
+// Confirm returns nil if the guard is valid, without sending a request. If the guard is suspended (see [OutageGrace]),
+// it waits until the guard is valid again or lost. It returns the same error as Err, or one that matches
+// [ErrUnavailable] if ctx is done first.
 //
-// A success also says that the program continues its work after Err or ValidFor has shown the suspension.
-// Without that, the use ends as lost.
+// A successful call also tells the client that you are resuming your work after Err or ValidFor revealed the
+// suspension. Without it, the acquisition is reported as lost.
 //
-// A wait inside [Database.Fenced] would block the next holder. So with the context of that work, Confirm fails
-// with [ErrUnavailable] instead. With another context, it does so if such work of this guard runs on for a lease.
+// Waiting inside [Database.Fenced] would block the next holder, so when given the fenced work's context, Confirm fails
+// with [ErrUnavailable] instead. With any other context, it fails if this guard's fenced work keeps running for one
+// lease.
 func (h *hold) Confirm(ctx context.Context) error { return h.confirm(ctx, true) }
 
 // confirm waits while the hold is suspended. isExplicit is false if the library confirms for the program.

@@ -8,11 +8,13 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Ticket is an [Option] with the result of [Guard.Transfer]. If the ticket is good, the acquire claims the lock ahead
-// of all waiters. Otherwise it waits as usual, so a queue can repeat the job. [Guard.IsClaimed] says which happened.
+// Ticket is an [Option] that carries the result of [Guard.Transfer]. If the ticket is valid, the acquire call claims
+// the lock ahead of all waiters. Otherwise, it waits as usual, so a queue can retry the job. [Guard.IsClaimed] reports
+// which happened.
 //
-// A damaged ticket, or one of another lock or of a cluster with another name, gives [ErrInvalid]. If the client has no
-// session and the context has no deadline, the acquire searches for a primary for an hour.
+// The call fails with [ErrInvalid] if the ticket is damaged, or belongs to another lock or to a cluster with a
+// different name. If the client has no session and the context has no deadline, the call searches for a primary for an
+// hour.
 type Ticket string
 
 func (t Ticket) apply(o options) options {
@@ -20,11 +22,11 @@ func (t Ticket) apply(o options) options {
 	return o
 }
 
-// IsClaimed reports whether a ticket has obtained the lock. Then no other user has had it since its transfer.
+// IsClaimed reports whether the lock was claimed with a ticket. If so, nobody else has held it since the transfer.
 func (g *Guard) IsClaimed() bool { return g.isClaimed }
 
-// CancelTicket frees the lock that [Guard.Transfer] has parked. It returns false if the ticket was used or has
-// expired. It does not stop a queued job. It waits for a primary until ctx ends, and for 5 s if ctx has no deadline.
+// CancelTicket frees a lock that [Guard.Transfer] has parked, but does not stop a queued job. It returns false if the
+// ticket was already used or has expired. It waits for a primary until ctx is done, or for 5 s if ctx has no deadline.
 func (c *Client) CancelTicket(ctx context.Context, ticket string) (bool, error) {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		limited, cancel := context.WithTimeout(ctx, answerWait)

@@ -7,12 +7,12 @@ type grantUse struct {
 	number uint64
 }
 
-// Token returns the fencing token. A later grant has a greater one. Present it to the resource before
-// the first read, as [Database.Fenced] does.
+// Token returns the fencing token. Later grants have higher tokens. Present it to the resource before your first read,
+// as [Database.Fenced] does.
 //
-// By default, an exclusive use never shares its token with a later use. Call Token before the release: if the
-// first call comes after a later use has had the same grant, Token returns 0, which each fence refuses.
-// With explicit caching, the users of one grant share its token.
+// By default, an exclusive acquisition never shares its token with a later one. Call Token before releasing the lock:
+// if a later acquisition has reused the grant by the time of your first call, Token returns 0, which every fence
+// rejects. With explicit caching, all acquisitions under one grant share its token.
 func (h *hold) Token() uint64 {
 	// Tests of a program can use the zero value of a Guard.
 	if h == nil {

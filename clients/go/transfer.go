@@ -28,19 +28,20 @@ type transfer struct {
 	wait
 }
 
-// Transfer ends the guard and parks its lock for the time within, from 1 ms to 1 h. Any client can take the
-// lock with the ticket, once: see [Ticket]. The revoke hook runs first. A later Release does nothing.
-// The guard's context ends. That of the work of [Client.Do] ends only if the transfer fails.
+// Transfer gives up the guard and parks its lock for the given duration, from 1 ms to 1 h. Any client can then claim
+// the lock, once, with the returned ticket (see [Ticket]). The revoke hook runs first, and a later Release does
+// nothing. The guard's context is cancelled, but the context that [Client.Do] passes to work is cancelled only if the
+// transfer fails.
 //
-// The guard must have one exclusive lock, and must not belong to a run-once job. Otherwise the error is
-// [ErrInvalid], and the guard stays valid.
+// The guard must hold a single exclusive lock, and must not belong to a run-once job. Otherwise, Transfer returns
+// [ErrInvalid] and the guard remains valid.
 //
-// Transfer first waits while the guard is suspended. If work of [Database.Fenced] runs with the guard, it fails
-// with [ErrUnavailable] instead, and the guard stays suspended.
+// If the guard is suspended, Transfer first waits for the cluster. But while [Database.Fenced] is running work with
+// this guard, it fails with [ErrUnavailable] instead, and the guard stays suspended.
 //
-// Then it waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
-// returns the ticket together with [ErrTransferUnknown]. The request can still arrive later, so claim that ticket
-// with this client, which keeps the order. After any other error, the lock is not parked.
+// Transfer then waits up to one lease or 5 s, whichever is longer. If there is no response by then, it returns the
+// ticket along with [ErrTransferUnknown]. The request may still arrive later, so claim that ticket on the same client,
+// which keeps its requests in order. After any other error, the lock is not parked.
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
 	s, l := g.session, g.locks[0]

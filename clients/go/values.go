@@ -9,10 +9,12 @@ import (
 
 const valueMaxBytes = 1024
 
-// Publish shows a text of at most 1024 bytes to all who inspect or watch the lock, for example the
-// address of a leader. The value ends with the grant, so the client does not cache this lock (L27).
-// The guard of a lock set cannot publish. Publish waits while the guard is suspended, like [Guard.Confirm].
-// Inside [Database.Fenced], a suspension also ends the wait for the answer. The value may then be published.
+// Publish makes a string of up to 1024 bytes, such as a leader's address, visible to everyone who inspects or watches
+// the lock. The value lasts as long as the grant, so the client does not cache this lock (L27). A lock set's guard
+// cannot publish.
+//
+// If the guard is suspended, Publish waits like [Guard.Confirm]. Inside [Database.Fenced], a suspension also interrupts
+// the wait for the response, in which case the value may still be published.
 func (g *Guard) Publish(ctx context.Context, value string) error {
 	switch {
 	case len(g.locks) > 1:

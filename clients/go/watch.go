@@ -10,27 +10,27 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// EventKind says what a watch reports.
+// EventKind identifies the type of a watch event.
 type EventKind string
 
-// The kinds of events.
+// The kinds of event.
 const (
-	// EventState means that the watch has read the whole state. It comes first, and again if changes
-	// were missed: after a failover, or if the program was too slow.
+	// EventState means that the watch has read the full state. It is the first event, and is repeated if changes were
+	// missed, either after a failover or because the application read too slowly.
 	EventState EventKind = "state"
-	// EventSilent means that no primary has answered for a lease. The locks may have changed meanwhile.
+	// EventSilent means that no primary has responded for one lease, so the locks may have changed.
 	EventSilent EventKind = "silent"
-	// EventResumed means that a primary answers again.
+	// EventResumed means that a primary is responding again.
 	EventResumed EventKind = "resumed"
 
 	EventGranted    EventKind = "granted"
 	EventDowngraded EventKind = "downgraded"
 	EventPublished  EventKind = "published"
 	EventReleased   EventKind = "released"
-	// EventLost means that the holder's lease ran out, or that an operator took the lock.
+	// EventLost means that the holder's lease expired, or that an operator forcibly released the lock.
 	EventLost    EventKind = "lost"
 	EventWaiting EventKind = "waiting"
-	// EventLeft means that a waiter left the queue without a grant.
+	// EventLeft means that a waiter left the queue without acquiring the lock.
 	EventLeft EventKind = "left"
 )
 
@@ -39,14 +39,14 @@ var changeKinds = [...]EventKind{
 	EventGranted, EventDowngraded, EventPublished, EventReleased, EventLost, EventWaiting, EventLeft,
 }
 
-// Event is one report of a watch. [Watch.Lock] and [Watch.Locks] show the state after it.
+// Event is a single notification from a watch. [Watch.Lock] and [Watch.Locks] return the resulting state.
 type Event struct {
 	Kind EventKind
 	// Op is the number of the op that made the change, or after which the state was read.
 	Op uint64
-	// Name of the changed lock, or "".
+	// Name is the name of the lock that changed, or "".
 	Name string
-	// Session that the change concerns, or 0.
+	// Session is the affected session, or 0.
 	Session uint64
 }
 
@@ -63,8 +63,8 @@ const (
 	readGrace  = 5 * time.Second
 )
 
-// Watch follows locks. It reports every change in order and once, or else the whole state again (L26).
-// It outlasts failovers and sessions, and needs no closing. It is not safe for concurrent use.
+// Watch streams changes to locks. It reports each change once and in order, or else reports the full state again (L26).
+// It survives failovers and lost sessions, and does not need to be closed. It is not safe for concurrent use.
 type Watch struct {
 	client  *Client
 	prefix  string
@@ -113,13 +113,13 @@ type watchAnswer struct {
 	isCancelled bool
 }
 
-// Watch follows all locks whose names begin with prefix.
+// Watch returns a watch on all locks whose names start with prefix.
 func (c *Client) Watch(prefix string) *Watch { return &Watch{client: c, prefix: prefix} }
 
-// WatchLock follows the lock with exactly this name.
+// WatchLock returns a watch on the single lock with this name.
 func (c *Client) WatchLock(name string) *Watch { return &Watch{client: c, prefix: name, isExact: true} }
 
-// Lock returns the state of a lock after the last event.
+// Lock returns a lock's state as of the last event.
 func (w *Watch) Lock(name string) LockState {
 	if lock := w.locks[name]; lock != nil {
 		return lock.clone()
@@ -127,7 +127,7 @@ func (w *Watch) Lock(name string) LockState {
 	return LockState{Name: name}
 }
 
-// Locks returns the locks that were held or waited for after the last event, ordered by name.
+// Locks returns the locks that had a holder or waiter as of the last event, sorted by name.
 func (w *Watch) Locks() []LockState {
 	locks := make([]LockState, 0, len(w.locks))
 	for _, lock := range w.locks {
@@ -137,7 +137,7 @@ func (w *Watch) Locks() []LockState {
 	return locks
 }
 
-// Next waits for the next event. No event is lost if ctx ends.
+// Next waits for the next event. No event is lost if ctx is cancelled or times out.
 func (w *Watch) Next(ctx context.Context) (Event, error) {
 	if w.isExact || w.prefix != "" {
 		if err := checkName(w.prefix); err != nil {

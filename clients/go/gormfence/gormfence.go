@@ -1,5 +1,5 @@
-// Package gormfence runs fenced transactions with GORM. It is a module of its own, so that the library does
-// not depend on GORM.
+// Package gormfence runs fenced transactions with GORM. It is a separate module so that the main library does not
+// depend on GORM.
 package gormfence
 
 import (
@@ -16,8 +16,8 @@ var dialects = map[string]plumeria.Dialect{
 	"postgres": plumeria.PostgreSQL, "mysql": plumeria.MySQL, "sqlite": plumeria.SQLite,
 }
 
-// New adapts a database. The options choose the isolation level, and may be nil. As in GORM's own transactions,
-// DefaultTransactionTimeout applies unless the context has a deadline.
+// New adapts a GORM database for fenced transactions. The options set the isolation level, and may be nil. As in GORM's
+// own transactions, DefaultTransactionTimeout applies unless the context has a deadline.
 func New(db *gorm.DB, options *sql.TxOptions) plumeria.Database[*gorm.DB] {
 	dialect, connections := dialects[db.Name()], db.Statement.ConnPool
 	prepared, isPrepared := connections.(*gorm.PreparedStmtDB)

@@ -1,5 +1,5 @@
-// Package pgxfence runs fenced transactions with pgx. It is a module of its own, so that the library does
-// not depend on pgx.
+// Package pgxfence runs fenced transactions with pgx. It is a separate module so that the main library does not depend
+// on pgx.
 package pgxfence
 
 import (
@@ -22,7 +22,7 @@ type DB interface {
 	BeginTx(context.Context, pgx.TxOptions) (pgx.Tx, error)
 }
 
-// New adapts a pool or connection. The options choose the isolation level.
+// New adapts a pool or connection for fenced transactions. The options set the isolation level.
 func New(db DB, options pgx.TxOptions) plumeria.Database[pgx.Tx] {
 	begin := func(ctx context.Context) (pgx.Tx, plumeria.Transaction, error) {
 		if hasTransaction(db) {

@@ -1,5 +1,5 @@
-// Package plumeriaotel reports a client's locks to OpenTelemetry, as metrics and spans. It is a module of its own,
-// so that the library does not depend on OpenTelemetry.
+// Package plumeriaotel reports a client's lock activity to OpenTelemetry, as metrics and spans. It is a separate module
+// so that the main library does not depend on OpenTelemetry.
 //
 //	config.Listener = plumeriaotel.New(plumeriaotel.Options{Prefixes: []string{"orders/"}})
 package plumeriaotel
@@ -23,14 +23,14 @@ import (
 // Name of the instrumentation scope.
 const scope = "plumeria"
 
-// Options are the settings of [New]. The zero value is valid.
+// Options configures [New]. The zero value is valid.
 type Options struct {
-	// Prefixes group the names of locks in metrics. The attribute plumeria.prefix is the longest one with which a
-	// name begins, or else "other".
+	// Prefixes groups lock names in metrics. The plumeria.prefix attribute is the longest prefix that matches the name,
+	// or "other" if none does.
 	Prefixes []string
-	// MeterProvider gets the metrics. Default: the global one.
+	// MeterProvider receives the metrics. Default: the global provider.
 	MeterProvider metric.MeterProvider
-	// TracerProvider gets the spans. Default: the global one.
+	// TracerProvider receives the spans. Default: the global provider.
 	TracerProvider trace.TracerProvider
 }
 
@@ -45,7 +45,7 @@ type listener struct {
 	clients sync.Map
 }
 
-// New returns a value for [plumeria.Config.Listener]. Errors of the meter go to [otel.Handle].
+// New returns a listener for [plumeria.Config.Listener]. Meter errors are passed to [otel.Handle].
 func New(options Options) plumeria.Listener {
 	if options.MeterProvider == nil {
 		options.MeterProvider = otel.GetMeterProvider()

@@ -1,11 +1,11 @@
-// Package plumeriatest provides throw-away Plumeria clusters, fake guards and rolled-back transactions for tests.
+// Package plumeriatest provides temporary Plumeria clusters, fake guards and rolled-back transactions for tests.
 //
 //	func TestReport(t *testing.T) {
 //		client := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{})
 //		...
 //	}
 //
-// A cluster needs the program lock-server in PATH, or its path in the variable PLUMERIA_SERVER.
+// To start a cluster, put the lock-server binary in PATH, or set PLUMERIA_SERVER to its path.
 package plumeriatest
 
 import (
@@ -29,9 +29,9 @@ import (
 // Longest wait of LoseLocks for a primary.
 const loseTimeout = 30 * time.Second
 
-// Cluster consists of real members on free ports of this host.
+// Cluster is a test cluster of real members that listen on free local ports.
 type Cluster struct {
-	// Endpoints are the addresses of the members.
+	// Endpoints lists the members' addresses.
 	Endpoints []string
 
 	process  *exec.Cmd
@@ -44,7 +44,7 @@ type Cluster struct {
 	answers *bufio.Reader
 }
 
-// Start starts a cluster of 1 to 9 members that ends with the test. It fails the test after an error.
+// Start starts a cluster of 1 to 9 members, and stops it when the test finishes. It fails the test on error.
 func Start(t testing.TB, members int) *Cluster {
 	t.Helper()
 	cluster, err := New(members)
@@ -55,7 +55,7 @@ func Start(t testing.TB, members int) *Cluster {
 	return cluster
 }
 
-// New starts a cluster and waits until it serves. Use it in TestMain, and call [Cluster.Stop] there.
+// New starts a cluster and waits until it is available. Use it in TestMain, and call [Cluster.Stop] afterwards.
 func New(members int) (*Cluster, error) {
 	cluster, err := start(members, "--control")
 	if err != nil && strings.Contains(err.Error(), "'--control'") {
@@ -97,8 +97,8 @@ func start(members int, flags ...string) (*Cluster, error) {
 	return cluster, nil
 }
 
-// Connect returns a client of this cluster that is closed at the end of the test. It ignores
-// LOCK_CREDENTIALS and the variables for TLS. Connect fails the test after an error.
+// Connect returns a client for this cluster, and closes it when the test finishes. It ignores LOCK_CREDENTIALS and the
+// TLS environment variables, and fails the test on error.
 func (c *Cluster) Connect(t testing.TB, config plumeria.Config) *plumeria.Client {
 	t.Helper()
 	config.Endpoints, config.Credentials = c.Endpoints, testhook.Credentials
@@ -110,7 +110,7 @@ func (c *Cluster) Connect(t testing.TB, config plumeria.Config) *plumeria.Client
 	return client
 }
 
-// StopMember kills a member. Members are numbered from 1. It fails the test after an error.
+// StopMember kills a member. Members are numbered from 1. It fails the test on error.
 func (c *Cluster) StopMember(t testing.TB, member int) {
 	t.Helper()
 	if err := c.control("stop", member); err != nil {
@@ -118,8 +118,8 @@ func (c *Cluster) StopMember(t testing.TB, member int) {
 	}
 }
 
-// StartMember starts a stopped member again with its data and address, and waits until it answers. It
-// fails the test after an error.
+// StartMember restarts a stopped member with the same data and address, and waits until it responds. It fails the test
+// on error.
 func (c *Cluster) StartMember(t testing.TB, member int) {
 	t.Helper()
 	if err := c.control("start", member); err != nil {
@@ -146,9 +146,9 @@ func (c *Cluster) control(command string, member int) error {
 	return nil
 }
 
-// LoseLocks makes a client lose its session, as after a long pause. Its guards become invalid, no revoke
-// hook runs, and other clients can get the locks at once. The client's next call opens a new session.
-// LoseLocks fails the test if no primary answers within 30 s.
+// LoseLocks makes a client lose its session, as it would after a long pause. Its guards become invalid, no revoke hook
+// runs, and other clients can acquire the locks immediately. The client's next call opens a new session. LoseLocks
+// fails the test if no primary responds within 30 s.
 func (c *Cluster) LoseLocks(t testing.TB, client *plumeria.Client) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), loseTimeout)

@@ -9,14 +9,16 @@ import (
 	"example.org/plumeria/clients/go/internal/testhook"
 )
 
-// RolledBack begins a transaction that is rolled back at the end of the test. It returns a database for the code
-// under test, and the transaction for the test's own statements. It works with each adapter.
+// RolledBack begins a transaction that is rolled back when the test finishes. It returns a database for the code under
+// test, and the transaction for the test's own statements. It works with every adapter.
 //
-// Fenced on that database runs in a savepoint: the fence checks the token, an error undoes the block, and nothing
-// is committed. A block that begins during another one is refused with [plumeria.ErrUnsafeTransaction].
-// In PostgreSQL, [plumeria.Config.Strict] does not examine these blocks. In MySQL, create all tables before the
-// call, because DDL statements commit. The block gets the test's own transaction, so its commit or rollback ends that.
-// So does a failed [plumeria.Guard.Fence].
+// On that database, Fenced runs its callback in a savepoint: the fence checks the token, an error undoes the callback's
+// changes, and nothing is committed. A call that starts while another is running fails with
+// [plumeria.ErrUnsafeTransaction]. The callback receives the test's own transaction, so committing or rolling back ends
+// that transaction, as does a failed [plumeria.Guard.Fence].
+//
+// In PostgreSQL, [plumeria.Config.Strict] does not check these callbacks. In MySQL, create all tables before calling
+// RolledBack, because DDL statements commit implicitly.
 func RolledBack[Tx any](t testing.TB, database plumeria.Database[Tx]) (plumeria.Database[Tx], Tx) {
 	t.Helper()
 	handle, outer, err := database.Begin(context.Background())

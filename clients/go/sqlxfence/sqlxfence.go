@@ -1,5 +1,5 @@
-// Package sqlxfence runs fenced transactions with sqlx. It is a module of its own, so that the library does
-// not depend on sqlx.
+// Package sqlxfence runs fenced transactions with sqlx. It is a separate module so that the main library does not
+// depend on sqlx.
 package sqlxfence
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/jmoiron/sqlx"
 )
 
-// New adapts a database. The options choose the isolation level, and may be nil.
+// New adapts an sqlx database for fenced transactions. The options set the isolation level, and may be nil.
 func New(db *sqlx.DB, dialect plumeria.Dialect, options *sql.TxOptions) plumeria.Database[*sqlx.Tx] {
 	begin := func(ctx context.Context) (*sqlx.Tx, plumeria.Transaction, error) {
 		if dialect == plumeria.MySQL {
