@@ -1,6 +1,6 @@
 import org.jspecify.annotations.NullMarked;
 
-/** Client of the Plumeria lock service. Begin with {@link org.example.plumeria.Plumeria}. */
+/** Java client for the Plumeria lock service. Start with {@link org.example.plumeria.Plumeria}. */
 @NullMarked
 module org.example.plumeria {
     requires static org.jspecify;

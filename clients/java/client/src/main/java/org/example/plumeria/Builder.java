@@ -17,8 +17,8 @@ import org.example.plumeria.wire.Tls;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The settings of a client. A value out of range gives an {@link IllegalArgumentException}. A builder is not safe
- * for concurrent use.
+ * Configures and creates a client. Out-of-range values cause an {@link IllegalArgumentException}. A builder is not
+ * thread-safe.
  */
 public final class Builder {
     private static final String DEV_CLUSTER = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -47,9 +47,10 @@ public final class Builder {
     Builder() {}
 
     /**
-     * Sets the addresses of the members. The default is {@code LOCK_ENDPOINTS}, then those of {@code lock-server dev}.
+     * Sets the members' addresses. The default is {@code LOCK_ENDPOINTS}, or else the addresses used by
+     * {@code lock-server dev}.
      *
-     * @param addresses {@code HOST:PORT} or {@code unix:PATH}; each text can have several, separated by commas
+     * @param addresses {@code HOST:PORT} or {@code unix:PATH}; each string may contain several, separated by commas
      * @return this builder
      */
     public Builder endpoints(String... addresses) {
@@ -58,7 +59,7 @@ public final class Builder {
     }
 
     /**
-     * Sets the name that operators see as the holder.
+     * Sets the name that identifies the lock holder to operators.
      *
      * @param name at most 255 bytes
      * @return this builder
@@ -69,8 +70,8 @@ public final class Builder {
     }
 
     /**
-     * Sets how long the cluster keeps the locks of a silent client. A hold is sure to survive an outage or a pause of
-     * the JVM of 65 % of this time. {@link LockRequest#outageGrace} lets it survive a longer one.
+     * Sets how long the cluster keeps a client's locks without a renewal. A hold is guaranteed to survive an outage or
+     * JVM pause of up to 65 % of this time. Use {@link LockRequest#outageGrace} to survive longer ones.
      *
      * @param lease from 0.5 s to 1 h; 15 s by default
      * @return this builder
@@ -81,7 +82,7 @@ public final class Builder {
     }
 
     /**
-     * Sets how long exclusive locks stay closed after the lease has expired.
+     * Sets how long exclusive locks remain unavailable to others after the lease has expired.
      *
      * @param delay up to 1 h; 0 by default
      * @return this builder
@@ -94,10 +95,10 @@ public final class Builder {
     /**
      * Sets how long each call waits for a new session, even if its own timeout is longer.
      *
-     * <p>Without this setting, a call with a timeout can wait for all of that time, and a claim without one for 1 h.
-     * Any other call waits for 10 s, or for its outage grace if that is longer.
+     * <p>By default, a call with a timeout can wait for that whole timeout, and a claim without one waits for 1 h. Any
+     * other call waits for 10 s, or for its grace period if that is longer.
      *
-     * @param timeout the longest wait
+     * @param timeout the maximum time to wait
      * @return this builder
      */
     public Builder connectTimeout(Duration timeout) {
@@ -107,9 +108,9 @@ public final class Builder {
     }
 
     /**
-     * Turns explicit caching on, or all caching off. By default, the client caches only hot locks.
+     * Enables explicit caching, or disables all caching. By default, the client caches only hot locks.
      *
-     * @param cache whether locks stay with the client after their use
+     * @param cache whether the client keeps locks between acquisitions
      * @return this builder
      */
     public Builder cache(boolean cache) {
@@ -118,10 +119,10 @@ public final class Builder {
     }
 
     /**
-     * Sets the limits of the cache.
+     * Sets the cache limits.
      *
-     * @param locks most cached locks; 100,000 by default
-     * @param idle longest time without a use under explicit caching; 1 h by default
+     * @param locks the maximum number of cached locks; 100,000 by default
+     * @param idle how long an explicitly cached lock may stay idle; 1 h by default
      * @return this builder
      */
     public Builder cacheLimits(int locks, Duration idle) {
@@ -134,10 +135,10 @@ public final class Builder {
     }
 
     /**
-     * Sets the endpoints and all that TLS needs. The other settings take precedence. The default is {@code
-     * LOCK_CREDENTIALS}.
+     * Sets the endpoints and everything needed for TLS from a single string, which the other settings override. The
+     * default is {@code LOCK_CREDENTIALS}.
      *
-     * @param line the content of the file {@code credentials} from {@code lock-server setup}
+     * @param line the contents of the {@code credentials} file written by {@code lock-server setup}
      * @return this builder
      */
     public Builder credentials(String line) {
@@ -146,12 +147,12 @@ public final class Builder {
     }
 
     /**
-     * Uses TLS with PEM files, as {@code lock-server certs} makes them. Each connection reads them again. The
-     * defaults are {@code LOCK_TLS_CERT}, {@code LOCK_TLS_KEY} and {@code LOCK_TLS_CA}.
+     * Enables TLS with PEM files, such as those created by {@code lock-server certs}. The files are reread for each
+     * connection. The defaults are {@code LOCK_TLS_CERT}, {@code LOCK_TLS_KEY} and {@code LOCK_TLS_CA}.
      *
      * @param certificate the client's certificate
-     * @param key its private key, in PKCS #8
-     * @param authority the CA of the members' certificates
+     * @param key its private key, in PKCS #8 format
+     * @param authority the CA that issued the members' certificates
      * @return this builder
      */
     public Builder tls(Path certificate, Path key, Path authority) {
@@ -160,9 +161,9 @@ public final class Builder {
     }
 
     /**
-     * Uses TLS with a context of the program.
+     * Enables TLS with your own SSL context.
      *
-     * @param context has the client's certificate, and trusts the CA of the members
+     * @param context a context that holds the client's certificate and trusts the members' CA
      * @return this builder
      */
     public Builder tls(SSLContext context) {
@@ -171,9 +172,9 @@ public final class Builder {
     }
 
     /**
-     * Sets the cluster's name in the members' certificates.
+     * Sets the cluster name expected in the members' certificates.
      *
-     * @param cluster {@code LOCK_TLS_CLUSTER} by default, then {@code plumeria}
+     * @param cluster the name; {@code LOCK_TLS_CLUSTER} by default, or else {@code plumeria}
      * @return this builder
      */
     public Builder tlsCluster(String cluster) {
@@ -182,9 +183,9 @@ public final class Builder {
     }
 
     /**
-     * Sets the revoke hook. It turns explicit caching on, unless {@link #cache} says otherwise.
+     * Sets the revoke hook. This enables explicit caching, unless you disable it with {@link #cache}.
      *
-     * @param hook runs before a used lock goes back
+     * @param hook runs before the client gives back a lock that was used
      * @return this builder
      */
     public Builder onRevoke(RevokeHook hook) {
@@ -193,9 +194,9 @@ public final class Builder {
     }
 
     /**
-     * Sets the notice of a lost session. The client opens a new session by itself.
+     * Sets a callback that runs when the session is lost. The client opens a new session automatically.
      *
-     * @param notice runs on a thread of the client, after all guards have become invalid
+     * @param notice runs on one of the client's threads, after all guards have become invalid
      * @return this builder
      */
     public Builder onSessionLost(Runnable notice) {
@@ -204,9 +205,9 @@ public final class Builder {
     }
 
     /**
-     * Adds a listener. Several listeners share one thread and one queue.
+     * Adds a listener. All listeners share one thread and one queue.
      *
-     * @param listener gets each use and each change of the state
+     * @param listener receives every acquisition and state change
      * @return this builder
      */
     public Builder listener(Listener listener) {
@@ -215,8 +216,9 @@ public final class Builder {
     }
 
     /**
-     * For tests: turns two warnings into a {@link FenceException}. One is for a fenced block that has not used its
-     * transaction. The other is for a release before the commit of a transaction of Spring, which then rolls back.
+     * Turns two warnings into a {@link FenceException}, for use in tests. The first is raised by fenced work that did
+     * not use its transaction. The second is raised by releasing a lock before a Spring transaction commits, which then
+     * rolls back.
      *
      * @param strict false by default
      * @return this builder
@@ -226,7 +228,7 @@ public final class Builder {
         return this;
     }
 
-    /** {@return a client that connects at its first use} */
+    /** {@return a client that connects on first use} */
     public Plumeria build() {
         Caching chosen = caching != null ? caching : onRevoke != null ? Caching.EXPLICIT : Caching.HOT;
         List<Endpoint> members = endpoints != null ? endpoints : defaultEndpoints();
@@ -250,10 +252,10 @@ public final class Builder {
     }
 
     /**
-     * Makes a client and waits for its session.
+     * Creates a client and waits until it has a session.
      *
      * @return a connected client
-     * @throws UnavailableException if no primary answers within the connect timeout
+     * @throws UnavailableException if no primary responds within the connect timeout
      * @throws InterruptedException if the thread is interrupted
      */
     public Plumeria connect() throws InterruptedException {
@@ -268,7 +270,7 @@ public final class Builder {
     }
 
     /**
-     * Like {@link #connect}, on a thread of the client.
+     * Like {@link #connect}, but runs on one of the client's threads.
      *
      * @return a future; cancelling it closes the client
      */

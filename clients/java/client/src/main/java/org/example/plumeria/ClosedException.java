@@ -2,14 +2,14 @@ package org.example.plumeria;
 
 import org.jspecify.annotations.Nullable;
 
-/** The client is closed. If an error inside the client has closed it, that error is the cause. */
+/** Thrown when the client is closed. If an internal error closed it, that error is the cause. */
 public final class ClosedException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      */
     public ClosedException(String name) {
         this(name, null);

@@ -11,8 +11,8 @@ import org.example.plumeria.FenceConnection.Dialect;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Lets a SQL database refuse a holder whose lock has passed to another client. It works with PostgreSQL, MySQL,
- * MariaDB and SQLite, and shares the table {@code plumeria_fences} with the other languages.
+ * Lets a SQL database reject a holder whose lock has passed to another client. It works with PostgreSQL, MySQL, MariaDB
+ * and SQLite, and shares the {@code plumeria_fences} table with the libraries for other languages.
  *
  * <pre>{@code
  * client.request("orders/42").use(guard -> Fence.run(dataSource, guard, connection -> addItem(connection)));
@@ -41,17 +41,17 @@ public final class Fence {
     private static final ThreadLocal<List<DataSource>> OPEN_POOLS = ThreadLocal.withInitial(ArrayList::new);
 
     /**
-     * The statements of a fenced transaction.
+     * The statements to run in a fenced transaction.
      *
-     * @param <T> type of the result
-     * @param <E> checked exception besides {@link SQLException}
+     * @param <T> the result type
+     * @param <E> a checked exception type other than {@link SQLException}
      */
     @FunctionalInterface
     public interface Work<T extends @Nullable Object, E extends Exception> {
         /**
-         * Runs the statements. It must not commit or roll back.
+         * Runs the statements. This method must not commit or roll back.
          *
-         * @param connection the connection of the transaction
+         * @param connection the transaction's connection
          * @return any result
          * @throws SQLException to roll back
          * @throws E to roll back
@@ -60,16 +60,16 @@ public final class Fence {
     }
 
     /**
-     * Like {@link Work}, without a result.
+     * Like {@link Work}, but returns no result.
      *
-     * @param <E> checked exception besides {@link SQLException}
+     * @param <E> a checked exception type other than {@link SQLException}
      */
     @FunctionalInterface
     public interface Action<E extends Exception> {
         /**
-         * Runs the statements. It must not commit or roll back.
+         * Runs the statements. This method must not commit or roll back.
          *
-         * @param connection the connection of the transaction
+         * @param connection the transaction's connection
          * @throws SQLException to roll back
          * @throws E to roll back
          */
@@ -79,26 +79,29 @@ public final class Fence {
     private Fence() {}
 
     /**
-     * Runs the work in a new transaction that no earlier holder of the lock can follow. The transaction has the
-     * isolation level of the connection. It commits if the work returns, also if the work only read, and otherwise
-     * rolls back. Do not use values that a failed transaction has read. For a further lock or permit, call
-     * {@link #enter} first in the work.
+     * Runs the work in a new transaction, after which the database rejects all earlier holders of the lock. The
+     * transaction uses the connection's isolation level. It commits if the work returns, even if the work only read,
+     * and rolls back otherwise. Do not use values read by a failed transaction. To fence an additional lock or permit,
+     * call {@link #enter} at the start of the work.
      *
-     * <p>The work gets a proxy of the connection, which refuses a commit, and each statement after the work.
-     * {@link Connection#unwrap} gives the driver's class, without that check.
+     * <p>The work receives a proxy for the connection, which rejects commits and any statement issued after the work
+     * has finished. {@link Connection#unwrap} returns the driver's own connection, without these checks.
      *
      * <p>If the hold is suspended, the call waits outside the transaction until it is valid again. The work runs at
-     * most once. Once it has run, the transaction commits also under a suspended hold, because the fence protects it.
+     * most once. After it has run, the transaction commits even if the hold is suspended, because the fence protects
+     * the commit.
      *
-     * @param <T> type of the result
-     * @param <E> checked exception of the work
+     * @param <T> the result type
+     * @param <E> the checked exception type that the work throws
      * @param connection a connection without an open transaction
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the statements, which must use the connection that it gets
-     * @return the result of the work
-     * @throws LockLostException if the lock is lost, or the program has seen it invalid and has not confirmed it since
-     * @throws UnavailableException if the lock is suspended and the thread is interrupted, or is in a fenced transaction
-     * @throws FenceException if a transaction is open, the work ends the new one, or the fence refuses a valid lock
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the statements, which must use the connection passed to them
+     * @return the work's result
+     * @throws LockLostException if the lock is lost, or has been seen invalid and not confirmed since
+     * @throws UnavailableException if the lock is suspended, and the thread is interrupted or is inside a fenced
+     *     transaction
+     * @throws FenceException if a transaction is already open, the work ends the new one, or the fence rejects a valid
+     *     lock
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
@@ -133,15 +136,15 @@ public final class Fence {
     }
 
     /**
-     * Like {@link #call(Connection, Hold, Work)}, with a connection that it takes and closes. It keeps none while it
-     * waits for a suspended hold.
+     * Like {@link #call(Connection, Hold, Work)}, but obtains and closes its own connection. It does not keep a
+     * connection while waiting for a suspended hold.
      *
-     * @param <T> type of the result
-     * @param <E> checked exception of the work
-     * @param pool the source of the connection
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the statements, which must use the connection that it gets
-     * @return the result of the work
+     * @param <T> the result type
+     * @param <E> the checked exception type that the work throws
+     * @param pool the data source
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the statements, which must use the connection passed to them
+     * @return the work's result
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
@@ -164,12 +167,12 @@ public final class Fence {
     }
 
     /**
-     * Like {@link #call(Connection, Hold, Work)}, without a result.
+     * Like {@link #call(Connection, Hold, Work)}, but returns no result.
      *
-     * @param <E> checked exception of the work
+     * @param <E> the checked exception type that the work throws
      * @param connection a connection without an open transaction
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the statements, which must use the connection that it gets
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the statements, which must use the connection passed to them
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
@@ -182,12 +185,12 @@ public final class Fence {
     }
 
     /**
-     * Like {@link #call(DataSource, Hold, Work)}, without a result.
+     * Like {@link #call(DataSource, Hold, Work)}, but returns no result.
      *
-     * @param <E> checked exception of the work
-     * @param pool the source of the connection
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the statements, which must use the connection that it gets
+     * @param <E> the checked exception type that the work throws
+     * @param pool the data source
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the statements, which must use the connection passed to them
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
@@ -199,29 +202,30 @@ public final class Fence {
     }
 
     /**
-     * For the adapter of a transaction manager: waits while the hold is suspended, and then runs the transaction. It
-     * does both again if {@link #within} has found the hold suspended, or has met a conflict, before its work.
+     * Waits while the hold is suspended, and then runs the transaction. Both steps are repeated if {@link #within}
+     * finds the hold suspended, or hits a conflict, before starting its work. This method is for transaction manager
+     * adapters.
      *
-     * @param <T> type of the result
-     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param <T> the result type
+     * @param hold a guard, a permit, or a revoke hook's argument
      * @param transaction begins a transaction, calls {@link #within}, and commits or rolls back
      * @return the result of the transaction
-     * @throws LockLostException if the lock is lost, or the program has seen it invalid and has not confirmed it since
+     * @throws LockLostException if the lock is lost, or has been seen invalid and not confirmed since
      */
     public static <T extends @Nullable Object> T whenConfirmed(Hold hold, Supplier<T> transaction) {
         return FenceAttempts.<T, RuntimeException, RuntimeException>repeat(hold, transaction::get);
     }
 
     /**
-     * For the adapter of a transaction manager: presents the token, runs the work, and checks that the transaction is
-     * still open. The caller must then commit, or roll back after an exception.
+     * Presents the token, runs the work, and checks that the transaction is still open. The caller must then commit, or
+     * roll back after an exception. This method is for transaction manager adapters.
      *
-     * @param <T> type of the result
-     * @param <E> checked exception of the work
+     * @param <T> the result type
+     * @param <E> the checked exception type that the work throws
      * @param connection a connection whose outermost transaction has just begun
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the statements, which must use the connection that it gets
-     * @return the result of the work
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the statements, which must use the connection passed to them
+     * @return the work's result
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
@@ -275,11 +279,11 @@ public final class Fence {
     }
 
     /**
-     * Creates the table unless it is visible. The call commits, unless the connection has an open transaction. Without
-     * auto-commit, a connection of SQLite always has one.
+     * Creates the fence table unless it is already visible. The call commits unless the connection has an open
+     * transaction, which a SQLite connection without auto-commit always does.
      *
      * @param connection the database
-     * @throws SQLException if the database fails, or if only a schema outside PostgreSQL's search path has the table
+     * @throws SQLException if the database fails, or the table exists only in a schema outside PostgreSQL's search path
      */
     public static void createTable(Connection connection) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
@@ -303,10 +307,10 @@ public final class Fence {
     }
 
     /**
-     * Creates a further table in PostgreSQL, for a tenant that has its own schema and data.
+     * Creates an additional fence table in PostgreSQL, for a tenant with its own schema and data.
      *
      * @param connection the database
-     * @param schema name of an existing schema, without quotes
+     * @param schema the name of an existing schema, without quotes
      * @throws SQLException if the database fails
      */
     public static void createTable(Connection connection, String schema) throws SQLException {
@@ -324,19 +328,21 @@ public final class Fence {
     }
 
     /**
-     * Protects the rest of a transaction that the program manages. Call this before any read, and commit before the
-     * release, also if the transaction only reads. Roll back if it throws. Call {@link Hold#confirm} only outside the
-     * transaction, because its wait would block the next holder.
+     * Protects the rest of a transaction that you manage yourself. Call this method before any read, and commit before
+     * releasing the lock, even if the transaction only reads. Roll back if it throws. Call {@link Hold#confirm} only
+     * outside the transaction, because waiting inside it would block the next holder.
      *
      * @param connection a connection without auto-commit, in a writable transaction
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param others further holds; one call orders them, which avoids deadlocks in the database
-     * @throws LockLostException if a lock is lost, or a later holder has passed the fence
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param others additional holds; passing them in one call orders them, which avoids database deadlocks
+     * @throws LockLostException if a lock is lost, or the fence has already seen a later holder
      * @throws UnavailableException if a lock is suspended
-     * @throws FenceException if a fence would not protect this transaction, or has a greater token than a valid lock
+     * @throws FenceException if a fence would not protect this transaction, or has seen a higher token than a valid
+     *     lock's
      * @throws SQLException if the database fails
-     * @deprecated It can lose updates inside an enclosing transaction, which may commit after the release. Use
-     *     {@link #run(Connection, Hold, Action)}, and call this method only inside its work, for a further hold.
+     * @deprecated This method can lose updates inside an enclosing transaction, which may commit after the release. Use
+     *     {@link #run(Connection, Hold, Action)}, and call this method only inside its work, to fence an additional
+     *     hold.
      */
     @Deprecated
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {

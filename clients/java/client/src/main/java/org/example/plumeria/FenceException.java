@@ -1,13 +1,16 @@
 package org.example.plumeria;
 
-/** A fence cannot protect this transaction, or has a greater token than a valid lock. A retry does not help. */
+/**
+ * Thrown when a fence cannot protect the transaction, or has seen a higher token than a valid lock's. Retrying will not
+ * help.
+ */
 public final class FenceException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param message the cause
      */
     public FenceException(String name, String message) {

@@ -7,7 +7,7 @@ import java.util.concurrent.CancellationException;
 import org.example.plumeria.wire.Answers.Written;
 import org.example.plumeria.wire.Call;
 
-/** The use of a lock, or of a set of locks with one token. Any thread may close it. */
+/** One acquisition of a lock, or of a lock set that shares one token. Any thread may close it. */
 public final class Guard extends Hold implements AutoCloseable {
     private static final int VALUE_MAX_BYTES = 1024;
 
@@ -42,7 +42,7 @@ public final class Guard extends Hold implements AutoCloseable {
         return readToken == UNREAD ? state.clerk.getOrClose(this::readFirst) : readToken;
     }
 
-    /** {@return whether a ticket has obtained the lock} Then no other user has had it since its transfer. */
+    /** {@return whether the lock was claimed with a ticket} If so, nobody else has held it since the transfer. */
     public boolean isClaimed() {
         return isClaimed;
     }
@@ -75,11 +75,11 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Shows a text to all clients that inspect or watch the lock, such as the address of a leader. The value ends
-     * with this use. If the guard is suspended, the call first waits until it is valid again.
+     * Publishes a string, such as a leader's address, to all clients that inspect or watch the lock. The value lasts as
+     * long as this acquisition. If the guard is suspended, the call first waits until it is valid again.
      *
      * @param value at most 1,024 bytes
-     * @throws LockLostException if the lock is lost before a primary has answered
+     * @throws LockLostException if the lock is lost before a primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public void publish(String value) throws InterruptedException {
@@ -94,20 +94,21 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Ends this guard and parks its lock, so that any client can {@linkplain LockRequest#ticket claim} it once. The revoke
-     * hook runs first. A later {@link #close} does nothing.
+     * Gives up this guard and parks its lock, so that any client can {@linkplain LockRequest#ticket claim} it once. The
+     * revoke hook runs first, and a later {@link #close} does nothing.
      *
-     * <p>The call waits at most for a lease or 5 s, whichever is longer, and ignores interrupts. If the guard is
-     * suspended, the call first waits until it is valid again. An interrupt ends that wait with an
+     * <p>The call waits up to one lease or 5 s, whichever is longer, and ignores interrupts. If the guard is suspended,
+     * the call first waits until it is valid again. Interrupting that initial wait causes an
      * {@link UnavailableException}.
      *
-     * @param within time for which the lock waits for the claim, from 1 ms to 1 h
+     * @param within how long the lock stays parked, from 1 ms to 1 h
      * @return the ticket
-     * @throws IllegalArgumentException if the time is out of range, or the lock is shared, part of a set, or owned by
-     *     a job, task or view. The guard stays valid.
-     * @throws TransferUnknownException if the request got no answer. After any other exception, the lock is not parked.
-     * @throws LockLostException if the guard is lost, or the program has seen it invalid and has not confirmed it since
-     * @throws RefusedException if the cluster is too old or a limit is reached
+     * @throws IllegalArgumentException if the time is out of range, or the lock is shared, part of a lock set, or owned
+     *     by a job, task or {@code Lock} view. The guard remains valid.
+     * @throws TransferUnknownException if the request got no response. After any other exception, the lock is not
+     *     parked.
+     * @throws LockLostException if the guard is lost, or has been seen invalid and not confirmed since
+     * @throws RefusedException if the cluster is too old or a limit was reached
      */
     public String transfer(Duration within) {
         if (isFake()) {
@@ -183,10 +184,10 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Ends the use. Unless the lock stays cached, this waits at most 1 s until the release is written. Further
-     * calls do nothing.
+     * Releases the lock. Unless the lock stays cached, this waits up to 1 s for the request to be written. Later calls
+     * do nothing.
      *
-     * @throws LockLostException if the lock was lost before, is suspended, or was seen invalid and not confirmed since
+     * @throws LockLostException if the lock was already lost, is suspended, or was seen invalid and not confirmed since
      */
     @Override
     public void close() {

@@ -6,11 +6,12 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 
 /**
- * One use of a lock, a set of locks or a permit. A lost hold stays invalid.
+ * One acquisition of a lock, lock set or permit. Once lost, a hold never becomes valid again.
  *
- * <p>A hold with an {@linkplain LockRequest#outageGrace outage grace} is <em>suspended</em> when its lease runs out. It
- * is then invalid until a primary renews the lease. If {@link #isValid}, {@link #check} or {@link #validFor} has shown
- * that, the work may be incomplete. The use then ends as lost, unless you call {@link #confirm()} afterwards.
+ * <p>A hold with a {@linkplain LockRequest#outageGrace grace period} is <em>suspended</em> when its lease runs out, and
+ * is invalid until a primary renews the lease. If {@link #isValid}, {@link #check} or {@link #validFor} reveals the
+ * suspension, your work may be incomplete, so the acquisition is reported as lost unless you call {@link #confirm()}
+ * afterwards.
  */
 public sealed class Hold permits Guard, Permit {
     final HoldState state;
@@ -19,7 +20,7 @@ public sealed class Hold permits Guard, Permit {
         this.state = state;
     }
 
-    /** {@return the name of the lock or semaphore; for a set, the first one in the order of bytes} */
+    /** {@return the name of the lock or semaphore; for a lock set, the first name in byte order} */
     public String name() {
         return state.name;
     }
@@ -27,16 +28,19 @@ public sealed class Hold permits Guard, Permit {
     /**
      * Returns the fencing token. Present it to the protected store before you read, as {@link Fence} does.
      *
-     * <p>Unless caching is explicit, no two exclusive uses return the same token. If the first call comes after the
-     * release, and a later use has had the same grant, it logs a warning and returns 0. Each fence refuses 0.
+     * <p>Without explicit caching, no two exclusive acquisitions return the same token. If you first call this method
+     * after the release, and a later acquisition has reused the grant, it logs a warning and returns 0, which every
+     * fence rejects.
      *
-     * @return a number that is greater for each later grant, or 0
+     * @return a number that increases with each grant, or 0
      */
     public long token() {
         return state.token;
     }
 
-    /** {@return whether the hold is valid at this moment} It reads the clock, and promises nothing about the future. */
+    /**
+     * {@return whether the hold is currently valid} This reads the clock, and does not guarantee that it stays valid.
+     */
     public boolean isValid() {
         return state.isValidForProgram();
     }
@@ -54,23 +58,23 @@ public sealed class Hold permits Guard, Permit {
     }
 
     /**
-     * Returns at once if the hold is valid, and waits while it is suspended. It makes no request. Without an outage
-     * grace, it equals {@link #check}.
+     * Returns immediately if the hold is valid, and waits if it is suspended. It does not send a request. Without a
+     * grace period, it is equivalent to {@link #check}.
      *
      * @throws LockLostException if the hold is lost
-     * @throws UnavailableException if it is suspended, and this thread is in the work of a fenced transaction
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @throws UnavailableException if the hold is suspended and this thread is inside a fenced transaction
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public void confirm() throws InterruptedException {
         confirm(Builder.LONGEST);
     }
 
     /**
-     * Like {@link #confirm()}, but waits at most this long.
+     * Like {@link #confirm()}, but with a timeout.
      *
-     * @param timeout the longest wait
-     * @throws UnavailableException if the hold is still suspended after that time
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @param timeout the maximum time to wait
+     * @throws UnavailableException if the hold is still suspended after the timeout
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public void confirm(Duration timeout) throws InterruptedException {
         long limit = Builder.bounded("the timeout", timeout).toNanos();
@@ -81,16 +85,17 @@ public sealed class Hold permits Guard, Permit {
         }
     }
 
-    /** {@return the time for which no other user gets the lock, unless you release it; zero if the hold is invalid} */
+    /** {@return how long nobody else can acquire the lock, unless you release it; zero if the hold is invalid} */
     public Duration validFor() {
         return Duration.ofNanos(state.clerk.get(state::promise));
     }
 
     /**
-     * Returns a stage that completes when the hold is lost or released. A loss completes it before another client can
-     * get the lock, unless the JVM is paused or the hold has an outage grace. A suspension does not complete it.
+     * Returns a stage that completes when the hold is lost or released, but not when it is suspended. If the hold is
+     * lost, the stage completes before another client can acquire the lock, unless the JVM is paused or the hold has a
+     * grace period.
      *
-     * @return a stage whose actions run on a thread of the client
+     * @return a stage whose actions run on one of the client's threads
      */
     public CompletionStage<Loss> lost() {
         CompletableFuture<Loss> lost = new CompletableFuture<>();
@@ -102,9 +107,10 @@ public sealed class Hold permits Guard, Permit {
     }
 
     /**
-     * Like {@link LockRequest#allow}, for the rest of this use. It serves code that has no request, such as a task of ShedLock.
+     * Like {@link LockRequest#allow}, for the rest of this acquisition. Use it in code that has no access to the
+     * request, such as a ShedLock task.
      *
-     * @param warnings the intended mistakes
+     * @param warnings the warnings to disable
      */
     public void allow(Warning... warnings) {
         state.allowed |= Warning.bits(warnings);

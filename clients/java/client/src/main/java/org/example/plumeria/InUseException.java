@@ -1,13 +1,13 @@
 package org.example.plumeria;
 
-/** A member or a local user said that the lock is in use, and the timeout has passed. */
+/** Thrown when the timeout expires while the lock is in use, according to a member or to this client itself. */
 public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      */
     public InUseException(String name) {
         super(name, "it is in use, or others were first in its queue");

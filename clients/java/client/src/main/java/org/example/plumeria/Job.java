@@ -12,8 +12,8 @@ import org.example.plumeria.wire.Answers;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A job in one period, or a {@linkplain Plumeria#recurringJob recurring} one. At most one of all callers starts it in a
- * period, and runs never overlap. A job is immutable.
+ * A job for a single period, or a {@linkplain Plumeria#recurringJob recurring} job. At most one caller starts it in
+ * each period, and runs never overlap. A job is immutable.
  */
 public final class Job {
     private static final Duration PERIOD_MAX = Duration.ofDays(366);
@@ -21,9 +21,9 @@ public final class Job {
             "the job is used again after the end of its period, so it does not run for the current one; use client.recurringJob; to repeat a past period, use client.job(name, start, end)";
 
     /**
-     * The work of a job.
+     * The work that a job performs.
      *
-     * @param <E> its exception
+     * @param <E> the exception type that the work throws
      */
     @FunctionalInterface
     public interface Work<E extends Exception> {
@@ -104,7 +104,7 @@ public final class Job {
         }
     }
 
-    /** {@return the job of the period that contains this moment if this job is recurring, and otherwise this job} */
+    /** {@return the job for the current period if this job is recurring, or else this job} */
     public Job current() {
         if (periods != Periods.RECURRING) {
             return this;
@@ -119,14 +119,14 @@ public final class Job {
         return current().start;
     }
 
-    /** {@return the end of the period, which is not part of it} */
+    /** {@return the end of the period, exclusive} */
     public Instant end() {
         return current().end;
     }
 
     /**
-     * Marks the period only after the work has succeeded. After a failure or a crash, the next call runs the job again,
-     * so it can run more than once.
+     * Marks the period only once the work has succeeded. After a failure or crash, the next call runs the job again, so
+     * it may run more than once.
      *
      * @return a new job
      */
@@ -135,9 +135,9 @@ public final class Job {
     }
 
     /**
-     * Limits a run, like {@link LockRequest#maxHold}.
+     * Limits how long a run may keep its lock, like {@link LockRequest#maxHold}.
      *
-     * @param maxHold the longest run
+     * @param maxHold the maximum hold time
      * @return a new job
      */
     public Job maxHold(Duration maxHold) {
@@ -145,10 +145,11 @@ public final class Job {
     }
 
     /**
-     * Lets a run wait for the end of an outage, like {@link LockRequest#outageGrace}. That includes its start and the
-     * report of its success. The start waits at most until the period ends, unless it has ended before the call.
+     * Lets a run wait for an outage to end, like {@link LockRequest#outageGrace}. This also applies to starting the run
+     * and reporting its success. The start does not wait beyond the end of the period, unless the period was already
+     * over.
      *
-     * @param grace the longest suspension, from 1 s to 24 h; zero means none
+     * @param grace the grace period, from 1 s to 24 h; zero means none
      * @return a new job
      */
     public Job outageGrace(Duration grace) {
@@ -156,9 +157,9 @@ public final class Job {
     }
 
     /**
-     * Declares mistakes as intended, like {@link LockRequest#allow}.
+     * Disables the given warnings, like {@link LockRequest#allow}.
      *
-     * @param warnings the intended mistakes
+     * @param warnings the warnings to disable
      * @return a new job
      */
     public Job allow(Warning... warnings) {
@@ -166,14 +167,14 @@ public final class Job {
     }
 
     /**
-     * Runs the work on this thread, unless the period has had its run or a run is active.
+     * Runs the work on this thread, unless the job has already run in this period or another run is active.
      *
-     * @param <E> the exception of the work
-     * @param work the work
-     * @return the closed turn, which says what this call has done
+     * @param <E> the exception type that the work throws
+     * @param work the work to run
+     * @return the closed turn, which reports whether this call ran the job
      * @throws E if the work fails
      * @throws LockLostException if the job's lock was lost during the run
-     * @throws UnavailableException if no primary answers
+     * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
@@ -182,10 +183,10 @@ public final class Job {
     }
 
     /**
-     * Like {@link #runOnce}, on a thread of the client.
+     * Like {@link #runOnce}, but runs on one of the client's threads.
      *
-     * @param work the work
-     * @return a future; cancelling it ends the wait. Work that has got its turn still runs, without an interrupt.
+     * @param work the work to run
+     * @return a future; cancelling it stops the wait, but work that has been given its turn still runs uninterrupted
      */
     @SuppressWarnings("FutureReturnValueIgnored") // The action only ends the wait.
     public CompletableFuture<Turn> runOnceAsync(Work<?> work) {
@@ -238,10 +239,10 @@ public final class Job {
     }
 
     /**
-     * Like {@link #runOnce}, for work that is not one call.
+     * Like {@link #runOnce}, for work that does not fit in a single callback.
      *
      * @return the turn, which the caller must close
-     * @throws UnavailableException if no primary answers
+     * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public Turn begin() throws InterruptedException {

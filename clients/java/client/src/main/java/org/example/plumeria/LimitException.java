@@ -1,13 +1,13 @@
 package org.example.plumeria;
 
-/** A quota or a limit of the cluster is reached. This says nothing about whether another client has the lock. */
+/** Thrown when a quota or cluster limit is reached. This says nothing about whether another client holds the lock. */
 public final class LimitException extends RefusedException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param reason the limit
      */
     public LimitException(String name, String reason) {

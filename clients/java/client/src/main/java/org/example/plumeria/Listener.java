@@ -4,114 +4,116 @@ import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Observes the uses and the state of a client, for example for metrics. See {@link Builder#listener}.
+ * Observes a client's acquisitions and state changes, for example to record metrics. See {@link Builder#listener}.
  *
- * <p>Events arrive in order, on a thread that does nothing else. If 10,000 events are waiting, the client drops further
- * ones and logs a warning. It logs an exception of the listener, and goes on.
+ * <p>Events are delivered in order, on a dedicated thread. If 10,000 events are queued, the client drops new ones and
+ * logs a warning. If the listener throws, the client logs the exception and continues.
  */
 @FunctionalInterface
 public interface Listener {
-    /** What a call has asked for. */
+    /** What a call requested. */
     enum Kind {
-        /** A lock, one lock of a set, or a claim. */
+        /** A single lock, one lock in a lock set, or a claim. */
         LOCK,
-        /** A permit of a semaphore. */
+        /** A semaphore permit. */
         PERMIT,
-        /** The run of a {@link Job} or a {@link TaskLock}. */
+        /** A run of a {@link Job} or {@link TaskLock}. */
         RUN
     }
 
-    /** How a use has ended. */
+    /** How an acquisition or call ended. */
     enum Outcome {
-        /** The program has released it. */
+        /** The application released the hold. */
         RELEASED,
-        /** The program has transferred it. */
+        /** The application transferred the lock. */
         TRANSFERRED,
-        /** It was lost, or its maximum hold has passed. */
+        /** The hold was lost, or its maximum hold time expired. */
         LOST,
-        /** It stayed in use until the timeout, or was in use at a try. */
+        /** The lock or semaphore was in use until the timeout, or during a try-acquire. */
         TIMEOUT,
-        /** The job is done, or another run is active. */
+        /** The job has already run, or another run is active. */
         SKIPPED,
-        /** No primary has answered. */
+        /** No primary responded. */
         UNAVAILABLE,
-        /** The caller was interrupted, or has cancelled the wait. */
+        /** The caller was interrupted, or cancelled the wait. */
         CANCELLED,
-        /** The call has failed for another reason. */
+        /** The call failed for any other reason. */
         ERROR;
 
-        /** {@return whether the program has had the lock or permit} */
+        /** {@return whether the lock or permit was granted} */
         public boolean isGranted() {
             return this == RELEASED || this == TRANSFERRED || this == LOST;
         }
     }
 
-    /** A change of the client's state. */
+    /** A change in the client's state. */
     enum Change {
-        /** The session has a connection to a primary. */
+        /** The session is connected to a primary. */
         CONNECTED,
-        /** No primary answers. */
+        /** No primary is responding. */
         DISCONNECTED,
         /** The lease has run out, so all guards are suspended or lost. */
         SUSPENDED,
         /** A primary has renewed a lease that had run out. */
         RESUMED,
-        /** The session has ended, with all its locks. */
+        /** The session has ended, and all its locks are lost. */
         LOST,
         /** The client is closed. */
         CLOSED
     }
 
     /**
-     * One use that has ended, or one call that has failed.
+     * A finished acquisition or a failed call.
      *
-     * @param name name of the lock, semaphore or job
-     * @param kind what the call has asked for
-     * @param waited time from the call to the grant or failure
-     * @param held time from the grant to the end of the use; zero without a grant
-     * @param outcome how it has ended
+     * @param name the name of the lock, semaphore or job
+     * @param kind what the call requested
+     * @param waited the time from the call until it was granted or failed
+     * @param held the time from the grant until the acquisition ended; zero if there was no grant
+     * @param outcome how the acquisition or call ended
      */
     record Use(String name, Kind kind, Duration waited, Duration held, Outcome outcome) {}
 
     /**
-     * A call that waits, or a use that has not ended. See {@link Plumeria#currentUses}.
+     * A waiting call or an active acquisition. See {@link Plumeria#currentUses}.
      *
-     * @param name name of the lock, semaphore or job; each lock of a set has its own record
-     * @param kind what the call has asked for
-     * @param isGranted false if the call waits
+     * @param name the name of the lock, semaphore or job; each lock in a lock set has its own record
+     * @param kind what the call requested
+     * @param isGranted false if the call is still waiting
      */
     record Current(String name, Kind kind, boolean isGranted) {}
 
-    /** A wait in the caller's trace. */
+    /** A span that records a wait in the caller's trace. */
     @FunctionalInterface
     interface Span {
         /**
-         * Ends the span. After an asynchronous call, this can run on any thread.
+         * Ends the span. For an asynchronous call, this may run on any thread.
          *
-         * @param failure why the call has failed, or null
+         * @param failure why the call failed, or null
          */
         void end(@Nullable Throwable failure);
     }
 
     /**
-     * Gets each use once. A set has one for each lock, and the re-entry of a view has none.
+     * Called once for each acquisition. Each lock in a lock set is reported separately, and re-entering a {@code Lock}
+     * view is not reported.
      *
-     * @param use the use
+     * @param use the acquisition
      */
     void onUse(Use use);
 
     /**
-     * Gets each change of the state.
+     * Called whenever the client's state changes.
      *
      * @param change the change
      */
     default void onChange(Change change) {}
 
     /**
-     * Begins a span for a call that the cache does not serve. It runs on the caller's thread, so it must not block.
+     * Starts a span for a call that is not served from the cache. This runs on the caller's thread, so it must not
+     * block.
      *
-     * @param name name of the lock; for a set, the first one
-     * @param kind what the call asks for
+     * @param name the lock name; for a lock set, the first name
+     * @param kind what the call requested
      * @return the span, or null for none
      */
     default @Nullable Span onWait(String name, Kind kind) {

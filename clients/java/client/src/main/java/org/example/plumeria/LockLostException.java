@@ -1,6 +1,6 @@
 package org.example.plumeria;
 
-/** A lock or permit is invalid. Another client may have it. */
+/** Thrown when a lock or permit is invalid. Another client may now hold it. */
 public final class LockLostException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
@@ -10,9 +10,9 @@ public final class LockLostException extends PlumeriaException {
     private final Loss loss;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param loss why it is invalid
      */
     public LockLostException(String name, Loss loss) {

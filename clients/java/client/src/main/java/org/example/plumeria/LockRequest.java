@@ -7,10 +7,10 @@ import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A request for one lock, or for a set of up to 64. A set is granted in one step, and the client holds no part of it
- * while it waits.
+ * A request for one lock, or for a lock set of up to 64. A lock set is granted atomically, and the client holds none of
+ * its locks while waiting.
  *
- * <p>It is not reentrant. Threads of one client exclude each other like separate programs.
+ * <p>These locks are not reentrant. Threads that share a client exclude each other just as separate processes do.
  */
 public final class LockRequest extends Request<Guard> {
     private static final int SET_MAX = 64;
@@ -43,10 +43,10 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Adds a lock to the set. A name that occurs twice keeps its stronger mode.
+     * Adds a lock to the lock set. If a name appears twice, the stronger mode applies.
      *
-     * @param name name of the lock
-     * @param mode its mode
+     * @param name the lock name
+     * @param mode the lock mode
      * @return a new request
      */
     public LockRequest and(String name, Mode mode) {
@@ -65,13 +65,13 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Adds a ticket. If it is good, the request claims the lock ahead of all waiters. Otherwise it waits as usual, so a
-     * queue can repeat the job. {@link Guard#isClaimed} says which happened.
+     * Adds a ticket. If it is valid, the request claims the lock ahead of all waiters. Otherwise, it waits as usual, so
+     * a queue can retry the job. {@link Guard#isClaimed} reports which happened.
      *
-     * @param text the result of {@link Guard#transfer}
+     * @param text the ticket returned by {@link Guard#transfer}
      * @return a new request
-     * @throws IllegalArgumentException if the ticket is damaged or belongs to another lock. For a ticket of another
-     *     cluster name, the acquire throws this.
+     * @throws IllegalArgumentException if the ticket is damaged or belongs to another lock. If it belongs to a cluster
+     *     with a different name, the acquire call throws this exception instead.
      */
     public LockRequest ticket(String text) {
         Ticket parsed = Ticket.parse(text);
@@ -86,7 +86,7 @@ public final class LockRequest extends Request<Guard> {
     /**
      * Overrides {@link Builder#cache} for these locks.
      *
-     * @param cache whether they stay with the client after the use
+     * @param cache whether the client keeps them between acquisitions
      * @return a new request
      */
     public LockRequest cache(boolean cache) {
@@ -94,9 +94,10 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Limits the use. After this time the guard is invalid, and a tenth of the lease later the locks go back.
+     * Limits how long the acquisition may keep its locks. When the time expires, the guard becomes invalid, and the
+     * locks are released a tenth of the lease later.
      *
-     * @param maxHold the longest use
+     * @param maxHold the maximum hold time
      * @return a new request
      */
     public LockRequest maxHold(Duration maxHold) {
@@ -104,14 +105,14 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Lets the use wait for the end of an outage. When the lease runs out, the guard is suspended instead of lost. It
-     * is valid again, with the same token, if the cluster has kept its grant. The request also waits this long for a
-     * primary, unless it has a timeout above zero.
+     * Lets the acquisition wait for an outage to end. When the lease runs out, the guard is suspended instead of lost,
+     * and it becomes valid again, with the same token, if the cluster has kept its grant. The request also waits this
+     * long for a primary, unless it has a timeout above zero.
      *
-     * <p>A client that is cut off cannot tell that another holder has begun. So work that continues without
-     * {@link Hold#confirm()} or a {@link Fence} can overlap that holder for as long as the grace period.
+     * <p>A client that is cut off cannot tell whether another holder has taken over. Work that continues without
+     * {@link Hold#confirm()} or a {@link Fence} can therefore overlap with that holder for the entire grace period.
      *
-     * @param grace the longest suspension, from 1 s to 24 h; zero means none
+     * @param grace the grace period, from 1 s to 24 h; zero means none
      * @return a new request
      */
     public LockRequest outageGrace(Duration grace) {
@@ -119,9 +120,9 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Declares mistakes as intended in this use. The client then does not look for them, even if it is strict.
+     * Disables the given warnings for this acquisition. The client then skips those checks, even if it is strict.
      *
-     * @param warnings the intended mistakes
+     * @param warnings the warnings to disable
      * @return a new request
      */
     public LockRequest allow(Warning... warnings) {

@@ -7,14 +7,14 @@ import org.example.plumeria.wire.Answers.Row;
 import org.example.plumeria.wire.Change;
 
 /**
- * A lock as the cluster has it.
+ * A lock's state, as the cluster sees it.
  *
- * @param name name of the lock
- * @param holders sessions that use or cache it
- * @param waiters sessions in its queue, in their order
+ * @param name the lock name
+ * @param holders the sessions that are using or caching the lock
+ * @param waiters the waiting sessions, in queue order
  */
 public record LockState(String name, List<Party> holders, List<Party> waiters) {
-    /** {@return the first value that a holder has published} */
+    /** {@return the first value published by a holder} */
     public Optional<String> value() {
         return holders.stream().flatMap(holder -> holder.value().stream()).findFirst();
     }

@@ -2,17 +2,17 @@ package org.example.plumeria;
 
 /** Why a lock or permit is invalid. */
 public enum Loss {
-    /** The program has released or transferred it. */
+    /** The application released or transferred it. */
     RELEASED("the program has released it"),
-    /** Its maximum hold has passed. */
+    /** Its maximum hold time expired. */
     MAX_HOLD("its maximum hold has passed"),
     /** The client is closed. */
     CLOSED("the client is closed"),
-    /** The cluster has ended the session. */
+    /** The cluster ended the session. */
     SESSION_LOST("the cluster has ended the session"),
-    /** No primary has renewed the lease in time, or the program has not confirmed the hold after an outage. */
+    /** No primary renewed the lease in time, or the application did not confirm the hold after an outage. */
     LEASE_ENDED("the lease ended before a primary renewed it"),
-    /** An operator has taken it by force. */
+    /** An operator forcibly released it. */
     FORCED("an operator has taken it by force");
 
     final String text;

@@ -1,9 +1,9 @@
 package org.example.plumeria;
 
-/** The way in which a lock is held. */
+/** Whether a lock is exclusive or shared. */
 public enum Mode {
-    /** Admits no other holder. */
+    /** Allows only one holder. */
     EXCLUSIVE,
-    /** Admits other shared holders. */
+    /** Allows any number of shared holders. */
     SHARED
 }

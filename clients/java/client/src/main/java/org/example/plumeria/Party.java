@@ -4,15 +4,15 @@ import java.util.Optional;
 import org.example.plumeria.wire.Answers;
 
 /**
- * A session that holds a lock, waits for it, or has run a job.
+ * A session that holds a lock, is waiting for it, or has run a job.
  *
- * @param session id of the session
- * @param client name of its client
- * @param host name of its host
- * @param pid its process id
- * @param mode the mode that it has or wants
+ * @param session the session ID
+ * @param client the client's name
+ * @param host the client's hostname
+ * @param pid the client's process ID
+ * @param mode the mode that it holds or is waiting for
  * @param token its fencing token, or 0 for a waiter
- * @param value the text that it has published
+ * @param value the value that it has published
  */
 public record Party(long session, String client, String host, long pid, Mode mode, long token, Optional<String> value) {
     static Party of(Answers.Party party) {

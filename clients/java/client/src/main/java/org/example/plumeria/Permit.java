@@ -2,7 +2,7 @@ package org.example.plumeria;
 
 import java.util.List;
 
-/** A permit of a semaphore. Any thread may close it. */
+/** A semaphore permit. Any thread may close it. */
 public final class Permit extends Hold implements AutoCloseable {
 
     private final int slot;
@@ -12,7 +12,7 @@ public final class Permit extends Hold implements AutoCloseable {
         this.slot = slot;
     }
 
-    /** {@return the lowest number from 0 that no other permit of the semaphore had at the grant} */
+    /** {@return the lowest number, starting from 0, that no other permit had when this one was granted} */
     public int slot() {
         return slot;
     }
@@ -20,7 +20,7 @@ public final class Permit extends Hold implements AutoCloseable {
     /**
      * Releases the permit, like {@link Guard#close}.
      *
-     * @throws LockLostException if the permit was lost before
+     * @throws LockLostException if the permit was already lost
      */
     @Override
     public void close() {

@@ -11,7 +11,7 @@ import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A client of a cluster. Make one for the whole program, and close it at the end.
+ * A client for a Plumeria cluster. Create one for your whole application, and close it at shutdown.
  *
  * <pre>{@code
  * try (var client = Plumeria.connect()) {
@@ -19,9 +19,9 @@ import org.jspecify.annotations.Nullable;
  * }
  * }</pre>
  *
- * <p>A name has 1 to 255 bytes of UTF-8, without control characters. If the cluster ends the client's session, its
- * guards stay invalid, and the client opens a new one. It logs to the {@link System.Logger} {@code
- * org.example.plumeria}.
+ * <p>Lock names are 1 to 255 bytes of UTF-8, without control characters. If the cluster ends the client's session, its
+ * guards become permanently invalid, and the client opens a new session. The client logs to the {@link System.Logger}
+ * named {@code org.example.plumeria}.
  */
 public final class Plumeria implements AutoCloseable {
     final Clerk clerk;
@@ -37,10 +37,10 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Connects with the default settings and the {@code LOCK_} variables.
+     * Connects using the default settings and the {@code LOCK_} environment variables.
      *
      * @return a connected client
-     * @throws UnavailableException if no primary answers within 10 s
+     * @throws UnavailableException if no primary responds within 10 s
      * @throws InterruptedException if the thread is interrupted
      */
     public static Plumeria connect() throws InterruptedException {
@@ -48,9 +48,9 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Waits for an exclusive lock without a limit. See {@link Request#acquire()}.
+     * Acquires an exclusive lock, waiting indefinitely. See {@link Request#acquire()}.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return the guard
      * @throws InterruptedException if the thread is interrupted
      */
@@ -60,12 +60,12 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Waits for an exclusive lock. See {@link Request#acquire(Duration)}.
+     * Acquires an exclusive lock, with a timeout. See {@link Request#acquire(Duration)}.
      *
-     * @param name name of the lock
-     * @param timeout the longest wait
+     * @param name the lock name
+     * @param timeout the maximum time to wait
      * @return the guard
-     * @throws InUseException if the lock stays in use
+     * @throws InUseException if the lock is still in use after the timeout
      * @throws InterruptedException if the thread is interrupted
      */
     public Guard acquire(String name, Duration timeout) throws InterruptedException {
@@ -74,10 +74,10 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Tries an exclusive lock. See {@link Request#tryAcquire()}.
+     * Acquires an exclusive lock if it is free. See {@link Request#tryAcquire()}.
      *
-     * @param name name of the lock
-     * @return the guard, or nothing if the lock is in use
+     * @param name the lock name
+     * @return the guard, or empty if the lock is in use
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<Guard> tryAcquire(String name) throws InterruptedException {
@@ -85,9 +85,9 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Describes an exclusive lock, for options, sets and futures.
+     * Creates a request for an exclusive lock. Use it to set options, build a lock set or acquire asynchronously.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return a request
      */
     public LockRequest request(String name) {
@@ -95,10 +95,10 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Describes a lock.
+     * Creates a request for a lock in the given mode.
      *
-     * @param name name of the lock
-     * @param mode its mode
+     * @param name the lock name
+     * @param mode the lock mode
      * @return a request
      */
     public LockRequest request(String name, Mode mode) {
@@ -106,24 +106,25 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Takes the lock that {@link Guard#transfer} has parked, ahead of all waiters and with a new token. It waits for a
-     * primary, but never for another holder. Use {@link LockRequest#ticket} unless the job must start at most once.
+     * Acquires a lock that {@link Guard#transfer} has parked, ahead of all waiters and with a new token. The call waits
+     * for a primary, but never for another holder. Prefer {@link LockRequest#ticket} unless the job must start at most
+     * once.
      *
-     * @param ticket the result of the transfer
+     * @param ticket the ticket returned by the transfer
      * @return the guard
-     * @throws TicketSpentException if the ticket was used or has expired
+     * @throws TicketSpentException if the ticket was already used or has expired
      * @throws IllegalArgumentException if the ticket is damaged or belongs to another cluster
-     * @throws InterruptedException if the thread is interrupted. The ticket may be spent, and the client then releases
-     *     the lock.
+     * @throws InterruptedException if the thread is interrupted. The ticket may be spent, in which case the client
+     *     releases the lock.
      */
     public Guard claim(String ticket) throws InterruptedException {
         return requestClaim(ticket).acquire();
     }
 
     /**
-     * Describes a {@link #claim}, for blocks, timeouts, options and futures.
+     * Creates a request for a {@link #claim}, so that you can use callbacks, timeouts, options or futures.
      *
-     * @param ticket the result of the transfer
+     * @param ticket the ticket returned by the transfer
      * @return a request, which succeeds at most once
      * @throws IllegalArgumentException if the ticket is damaged
      */
@@ -133,11 +134,11 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Frees the lock that {@link Guard#transfer} has parked. It does not stop a queued job.
+     * Frees a lock that {@link Guard#transfer} has parked. This does not stop a queued job.
      *
-     * @param ticket the result of the transfer
-     * @return false if the ticket was used or has expired
-     * @throws UnavailableException if no primary answers. The lock is free at its deadline.
+     * @param ticket the ticket returned by the transfer
+     * @return false if the ticket was already used or has expired
+     * @throws UnavailableException if no primary responds. The lock is still freed at its deadline.
      * @throws IllegalArgumentException if the ticket is damaged or belongs to another cluster
      * @throws InterruptedException if the thread is interrupted
      */
@@ -156,10 +157,10 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Describes a permit of a semaphore. A lock with the same name is unrelated.
+     * Creates a request for a semaphore permit. A lock with the same name is unrelated.
      *
-     * @param name name of the semaphore
-     * @param limit most permits at once
+     * @param name the semaphore name
+     * @param limit the maximum number of concurrent permits
      * @return a request
      */
     public Semaphore semaphore(String name, int limit) {
@@ -169,18 +170,18 @@ public final class Plumeria implements AutoCloseable {
     /**
      * Returns an exclusive lock as a reentrant {@link java.util.concurrent.locks.Lock}.
      *
-     * @param name name of the lock
-     * @return a view; all views of one name in this client share their owner
+     * @param name the lock name
+     * @return a view; within this client, all views of the same name share one owner
      */
     public ThreadLock lock(String name) {
         return new ThreadLock(owners, name, Mode.EXCLUSIVE, request(name));
     }
 
     /**
-     * Returns a lock as a {@link ReadWriteLock}. Both parts are a {@link ThreadLock}. A writer can take the read lock,
-     * and the lock then stays exclusive until it has unlocked both.
+     * Returns a lock as a {@link ReadWriteLock} whose read and write locks are each a {@link ThreadLock}. A writer can
+     * also acquire the read lock, and the lock then remains exclusive until the writer has unlocked both.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return a view
      */
     public ReadWriteLock readWriteLock(String name) {
@@ -188,35 +189,35 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Describes a job that runs once in each period. Periods count from 1970 in UTC, by this host's clock.
+     * Creates a job that runs once per period. Periods are counted from the Unix epoch (UTC) on this host's clock.
      *
-     * @param name name of the job, and of the lock that it holds
+     * @param name the name of the job and its lock
      * @param period from 1 ms to 366 days
-     * @param offset shifts the boundaries; shorter than the period
-     * @return a job that takes the current period at each run, so a program can keep it in a field
+     * @param offset shifts the period boundaries; must be shorter than the period
+     * @return a job that uses the current period for each run, so you can store it in a field
      */
     public Job recurringJob(String name, Duration period, Duration offset) {
         return Job.regular(this, name, period, offset, Job.Periods.RECURRING);
     }
 
     /**
-     * Like {@link #recurringJob}, for only one period. The job logs a warning if it is used again after that period.
+     * Like {@link #recurringJob}, but for a single period. The job logs a warning if it is reused after that period.
      *
-     * @param name name of the job, and of the lock that it holds
+     * @param name the name of the job and its lock
      * @param period from 1 ms to 366 days
-     * @param offset shifts the boundaries; shorter than the period
-     * @return the job for the period that contains this moment
+     * @param offset shifts the period boundaries; must be shorter than the period
+     * @return the job for the current period
      */
     public Job job(String name, Duration period, Duration offset) {
         return Job.regular(this, name, period, offset, Job.Periods.REGULAR);
     }
 
     /**
-     * Describes a job that runs once in this period, such as a calendar month.
+     * Creates a job that runs once in the given period, such as a calendar month.
      *
-     * @param name name of the job, and of the lock that it holds
-     * @param start at most 5 minutes after the time of the primary
-     * @param end from 1 ms to 366 days later
+     * @param name the name of the job and its lock
+     * @param start at most 5 minutes ahead of the primary's clock
+     * @param end from 1 ms to 366 days after the start
      * @return the job
      */
     public Job job(String name, Instant start, Instant end) {
@@ -224,11 +225,11 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Reads the holders and waiters of a lock, with the published values.
+     * Returns a lock's holders and waiters, along with any published values.
      *
-     * @param name name of the lock
-     * @return its state a moment ago
-     * @throws UnavailableException if no primary answers
+     * @param name the lock name
+     * @return the lock's state as of a moment ago
+     * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public LockState inspect(String name) throws InterruptedException {
@@ -243,9 +244,9 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Follows one lock.
+     * Watches a single lock for changes.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return a watch, which the caller must close
      */
     public Watch watch(String name) {
@@ -253,21 +254,21 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Follows all locks whose names begin with a prefix.
+     * Watches all locks whose names start with a prefix.
      *
-     * @param prefix it can be empty
+     * @param prefix the prefix, which may be empty
      * @return a watch, which the caller must close
      */
     public Watch watchPrefix(String prefix) {
         return new Watch(this, Names.checkPrefix(prefix), false);
     }
 
-    /** {@return the state of the client} It makes no request. */
+    /** {@return the client's state} This does not send a request. */
     public State state() {
         return clerk.get(clerk::state);
     }
 
-    /** {@return the calls that wait and the uses that have a grant, for metrics} It is empty without a {@link Listener}. */
+    /** {@return the waiting calls and active acquisitions, for metrics} It is empty without a {@link Listener}. */
     public List<Listener.Current> currentUses() {
         List<Listener.Current> uses = new ArrayList<>();
         clerk.step(() -> {
@@ -277,7 +278,7 @@ public final class Plumeria implements AutoCloseable {
         return uses;
     }
 
-    /** Waits for at most 1 s until the listeners have got all events. Call it before an exporter of metrics stops. */
+    /** Waits up to 1 s for the listeners to receive all events. Call this before stopping a metrics exporter. */
     public void flushEvents() {
         clerk.events.flush();
     }
@@ -285,7 +286,7 @@ public final class Plumeria implements AutoCloseable {
     /**
      * Waits until the client has a session with a valid lease.
      *
-     * @throws UnavailableException if no primary answers within the connect timeout
+     * @throws UnavailableException if no primary responds within the connect timeout
      * @throws InterruptedException if the thread is interrupted
      */
     public void awaitSession() throws InterruptedException {
@@ -305,22 +306,22 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * For tests: ends the session as if it had expired. All guards become invalid, no revoke hook runs, and the locks
-     * are free at once, whatever {@link Hold#validFor} has reported.
+     * Ends the session as if it had expired, for use in tests. All guards become invalid, no revoke hook runs, and the
+     * locks are freed immediately, regardless of what {@link Hold#validFor} has reported.
      */
     public void loseLocks() {
         Closing.loseSession(clerk);
     }
 
     /**
-     * Ends all waits, makes all guards invalid, and gives the locks back.
+     * Cancels all waits, invalidates all guards, and releases the locks.
      *
-     * <p>It first makes all guards and permits invalid. Then it waits until they are closed, at most for a lease or 15 s. So close your own
-     * before. Locks whose guards stay open end with the lease, as after a crash. Then it runs the revoke hook.
-     * It ignores interrupts.
+     * <p>After invalidating all guards and permits, this method waits for them to be closed, for at most one lease or
+     * 15 s, so close your own first. If a guard stays open, its locks remain held until the lease expires, as after a
+     * crash. The method then runs the revoke hook. It ignores interrupts.
      *
-     * @throws PlumeriaException if a hook has not succeeded, or no primary has confirmed the end. The client is closed
-     *     all the same, and its locks end with the lease.
+     * @throws PlumeriaException if a hook did not succeed, or no primary confirmed the end of the session. The client
+     *     is closed anyway, and its locks expire with the lease.
      */
     @Override
     public void close() {
@@ -328,11 +329,11 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Like {@link #close}, for a shutdown in which work may still run. The client keeps working while a {@link ThreadLock},
-     * a {@link TaskLock}, the work of a job, or the work of {@code use} or {@code useAsync} has a lock.
+     * Like {@link #close}, but for a shutdown in which work may still be running. The client stays open while a lock is
+     * held by a {@link ThreadLock}, a {@link TaskLock}, a job, or work passed to {@code use} or {@code useAsync}.
      *
-     * <p>This call waits for them at most for a lease or 15 s. After that, a background thread closes the client when they
-     * have ended. That thread does not keep the JVM alive.
+     * <p>This call waits for them for at most one lease or 15 s. After that, a background thread closes the client once
+     * they have finished. That thread does not keep the JVM alive.
      */
     public void closeAfterBlocks() {
         Closing.closeAfterBlocks(clerk);

@@ -1,6 +1,6 @@
 package org.example.plumeria;
 
-/** A failed call. A wrong argument or setting gives an {@link IllegalArgumentException} instead. */
+/** Thrown when a call fails. Invalid arguments and settings cause an {@link IllegalArgumentException} instead. */
 public class PlumeriaException extends RuntimeException {
     private static final long serialVersionUID = 1;
 
@@ -12,12 +12,12 @@ public class PlumeriaException extends RuntimeException {
         this.name = name;
     }
 
-    /** {@return the name of the lock, semaphore or job, or an empty text} */
+    /** {@return the name of the lock, semaphore or job, or an empty string} */
     public String name() {
         return name;
     }
 
-    /** {@return whether the caller's timeout has passed} */
+    /** {@return whether the caller's timeout has expired} */
     public boolean isTimeout() {
         return false;
     }

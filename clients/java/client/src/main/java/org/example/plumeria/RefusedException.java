@@ -3,14 +3,17 @@ package org.example.plumeria;
 import org.example.plumeria.wire.Outcome;
 import org.example.plumeria.wire.Refusal;
 
-/** The cluster has refused a request because of an access rule, a certificate or a {@linkplain LimitException limit}. */
+/**
+ * Thrown when the cluster rejects a request because of an access rule, a certificate or a
+ * {@linkplain LimitException limit}.
+ */
 public sealed class RefusedException extends PlumeriaException permits LimitException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param reason the cause
      */
     public RefusedException(String name, String reason) {

@@ -12,47 +12,47 @@ import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
- * What a program asks for. A request is immutable, and can be used any number of times.
+ * A request for a lock, lock set or permit. It is immutable, and can be used any number of times.
  *
- * <p>Waiters are served in their order, and a wait outlasts a failover or the loss of the session. Each form can
+ * <p>Waiters are served in order, and keep waiting through a failover or a lost session. Every way of acquiring can
  * also fail with an {@link UnavailableException}, a {@link RefusedException} or a {@link ClosedException}.
  *
- * @param <T> what the program gets, and must close
+ * @param <T> the type of hold that the caller receives and must close
  */
 public abstract sealed class Request<T extends Hold> permits LockRequest, Semaphore {
     /**
-     * Work under a lock or permit.
+     * Work to run while holding a lock or permit.
      *
-     * @param <T> the hold
-     * @param <E> the exception of the work
+     * @param <T> the hold type
+     * @param <E> the exception type that the work throws
      */
     @FunctionalInterface
     public interface Work<T extends Hold, E extends Exception> {
         /**
          * Does the work.
          *
-         * @param hold for its token and its validity
+         * @param hold the hold, for reading its token and checking its validity
          * @throws E if the work fails
          */
         void run(T hold) throws E;
     }
 
     /**
-     * Like {@link Work}, with a result.
+     * Like {@link Work}, but returns a result.
      *
-     * @param <T> the hold
-     * @param <R> the result
-     * @param <E> the exception of the work
+     * @param <T> the hold type
+     * @param <R> the result type
+     * @param <E> the exception type that the work throws
      */
     @FunctionalInterface
     public interface Computation<T extends Hold, R extends @Nullable Object, E extends Exception> {
         /**
          * Does the work.
          *
-         * @param hold for its token and its validity
+         * @param hold the hold, for reading its token and checking its validity
          * @return the result
          * @throws E if the work fails
-         * @throws InterruptedException if a wait of the work is interrupted
+         * @throws InterruptedException if the work is interrupted while waiting
          */
         R call(T hold) throws E, InterruptedException;
     }
@@ -83,7 +83,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits without a limit.
+     * Acquires the lock or permit, waiting indefinitely.
      *
      * @return the hold
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
@@ -93,11 +93,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits at most this long. A very short wait lasts until the primary's answer, at most 250 ms.
+     * Acquires the lock or permit, with a timeout. A very short timeout is extended until the primary responds, to at
+     * most 250 ms.
      *
-     * @param timeout the longest wait; zero is a try
+     * @param timeout the maximum time to wait; zero means a try-acquire
      * @return the hold
-     * @throws InUseException if it stays in use
+     * @throws InUseException if the lock or semaphore is still in use after the timeout
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
@@ -105,10 +106,10 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits only until it is known that the lock or semaphore is in use. An outage is an exception, after about 5 s or
-     * after the outage grace.
+     * Acquires the lock or permit if it is free, and gives up as soon as it is known to be in use. During an outage,
+     * the call throws after about 5 s, or after the grace period.
      *
-     * @return the hold, or nothing if it is in use
+     * @return the hold, or empty if the lock or semaphore is in use
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<T> tryAcquire() throws InterruptedException {
@@ -125,45 +126,48 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Like {@link #use(Duration, Work)}, but waits without a limit.
+     * Like {@link #use(Duration, Work)}, but waits indefinitely.
      *
-     * @param <E> the exception of the work
-     * @param work the work
+     * @param <E> the exception type that the work throws
+     * @param work the work to run
      * @throws E if the work fails
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <E extends Exception> void use(Work<? super T, E> work) throws E, InterruptedException {
         run(null, withoutResult(work));
     }
 
     /**
-     * Acquires, runs the work on this thread, and releases. If the hold is lost in an outage, this client neither gives
-     * the lock back nor starts other such work under it before the work has ended. If the work returns while the hold
-     * is suspended, the call waits until the hold is valid again or lost. An interrupt ends that wait as a loss.
+     * Acquires the lock or permit, runs the work on this thread, and releases it. If the hold is lost in an outage,
+     * this client neither gives the lock back nor starts another critical section under it until the work has finished.
+     * If the work returns while the hold is suspended, the call waits until the hold is valid again or lost.
+     * Interrupting that wait reports the hold as lost.
      *
-     * <p>The hold does not cover a future that the work only starts. Use {@link #useAsync(Duration, Function)} for that.
+     * <p>The hold does not cover a future that the work merely starts. Use {@link #useAsync(Duration, Function)} for
+     * that.
      *
-     * @param <E> the exception of the work
-     * @param timeout the longest wait; zero is a try
-     * @param work the work
+     * @param <E> the exception type that the work throws
+     * @param timeout the maximum time to wait; zero means a try-acquire
+     * @param work the work to run
      * @throws E if the work fails
-     * @throws InUseException if the lock or semaphore stays in use
+     * @throws InUseException if the lock or semaphore is still in use after the timeout
      * @throws LockLostException if the hold was lost during the work
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <E extends Exception> void use(Duration timeout, Work<? super T, E> work) throws E, InterruptedException {
         run(Builder.bounded("the timeout", timeout), withoutResult(work));
     }
 
     /**
-     * Like {@link #use(Work)}, with a result. For a future, use {@link #useAsync(Function)}, which keeps the hold.
+     * Like {@link #use(Work)}, but returns a result. If the work returns a future, call {@link #useAsync(Function)}
+     * instead, which keeps the hold until the future completes.
      *
-     * @param <R> the result of the work
-     * @param <E> the exception of the work
-     * @param work the work
-     * @return the result of the work, unless the hold was lost
+     * @param <R> the result type
+     * @param <E> the exception type that the work throws
+     * @param work the work to run
+     * @return the work's result, unless the hold was lost
      * @throws E if the work fails
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <R extends @Nullable Object, E extends Exception> R call(Computation<? super T, R, E> work)
             throws E, InterruptedException {
@@ -171,15 +175,15 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Like {@link #use(Duration, Work)}, with a result.
+     * Like {@link #use(Duration, Work)}, but returns a result.
      *
-     * @param <R> the result of the work
-     * @param <E> the exception of the work
-     * @param timeout the longest wait; zero is a try
-     * @param work the work
-     * @return the result of the work, unless the hold was lost
+     * @param <R> the result type
+     * @param <E> the exception type that the work throws
+     * @param timeout the maximum time to wait; zero means a try-acquire
+     * @param work the work to run
+     * @return the work's result, unless the hold was lost
      * @throws E if the work fails
-     * @throws InterruptedException if the thread is interrupted while it waits
+     * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <R extends @Nullable Object, E extends Exception> R call(Duration timeout, Computation<? super T, R, E> work)
             throws E, InterruptedException {
@@ -226,32 +230,32 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Like {@link #acquire()}, without blocking.
+     * Like {@link #acquire()}, but does not block.
      *
-     * @return a future; cancelling it leaves the queue. If a dependent stage is cancelled or times out, its action
-     *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
+     * @return a future; cancelling it removes the request from the queue. If a dependent stage is cancelled or times
+     *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync() {
         return start(null, Use.BARE, new CompletableFuture<>());
     }
 
     /**
-     * Like {@link #acquire(Duration)}, without blocking.
+     * Like {@link #acquire(Duration)}, but does not block.
      *
-     * @param timeout the longest wait; zero is a try
-     * @return a future; cancelling it leaves the queue. If a dependent stage is cancelled or times out, its action
-     *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
+     * @param timeout the maximum time to wait; zero means a try-acquire
+     * @return a future; cancelling it removes the request from the queue. If a dependent stage is cancelled or times
+     *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
         return start(Builder.bounded("the timeout", timeout), Use.BARE, new CompletableFuture<>());
     }
 
     /**
-     * Like {@link #useAsync(Duration, Function)}, but waits without a limit.
+     * Like {@link #useAsync(Duration, Function)}, but waits indefinitely.
      *
-     * @param <R> the result of the work
-     * @param work starts the work, and returns a stage that completes when the work has stopped
-     * @return the result of the work
+     * @param <R> the result type
+     * @param work starts the work, and returns a stage that completes once it has stopped
+     * @return the work's result
      */
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Function<? super T, ? extends CompletionStage<R>> work) {
@@ -260,17 +264,17 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Acquires without blocking, starts the work on a thread of the client, and closes the hold when the work's stage
-     * completes or the function throws.
+     * Acquires the lock or permit without blocking, and starts the work on one of the client's threads. The hold is
+     * closed when the work's stage completes or the function throws.
      *
-     * <p>Cancelling the returned future, or a timeout on it, ends the wait. Work that has started is not stopped, and
-     * keeps the hold until its stage completes.
+     * <p>If the returned future is cancelled or times out, the request stops waiting. Work that has already started is
+     * not stopped, and keeps the hold until its stage completes.
      *
-     * @param <R> the result of the work
-     * @param timeout the longest wait; zero is a try
-     * @param work starts the work, and returns a stage that completes when the work has stopped
-     * @return the result of the work, after the release. It fails with the error of the wait or the work, or else with
-     *     a {@link LockLostException} if the hold was lost.
+     * @param <R> the result type
+     * @param timeout the maximum time to wait; zero means a try-acquire
+     * @param work starts the work, and returns a stage that completes once it has stopped
+     * @return a future that completes with the work's result after the release. It fails with the error from the wait
+     *     or the work, or else with a {@link LockLostException} if the hold was lost.
      */
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {

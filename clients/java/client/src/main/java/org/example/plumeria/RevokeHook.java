@@ -1,14 +1,14 @@
 package org.example.plumeria;
 
-/** Writes what the next holder of a cached lock must see. */
+/** Flushes the data that the next holder of a cached lock needs to see. */
 @FunctionalInterface
 public interface RevokeHook {
     /**
-     * Runs before the client gives back a lock that was used. Hooks of up to 32 locks run at once, on threads of
-     * the client. A hook must not acquire locks of its own client or close it.
+     * Runs before the client gives back a lock that was used. Hooks for up to 32 locks run concurrently, on the
+     * client's threads. A hook must not acquire locks through its own client, or close that client.
      *
-     * @param lock the lock, which stays with the client until this call has succeeded or the lock is lost
-     * @throws Exception to be called again after a pause
+     * @param lock the lock, which the client keeps until this call succeeds or the lock is lost
+     * @throws Exception if the hook fails, in which case it is called again after a pause
      */
     void beforeRelease(Hold lock) throws Exception;
 }

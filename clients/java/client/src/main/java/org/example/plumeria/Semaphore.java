@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
-/** A request for a permit. It is granted when it is first in the queue and fits under its limit. */
+/** A request for a semaphore permit. It is granted once it is first in the queue and fits within its limit. */
 public final class Semaphore extends Request<Permit> {
     final String name;
     final int limit;
@@ -23,7 +23,7 @@ public final class Semaphore extends Request<Permit> {
     }
 
     /**
-     * Sets how many units of the limit a permit takes.
+     * Sets how many units the permit counts towards the limit.
      *
      * @param weight from 1 to the limit
      * @return a new request
@@ -33,9 +33,9 @@ public final class Semaphore extends Request<Permit> {
     }
 
     /**
-     * Limits the use, like {@link LockRequest#maxHold}.
+     * Limits how long the permit may be held, like {@link LockRequest#maxHold}.
      *
-     * @param maxHold the longest use
+     * @param maxHold the maximum hold time
      * @return a new request
      */
     public Semaphore maxHold(Duration maxHold) {
@@ -43,9 +43,9 @@ public final class Semaphore extends Request<Permit> {
     }
 
     /**
-     * Lets the use wait for the end of an outage, like {@link LockRequest#outageGrace}.
+     * Lets the acquisition wait for an outage to end, like {@link LockRequest#outageGrace}.
      *
-     * @param grace the longest suspension, from 1 s to 24 h; zero means none
+     * @param grace the grace period, from 1 s to 24 h; zero means none
      * @return a new request
      */
     public Semaphore outageGrace(Duration grace) {
@@ -53,9 +53,9 @@ public final class Semaphore extends Request<Permit> {
     }
 
     /**
-     * Declares mistakes as intended, like {@link LockRequest#allow}.
+     * Disables the given warnings, like {@link LockRequest#allow}.
      *
-     * @param warnings the intended mistakes
+     * @param warnings the warnings to disable
      * @return a new request
      */
     public Semaphore allow(Warning... warnings) {

@@ -1,13 +1,13 @@
 package org.example.plumeria;
 
-/** The state of a client, for health checks. */
+/** A client's state, for use in health checks. */
 public enum State {
     /** The client has not needed a session yet. */
     IDLE,
-    /** A primary answers. */
+    /** A primary is responding. */
     CONNECTED,
-    /** No primary answers. Guards stay valid until the lease ends. */
+    /** No primary is responding. Guards remain valid until the lease expires. */
     DISCONNECTED,
-    /** The program, or an error inside the client, has closed the client. */
+    /** The client was closed, either by the application or by an internal error. */
     CLOSED
 }

@@ -9,11 +9,11 @@ import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The lock of a scheduled task, for adapters of schedulers such as ShedLock. It stays taken at least for one time, and
- * at most for another. Any thread may extend or close it.
+ * A lock for a scheduled task, used by adapters for schedulers such as ShedLock. It is held for a minimum and a maximum
+ * time. Any thread may extend or close it.
  *
- * <p>The shortest time is a mark in the cluster, so it outlasts the process. The guard becomes invalid before the
- * longest time ends, by a tenth of that time or of the lease, whichever is shorter.
+ * <p>The minimum time is stored as a mark in the cluster, so it outlives the process. The guard becomes invalid before
+ * the maximum time expires, by a tenth of that time or of the lease, whichever is shorter.
  */
 public final class TaskLock implements AutoCloseable {
     /** Shortest extension of a mark that is stored. Schedulers repeat the same end with some jitter. */
@@ -28,16 +28,16 @@ public final class TaskLock implements AutoCloseable {
     }
 
     /**
-     * Takes the lock unless another client has it, or the shortest time of an earlier run has not passed. It does not
-     * wait for a release, because a short task would then run twice.
+     * Acquires the lock unless another client holds it, or an earlier run's minimum time has not yet passed. The call
+     * does not wait for a release, because a short task would then run twice.
      *
      * @param client the client
-     * @param name name of the lock and the mark
+     * @param name the name of the lock and its mark
      * @param start the wall-clock time from which {@code atLeast} counts
-     * @param atLeast the shortest time, up to 366 days
-     * @param atMost the longest time, from the end of this call
-     * @return the lock, or nothing if the task must be skipped
-     * @throws UnavailableException if no primary answers
+     * @param atLeast the minimum time, up to 366 days
+     * @param atMost the maximum time, counted from when this call returns
+     * @return the lock, or empty if the task must be skipped
+     * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public static Optional<TaskLock> tryAcquire(
@@ -47,17 +47,17 @@ public final class TaskLock implements AutoCloseable {
     }
 
     /**
-     * Like {@link #tryAcquire(Plumeria, String, Instant, Duration, Duration)}, with an
-     * {@linkplain LockRequest#outageGrace outage grace}.
+     * Like {@link #tryAcquire(Plumeria, String, Instant, Duration, Duration)}, but with a
+     * {@linkplain LockRequest#outageGrace grace period}.
      *
      * @param client the client
-     * @param name name of the lock and the mark
+     * @param name the name of the lock and its mark
      * @param start the wall-clock time from which {@code atLeast} counts
-     * @param atLeast the shortest time, up to 366 days
-     * @param atMost the longest time, from the end of this call. It includes suspensions.
-     * @param outageGrace the longest wait for a primary, and the longest suspension; zero means none
-     * @return the lock, or nothing if the task must be skipped
-     * @throws UnavailableException if no primary answers
+     * @param atLeast the minimum time, up to 366 days
+     * @param atMost the maximum time, counted from when this call returns and including any suspensions
+     * @param outageGrace how long to wait for a primary, and how long the lock may be suspended; zero means none
+     * @return the lock, or empty if the task must be skipped
+     * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public static Optional<TaskLock> tryAcquire(
@@ -92,18 +92,19 @@ public final class TaskLock implements AutoCloseable {
         return taken;
     }
 
-    /** {@return the guard, for its token and its validity} */
+    /** {@return the guard, for reading its token and checking its validity} */
     public Guard guard() {
         return guard;
     }
 
     /**
-     * Sets both times anew. A mark never becomes shorter. It can grow only in its last five minutes, and an earlier
-     * attempt logs a warning. If the guard is suspended, the call waits until it is valid again or lost.
+     * Resets the minimum and maximum times. The mark is never shortened, and can be lengthened only in its last five
+     * minutes; an earlier attempt logs a warning. If the guard is suspended, the call waits until it is valid again or
+     * lost.
      *
      * @param start the wall-clock time from which {@code atLeast} counts
-     * @param atLeast the shortest time, up to 366 days
-     * @param atMost the longest time, from now
+     * @param atLeast the minimum time, up to 366 days
+     * @param atMost the maximum time, counted from now
      * @return false if the lock is lost; it must still be closed
      * @throws InterruptedException if the thread is interrupted
      */
@@ -134,8 +135,8 @@ public final class TaskLock implements AutoCloseable {
     }
 
     /**
-     * Releases the lock. It only logs an earlier loss, because an exception could hide that of the task. If the guard
-     * is suspended, it first waits like {@link ThreadLock#unlock}.
+     * Releases the lock. An earlier loss is only logged, because throwing could hide the task's own exception. If the
+     * guard is suspended, the call first waits like {@link ThreadLock#unlock}.
      */
     @Override
     public void close() {

@@ -10,7 +10,7 @@ import org.example.plumeria.wire.Endpoint;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The access of {@code plumeria-junit} to the client. It is no public API.
+ * Gives {@code plumeria-junit} access to the client's internals. This class is not public API.
  *
  * @hidden
  */
@@ -20,7 +20,7 @@ public final class TestHooks {
     private static final List<List<Endpoint>> CLUSTERS = new CopyOnWriteArrayList<>();
 
     /**
-     * Refuses all other modules.
+     * Rejects callers from any other module.
      *
      * @param caller the lookup of the calling class
      */
@@ -32,9 +32,9 @@ public final class TestHooks {
     }
 
     /**
-     * Makes a guard of a client that never connects, and whose lease does not end.
+     * Creates a guard whose client never connects, and whose lease never expires.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param token its fencing token
      * @return a valid guard
      */
@@ -72,9 +72,9 @@ public final class TestHooks {
     }
 
     /**
-     * Makes a guard that no fence refuses.
+     * Creates a guard that every fence accepts.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return a valid guard
      */
     public Guard guard(String name) {
@@ -84,9 +84,9 @@ public final class TestHooks {
     }
 
     /**
-     * Makes a fake guard invalid.
+     * Invalidates a fake guard.
      *
-     * @param guard a result of {@link #guard}
+     * @param guard a guard returned by {@link #guard}
      */
     public void lose(Guard guard) {
         if (!guard.isFake()) {
@@ -96,9 +96,9 @@ public final class TestHooks {
     }
 
     /**
-     * Makes a cluster the default of new clients.
+     * Makes a cluster the default for new clients.
      *
-     * @param endpoints addresses of its members
+     * @param endpoints its members' addresses
      */
     public void activate(String endpoints) {
         CLUSTERS.add(Builder.parse(endpoints));

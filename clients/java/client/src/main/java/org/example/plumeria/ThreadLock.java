@@ -13,20 +13,21 @@ import java.util.concurrent.locks.ReadWriteLock;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A lock that a thread owns, and can take again. It has no conditions. If a thread ends without {@code unlock},
- * the client keeps the lock.
+ * A reentrant lock that is owned by a thread. It does not support conditions. If a thread exits without calling
+ * {@code unlock}, the client keeps the lock.
  *
- * <p>An outage is an {@link UnavailableException}, never the result {@code false}. After a loss, the owner
- * must still unlock. Until then, this client neither gives the lock back nor lets another thread lock it.
+ * <p>An outage causes an {@link UnavailableException}, never a result of {@code false}. If the lock is lost, the owner
+ * must still unlock it. Until then, this client neither gives the lock back nor lets another thread lock it.
  *
- * <p>If the owner takes the lock again after a loss, {@code lock} throws a {@link LockLostException}, and {@code tryLock}
- * returns {@code false}. The thread's next attempt then acquires the lock anew. A leader's loop does not unlock after
- * that result, so a hold that began with {@code tryLock} also ends one lease later. Either end is logged, and a later
- * {@code unlock} of that hold throws a {@link LockLostException}.
+ * <p>If the owner re-enters a lost lock, {@code lock} throws a {@link LockLostException}, and {@code tryLock} returns
+ * {@code false}. After that result, the thread's next attempt discards the hold and acquires the lock afresh. Because a
+ * leader election loop does not unlock after {@code false}, a hold that began with {@code tryLock} is also discarded
+ * one lease later. Both cases are logged, and unlocking the discarded hold throws a {@link LockLostException}.
  *
- * <p>If the hold is {@linkplain #outageGrace suspended}, the owner's {@code lock} and its last {@code unlock} wait until
- * it is valid again or lost. An interrupt ends these waits. Its {@code tryLock} returns {@code false} at once, with the
- * same effects as after a loss. A successful {@link Hold#confirm()} undoes those effects while the hold lasts.
+ * <p>If the hold is {@linkplain #outageGrace suspended}, the owner's {@code lock} calls and its final {@code unlock}
+ * wait until it is valid again or lost. These waits are interruptible. The owner's {@code tryLock} returns
+ * {@code false} immediately, with the same effects as for a lost lock. A successful {@link Hold#confirm()} undoes those
+ * effects, as long as the hold has not been discarded.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
@@ -96,27 +97,27 @@ public final class ThreadLock implements Lock {
     }
 
     /**
-     * Lets the holds that begin through the result wait for the end of an outage, like {@link LockRequest#outageGrace}.
+     * Returns a view whose holds wait for an outage to end, like {@link LockRequest#outageGrace}.
      *
-     * @param grace the longest suspension, from 1 s to 24 h; zero means none
-     * @return a new view, which has the same owner
+     * @param grace the grace period, from 1 s to 24 h; zero means none
+     * @return a new view with the same owner
      */
     public ThreadLock outageGrace(Duration grace) {
         return new ThreadLock(owners, name, mode, request.outageGrace(grace));
     }
 
     /**
-     * Declares mistakes as intended in the holds that begin through the result, like {@link LockRequest#allow}.
+     * Returns a view whose holds have the given warnings disabled, like {@link LockRequest#allow}.
      *
-     * @param warnings the intended mistakes
-     * @return a new view, which has the same owner
+     * @param warnings the warnings to disable
+     * @return a new view with the same owner
      */
     public ThreadLock allow(Warning... warnings) {
         return new ThreadLock(owners, name, mode, request.allow(warnings));
     }
 
     /**
-     * Returns the hold of this thread, for its token and its validity.
+     * Returns this thread's hold, for reading its token and checking its validity.
      *
      * @return the hold
      * @throws IllegalMonitorStateException if this thread does not own the lock
@@ -126,7 +127,8 @@ public final class ThreadLock implements Lock {
     }
 
     /**
-     * Returns whether this thread must unlock. That stays true after a loss, which {@link #hold} shows.
+     * Returns whether this thread must unlock. This remains true after the lock is lost; use {@link #hold} to detect
+     * that.
      *
      * @return whether {@link #getHoldCount} is above zero
      */
@@ -134,7 +136,7 @@ public final class ThreadLock implements Lock {
         return getHoldCount() > 0;
     }
 
-    /** {@return how often this thread has locked in this mode without unlocking} */
+    /** {@return how many times this thread has locked in this mode without unlocking} */
     public int getHoldCount() {
         Owned owned = owned();
         return owned == null ? 0 : owned.count(mode);
@@ -190,10 +192,10 @@ public final class ThreadLock implements Lock {
     }
 
     /**
-     * Ends one level of this thread's use.
+     * Decrements this thread's hold count, and releases the lock when no holds remain.
      *
      * @throws IllegalMonitorStateException if this thread does not own the lock
-     * @throws LockLostException if the lock was lost; the level ends all the same
+     * @throws LockLostException if the lock was lost; the hold count is decremented anyway
      */
     @Override
     public void unlock() {

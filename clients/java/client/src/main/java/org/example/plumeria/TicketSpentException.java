@@ -1,13 +1,13 @@
 package org.example.plumeria;
 
-/** The ticket of a claim was already used, has expired, or was ended by an operator. A retry does not help. */
+/** Thrown when a ticket was already used, has expired, or was invalidated by an operator. Retrying will not help. */
 public final class TicketSpentException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
+     * @param name the lock name
      */
     public TicketSpentException(String name) {
         super(name, "the ticket was already used, has expired, or was ended by an operator");

@@ -1,21 +1,21 @@
 package org.example.plumeria;
 
 /**
- * Shows the transactions of a framework to the client, which then reports a release before their commit. The client
- * uses the first implementation that {@link java.util.ServiceLoader} finds. The starter for Spring Boot has one.
+ * Exposes a framework's transactions to the client, so that it can report locks released before a commit. The client
+ * uses the first implementation that {@link java.util.ServiceLoader} finds. The Spring Boot starter provides one.
  */
 public interface TransactionProbe {
-    /** {@return whether the calling thread has a transaction that can write} */
+    /** {@return whether the calling thread has a writable transaction} */
     boolean isOpen();
 
     /**
-     * Runs an action if the open transaction of the calling thread is about to commit.
+     * Registers an action to run just before the calling thread's open transaction commits.
      *
-     * @param action its exception must roll the transaction back
+     * @param action the action; if it throws, the transaction must roll back
      */
     void beforeCommit(Runnable action);
 
-    /** {@return whether a test has declared that it rolls back the open transaction of the calling thread} */
+    /** {@return whether a test has declared that it will roll back the calling thread's open transaction} */
     default boolean isOfTest() {
         return false;
     }

@@ -1,8 +1,8 @@
 package org.example.plumeria;
 
 /**
- * A transfer got no answer, so the lock may be parked. The guard has ended. The request can still arrive later, so claim
- * the ticket with the same client, which keeps the order.
+ * Thrown when a transfer gets no response, so the lock may be parked. The guard is no longer valid. The request may
+ * still arrive later, so claim the ticket on the same client, which keeps its requests in order.
  */
 public final class TransferUnknownException extends UnavailableException {
     private static final long serialVersionUID = 1;
@@ -11,17 +11,17 @@ public final class TransferUnknownException extends UnavailableException {
     private final String ticket;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
-     * @param ticket ticket of the transfer
+     * @param name the lock name
+     * @param ticket the transfer's ticket
      */
     public TransferUnknownException(String name, String ticket) {
         super(name, "the outcome of the transfer is unknown, because no primary has answered");
         this.ticket = ticket;
     }
 
-    /** {@return the ticket, which works if the lock is parked} */
+    /** {@return the ticket, which is valid if the lock was parked} */
     public String ticket() {
         return ticket;
     }

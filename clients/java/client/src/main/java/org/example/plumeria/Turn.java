@@ -4,13 +4,15 @@ import java.util.Optional;
 import org.example.plumeria.wire.Call.RunOutcome;
 import org.jspecify.annotations.Nullable;
 
-/** One call of a {@link Job}: its run, or the reason to skip it. Any thread may close it. */
+/**
+ * The result of one attempt to start a {@link Job}: either a run, or the reason to skip it. Any thread may close it.
+ */
 public final class Turn implements AutoCloseable {
     /** Whether a call runs the job. */
     public enum Status {
-        /** This call runs it. */
+        /** This call runs the job. */
         RUNS,
-        /** Another call has marked this period or a later one. */
+        /** Another call has already marked this period or a later one. */
         DONE,
         /** Another run is still active. */
         ACTIVE
@@ -31,7 +33,7 @@ public final class Turn implements AutoCloseable {
         return status;
     }
 
-    /** {@return the other run, if this call skips the job and the access rules show that run} */
+    /** {@return the other run, if this call skips the job and the access rules allow it to see that run} */
     public Optional<Party> by() {
         return Optional.ofNullable(by);
     }
@@ -50,11 +52,11 @@ public final class Turn implements AutoCloseable {
     }
 
     /**
-     * Records that the run has succeeded. For a job with {@link Job#retryAfterFailure}, this marks the period as done.
-     * In an outage, it repeats the report until the job's lock is lost.
+     * Records that the run succeeded. For a job with {@link Job#retryAfterFailure}, this marks the period as done.
+     * During an outage, the call keeps retrying until the job's lock is lost.
      *
-     * @throws LockLostException if the job's lock is lost before the period is marked. With an outage grace, also if
-     *     it cannot be confirmed.
+     * @throws LockLostException if the job's lock is lost before the period is marked or, with a grace period, if the
+     *     lock cannot be confirmed
      * @throws InterruptedException if the thread is interrupted
      */
     public void succeeded() throws InterruptedException {
@@ -63,7 +65,7 @@ public final class Turn implements AutoCloseable {
         }
     }
 
-    /** Records that the run has failed, unless it has an outcome. */
+    /** Records that the run failed, unless an outcome has already been recorded. */
     public void failed() {
         if (run != null) {
             run.report(RunOutcome.FAILED);
@@ -71,8 +73,8 @@ public final class Turn implements AutoCloseable {
     }
 
     /**
-     * Records at once that the outcome is unknown, and keeps the lock. The run then does not count as hung if it
-     * outlasts its period.
+     * Immediately records the outcome as unknown, and keeps the lock. The run is then not considered hung if it
+     * continues beyond its period.
      */
     public void withoutOutcome() {
         if (run != null) {
@@ -85,7 +87,7 @@ public final class Turn implements AutoCloseable {
         return "Turn[" + status + (by == null ? "" : ", by=" + by) + "]";
     }
 
-    /** Ends the run, like {@link Guard#close}. Without a recorded outcome, operators see it as unknown. */
+    /** Finishes the run, like {@link Guard#close}. If no outcome was recorded, operators see it as unknown. */
     @Override
     public void close() {
         if (run != null) {

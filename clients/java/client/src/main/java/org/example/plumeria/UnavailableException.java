@@ -2,7 +2,7 @@ package org.example.plumeria;
 
 import org.example.plumeria.wire.Balancer;
 
-/** A request got no answer, so the client does not know whether the lock is in use. */
+/** Thrown when a request gets no response, so the client does not know whether the lock is in use. */
 public sealed class UnavailableException extends PlumeriaException permits TransferUnknownException {
     private static final long serialVersionUID = 1;
 
@@ -12,11 +12,11 @@ public sealed class UnavailableException extends PlumeriaException permits Trans
     transient boolean isBeforeWork;
 
     /**
-     * Makes the exception, for example for a mock.
+     * Creates the exception, for example to throw from a mock.
      *
-     * @param name name of the lock
-     * @param answers what the members have answered, or an empty text
-     * @param isTimeout whether the caller's timeout has passed
+     * @param name the lock name
+     * @param answers the members' responses, or an empty string
+     * @param isTimeout whether the caller's timeout has expired
      */
     public UnavailableException(String name, String answers, boolean isTimeout) {
         super(

@@ -1,10 +1,10 @@
 package org.example.plumeria;
 
-/** A mistake that a client reports, unless the use {@linkplain LockRequest#allow allows} it. */
+/** A usage mistake that the client reports, unless the request {@linkplain LockRequest#allow allows} it. */
 public enum Warning {
-    /** A fenced block has used no table in its transaction. */
+    /** Fenced work did not use any table in its transaction. */
     NO_TABLE,
-    /** An exclusive lock was released before the commit of a transaction around it. */
+    /** An exclusive lock was released before the enclosing transaction committed. */
     RELEASE_BEFORE_COMMIT;
 
     /** Returns a set with one bit for each ordinal. */

@@ -17,39 +17,41 @@ import org.example.plumeria.wire.Change;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The state of some locks, and then each change in order. It outlasts failovers and the loss of the session. One
- * thread at a time may read it, and any thread may close it.
+ * Reports the state of one or more locks, followed by each change in order. A watch survives failovers and lost
+ * sessions. Only one thread at a time may read from it, but any thread may close it.
  */
 public final class Watch implements AutoCloseable {
-    /** What has happened. */
+    /** The type of an event. */
     public enum Kind {
-        /** {@link #locks} has the whole state. This comes first, and again if the watch has missed changes. */
+        /**
+         * {@link #locks} holds the full state. This is the first event, and is repeated if the watch misses changes.
+         */
         STATE,
-        /** A session has got a lock. */
+        /** A session acquired a lock. */
         GRANTED,
-        /** An exclusive holder has become a shared one. */
+        /** An exclusive holder downgraded its lock to shared mode. */
         DOWNGRADED,
-        /** A holder has published a value. */
+        /** A holder published a value. */
         PUBLISHED,
-        /** A holder has released a lock. */
+        /** A holder released a lock. */
         RELEASED,
-        /** A holder has lost a lock. */
+        /** A holder lost a lock. */
         LOST,
-        /** A session has joined a queue. */
+        /** A session joined a lock's queue. */
         WAITING,
-        /** A session has left a queue. */
+        /** A session left a lock's queue. */
         LEFT,
-        /** No primary has answered for a lease, so the state can be outdated. */
+        /** No primary has responded for one lease, so the state may be out of date. */
         SILENT,
-        /** The watch is current again. */
+        /** The watch is up to date again. */
         RESUMED
     }
 
     /**
-     * One event.
+     * A single notification from a watch.
      *
-     * @param kind what has happened
-     * @param lock the watched lock after the event; for a prefix, the lock that has changed
+     * @param kind what happened
+     * @param lock the watched lock's state after the event; for a prefix, the lock that changed
      */
     public record Event(Kind kind, Optional<LockState> lock) {}
 
@@ -89,7 +91,7 @@ public final class Watch implements AutoCloseable {
         this.isExact = isExact;
     }
 
-    /** {@return the locks that are held or waited for, after the last event} The next event changes this map. */
+    /** {@return the locks that had a holder or waiter as of the last event} The next event modifies this map. */
     public Map<String, LockState> locks() {
         return Collections.unmodifiableMap(locks);
     }
@@ -107,7 +109,7 @@ public final class Watch implements AutoCloseable {
     }
 
     /**
-     * Like {@link #next}, on a thread of the client.
+     * Like {@link #next}, but runs on one of the client's threads.
      *
      * @return a future; cancelling it closes the watch
      */
@@ -130,10 +132,10 @@ public final class Watch implements AutoCloseable {
     }
 
     /**
-     * Like {@link #next}, with a timeout.
+     * Like {@link #next}, but with a timeout.
      *
-     * @param timeout the longest wait
-     * @return the event, or nothing after the timeout
+     * @param timeout the maximum time to wait
+     * @return the event, or empty if the timeout expires
      * @throws InterruptedException if the thread is interrupted; the watch stays usable
      */
     public Optional<Event> poll(Duration timeout) throws InterruptedException {
@@ -244,7 +246,7 @@ public final class Watch implements AutoCloseable {
         return !isExact || name.equals(prefix);
     }
 
-    /** Ends the watch, and frees its place in the cluster. */
+    /** Closes the watch, and frees its resources in the cluster. */
     @Override
     public void close() {
         isClosed = true;

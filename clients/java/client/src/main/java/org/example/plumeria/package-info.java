@@ -1,8 +1,8 @@
 /**
- * Client of the Plumeria lock service. Begin with {@link org.example.plumeria.Plumeria}.
+ * Java client for the Plumeria lock service. Start with {@link org.example.plumeria.Plumeria}.
  *
- * <p>All objects are safe for concurrent use, unless their description says otherwise. Numbers such as C3 refer
- * to docs/clients/contract.md, and numbers such as L9 to docs/internals/client-protocol.md.
+ * <p>All objects are thread-safe unless documented otherwise. Rule numbers such as C3 refer to
+ * docs/clients/contract.md, and those such as L9 to docs/internals/client-protocol.md.
  */
 @NullMarked
 package org.example.plumeria;

@@ -4,16 +4,19 @@ import java.lang.invoke.MethodHandles;
 import org.example.plumeria.Guard;
 import org.example.plumeria.TestHooks;
 
-/** Guards for unit tests, which need no server. Fences accept them. They exclude nothing, and cannot be transferred. */
+/**
+ * Fake guards for unit tests that run without a server. Fences accept them, but they exclude nobody and cannot be
+ * transferred.
+ */
 public final class FakeGuards {
     static final TestHooks HOOKS = new TestHooks(MethodHandles.lookup());
 
     private FakeGuards() {}
 
     /**
-     * Makes the guard of an exclusive lock. It has the token 1, and also passes a fence that has a greater one.
+     * Creates a guard for an exclusive lock. It has token 1, but also passes a fence that has seen a higher token.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @return a guard that is valid until it is closed or {@linkplain #lose lost}
      */
     public static Guard guard(String name) {
@@ -21,9 +24,9 @@ public final class FakeGuards {
     }
 
     /**
-     * Like {@link #guard(String)}, with a token that fences check.
+     * Like {@link #guard(String)}, but with a token that fences check.
      *
-     * @param name name of the lock
+     * @param name the lock name
      * @param token its fencing token, at least 1
      * @return a guard that is valid until it is closed or {@linkplain #lose lost}
      */
@@ -34,7 +37,7 @@ public final class FakeGuards {
     /**
      * Makes a guard lose its lock, as if its session had ended.
      *
-     * @param guard a result of {@link #guard}
+     * @param guard a guard returned by {@link #guard}
      */
     public static void lose(Guard guard) {
         HOOKS.lose(guard);

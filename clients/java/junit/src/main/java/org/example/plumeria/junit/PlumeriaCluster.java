@@ -23,17 +23,17 @@ import org.junit.jupiter.api.extension.TestInstancePreConstructCallback;
 import org.junit.platform.commons.support.AnnotationSupport;
 
 /**
- * Real members on free ports of this host, for the tests of one class. Their data is removed at the end.
+ * A JUnit extension that runs real members on free local ports for one test class, and removes their data afterwards.
  *
- * <p>Register it as a static field with {@code RegisterExtension}, or name it in {@code ExtendWith}. Each parameter
- * of the type {@link Plumeria} gets a client of its own, which is closed after the test. A new client without endpoints
- * also uses this cluster, and the calls of an earlier one fail.
+ * <p>Register it as a static field with {@code RegisterExtension}, or list it in {@code ExtendWith}. Each parameter of
+ * type {@link Plumeria} receives its own client, which is closed after the test. New clients without explicit endpoints
+ * also use this cluster, while calls on such a client created earlier fail.
  *
- * <p>In a test of Spring, the first cluster of a class replaces the application's property {@code plumeria.endpoints}.
- * Classes that share a cached context also share that cluster. A cached context with other endpoints is loaded again.
+ * <p>In a Spring test, a class's first cluster overrides the application's {@code plumeria.endpoints} property. Classes
+ * that share a cached context also share that cluster, and a cached context with different endpoints is reloaded.
  *
- * <p>The program {@code lock-server} comes from the system property {@code plumeria.server}, then from the artifact
- * {@code plumeria-server}, then from {@code PATH}.
+ * <p>The extension looks for the {@code lock-server} binary in the {@code plumeria.server} system property, then in the
+ * {@code plumeria-server} artifact, and then on the {@code PATH}.
  */
 public final class PlumeriaCluster
         implements TestInstancePreConstructCallback,
@@ -52,13 +52,13 @@ public final class PlumeriaCluster
     /** Null unless Spring's contexts use this cluster. */
     private @Nullable SpringContexts spring;
 
-    /** Describes a cluster of one member. */
+    /** Creates a single-member cluster. */
     public PlumeriaCluster() {
         this(1);
     }
 
     /**
-     * Describes a cluster. It starts at its first use.
+     * Creates a cluster, which starts on first use.
      *
      * @param members from 1 to 9
      */
@@ -66,7 +66,7 @@ public final class PlumeriaCluster
         this.members = members;
     }
 
-    /** {@return the addresses of the members, separated by commas} */
+    /** {@return the members' addresses, separated by commas} */
     public String endpoints() {
         return running().endpoints;
     }
@@ -77,7 +77,7 @@ public final class PlumeriaCluster
     }
 
     /**
-     * Makes the clients of test parameters {@linkplain Builder#strict strict}.
+     * Makes the clients injected as test parameters {@linkplain Builder#strict strict}.
      *
      * @return this extension
      */
@@ -89,23 +89,23 @@ public final class PlumeriaCluster
     /**
      * Kills a member.
      *
-     * @param member its number, from 1
+     * @param member the member's number, starting from 1
      */
     public void stopMember(int member) {
         running().stop(member);
     }
 
     /**
-     * Starts a stopped member on its data.
+     * Restarts a stopped member with its existing data.
      *
-     * @param member its number, from 1
+     * @param member the member's number, starting from 1
      */
     public void startMember(int member) {
         running().start(member);
     }
 
     /**
-     * Makes a client lose its locks, as if its lease had ended. See {@link Plumeria#loseLocks}.
+     * Makes a client lose its locks, as if its lease had expired. See {@link Plumeria#loseLocks}.
      *
      * @param client a client of this cluster
      */
@@ -113,7 +113,7 @@ public final class PlumeriaCluster
         client.loseLocks();
     }
 
-    /** With one instance for all tests, Spring loads its context before {@link #beforeAll}. */
+    /** When all tests share one instance, Spring loads its context before {@link #beforeAll}. */
     @Override
     public void preConstructTestInstance(TestInstanceFactoryContext factory, ExtensionContext context) {
         if (context.getTestInstanceLifecycle().orElse(null) == Lifecycle.PER_CLASS) {
@@ -151,7 +151,7 @@ public final class PlumeriaCluster
                 || context.getParent().filter(PlumeriaCluster::isSpring).isPresent();
     }
 
-    /** JUnit closes the values of its store only from version 5.13 on, so the extension closes its clients itself. */
+    /** Closes the test's clients, because JUnit closes the values in its store only from version 5.13 onwards. */
     @Override
     public void afterEach(ExtensionContext context) {
         for (Plumeria client : List.copyOf(clients.keySet())) {
@@ -181,7 +181,7 @@ public final class PlumeriaCluster
         running = null;
     }
 
-    /** A parameter with {@code Autowired} belongs to Spring. */
+    /** Leaves parameters annotated with {@code Autowired} to Spring. */
     @Override
     public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
         return parameter.getParameter().getType() == Plumeria.class

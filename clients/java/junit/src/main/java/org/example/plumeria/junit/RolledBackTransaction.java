@@ -3,13 +3,13 @@ package org.example.plumeria.junit;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Lets {@code FencedTransactions} run inside the transaction of a {@code @Transactional} test of Spring. */
+/** Lets {@code FencedTransactions} run inside the transaction of a Spring {@code @Transactional} test. */
 public final class RolledBackTransaction {
     private RolledBackTransaction() {}
 
     /**
-     * Declares the open transaction of this thread as the test's. Each fenced block then runs in a savepoint, and the
-     * transaction cannot commit. Call it in the test or in a {@code @BeforeEach} method.
+     * Declares that this thread's open transaction belongs to the test. Fenced work then runs in savepoints, and the
+     * transaction cannot commit. Call this in the test or in a {@code @BeforeEach} method.
      *
      * @throws IllegalStateException if the thread has no transaction
      */

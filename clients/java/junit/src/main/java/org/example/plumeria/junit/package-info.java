@@ -1,4 +1,4 @@
-/** A throw-away cluster for tests with JUnit. */
+/** A temporary cluster for JUnit tests. */
 @NullMarked
 package org.example.plumeria.junit;
 

@@ -8,7 +8,7 @@ import org.springframework.context.annotation.Lazy;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.PlatformTransactionManager;
 
-/** Offers {@link FencedTransactions} for the application's transaction manager. */
+/** Provides {@link FencedTransactions} for the application's transaction manager. */
 @AutoConfiguration
 @ConditionalOnClass(JdbcTemplate.class)
 public final class FenceAutoConfiguration {

@@ -24,7 +24,7 @@ import org.springframework.util.ClassUtils;
 
 /**
  * Runs fenced transactions with Spring's transaction manager. {@code JdbcTemplate}, repositories and
- * {@code @Transactional} methods join them. The database needs the table of {@link Fence#createTable(Connection)}.
+ * {@code @Transactional} methods join them. Create the fence table first with {@link Fence#createTable(Connection)}.
  */
 public final class FencedTransactions {
     private static final String ENCLOSED =
@@ -38,17 +38,17 @@ public final class FencedTransactions {
     /**
      * Uses the default isolation level and timeout.
      *
-     * @param manager a manager for JDBC, or for JPA with Hibernate
+     * @param manager a transaction manager for JDBC, or for JPA with Hibernate
      */
     public FencedTransactions(PlatformTransactionManager manager) {
         this(manager, TransactionDefinition.withDefaults());
     }
 
     /**
-     * Uses the isolation level, timeout and name of a definition.
+     * Uses the isolation level, timeout and name from a transaction definition.
      *
-     * @param manager a manager for JDBC, or for JPA with Hibernate
-     * @param definition a writable one with the default propagation
+     * @param manager a transaction manager for JDBC, or for JPA with Hibernate
+     * @param definition a writable definition with the default propagation
      */
     public FencedTransactions(PlatformTransactionManager manager, TransactionDefinition definition) {
         if (definition.isReadOnly()
@@ -73,19 +73,19 @@ public final class FencedTransactions {
     }
 
     /**
-     * Runs the work in a new transaction that no earlier holder of the lock can follow. It commits if the work returns,
-     * and otherwise rolls back. JPA entities that were loaded earlier become detached, so the work must load its own.
-     * If the hold is suspended, the call first waits outside the transaction until it is valid again.
+     * Runs the work in a new transaction, after which the database rejects all earlier holders of the lock. It commits
+     * if the work returns, and rolls back otherwise. JPA entities loaded earlier become detached, so the work must load
+     * its own. If the hold is suspended, the call first waits outside the transaction until it is valid again.
      *
-     * @param <T> type of the result
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the code of the transaction
-     * @return the result of the work
-     * @throws IllegalTransactionStateException if a transaction is open, or the work merges a detached entity without
-     *     a version, or changes an entity that the call has detached
-     * @throws org.example.plumeria.LockLostException if the lock is lost, or the program has seen it invalid and has
-     *     not confirmed it since
-     * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
+     * @param <T> the result type
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the code to run in the transaction
+     * @return the work's result
+     * @throws IllegalTransactionStateException if a transaction is already open, or if the work merges an unversioned
+     *     detached entity or modifies an entity that this call detached
+     * @throws org.example.plumeria.LockLostException if the lock is lost, or has been seen invalid and not confirmed
+     *     since
+     * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence rejects a valid lock
      */
     public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
         if (TestSavepoint.isAllowed(dataSource)) {
@@ -161,10 +161,10 @@ public final class FencedTransactions {
     }
 
     /**
-     * Like {@link #call}, without a result.
+     * Like {@link #call}, but returns no result.
      *
-     * @param hold a guard, a permit, or the argument of a revoke hook
-     * @param work the code of the transaction
+     * @param hold a guard, a permit, or a revoke hook's argument
+     * @param work the code to run in the transaction
      */
     public void run(Hold hold, Runnable work) {
         call(hold, () -> {

@@ -25,7 +25,10 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
 import org.springframework.integration.support.locks.LockRegistry;
 
-/** Makes a client, and adapts it to the libraries that the application has. A bean of the application replaces each. */
+/**
+ * Creates a client, and adapters for the libraries that the application uses. You can replace any of them by defining
+ * your own bean.
+ */
 @AutoConfiguration
 @EnableConfigurationProperties(PlumeriaProperties.class)
 public final class PlumeriaAutoConfiguration {

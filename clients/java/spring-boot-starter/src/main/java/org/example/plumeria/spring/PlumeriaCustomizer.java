@@ -2,13 +2,13 @@ package org.example.plumeria.spring;
 
 import org.example.plumeria.Builder;
 
-/** A bean of this type changes the client's settings after the properties, for example to set a revoke hook. */
+/** A bean that customises the client's settings after the properties are applied, for example to set a revoke hook. */
 @FunctionalInterface
 public interface PlumeriaCustomizer {
     /**
-     * Changes the settings.
+     * Customises the settings.
      *
-     * @param builder the builder of the client
+     * @param builder the client's builder
      */
     void customize(Builder builder);
 }

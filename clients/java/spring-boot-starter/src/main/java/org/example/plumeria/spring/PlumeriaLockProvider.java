@@ -15,11 +15,11 @@ import org.example.plumeria.Plumeria;
 import org.example.plumeria.TaskLock;
 
 /**
- * Locks for ShedLock.
+ * A lock provider for ShedLock.
  *
- * <p>{@code lockAtLeastFor} is the period of a mark, so it outlasts the process. {@code lockAtMostFor} is a maximum
- * hold. It can be generous, because the lock of a dead process ends with its lease. An outage
- * is an exception, not a skipped run.
+ * <p>{@code lockAtLeastFor} is stored as a mark in the cluster, so it outlives the process. {@code lockAtMostFor} is a
+ * maximum hold time, which you can set generously because a dead process's lock expires with its lease. An outage
+ * causes an exception rather than a skipped run.
  */
 public final class PlumeriaLockProvider implements ExtensibleLockProvider {
     /** The open locks that each thread has taken, the innermost first. Another thread can unlock them. */
@@ -30,22 +30,22 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
     private final Duration outageGrace;
 
     /**
-     * Makes a provider.
+     * Creates a provider.
      *
      * @param client the client
-     * @param prefix text before each name, which keeps the jobs of applications apart; it can be empty
+     * @param prefix prepended to each name to keep different applications' jobs apart; may be empty
      */
     public PlumeriaLockProvider(Plumeria client, String prefix) {
         this(client, prefix, Duration.ZERO);
     }
 
     /**
-     * Makes a provider whose locks have an {@linkplain org.example.plumeria.LockRequest#outageGrace outage grace}. A task
-     * that is due during an outage waits for a primary, so give it a {@code lockAtLeastFor}.
+     * Creates a provider whose locks have a {@linkplain org.example.plumeria.LockRequest#outageGrace grace period}. A
+     * task that falls due during an outage waits for a primary, so give it a {@code lockAtLeastFor}.
      *
      * @param client the client
-     * @param prefix text before each name, which keeps the jobs of applications apart; it can be empty
-     * @param outageGrace from 1 s to 24 h; zero means none
+     * @param prefix prepended to each name to keep different applications' jobs apart; may be empty
+     * @param outageGrace the grace period, from 1 s to 24 h; zero means none
      */
     public PlumeriaLockProvider(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;
@@ -54,10 +54,10 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
     }
 
     /**
-     * Returns the guard of the task that runs on this thread, for example to fence a write. Do not close it.
+     * Returns the guard of the task running on this thread, for example to fence a write. Do not close it.
      *
-     * @return the guard of the innermost task
-     * @throws IllegalStateException if this thread has no lock of a provider
+     * @return the innermost task's guard
+     * @throws IllegalStateException if this thread does not hold a lock from a provider
      */
     public static Guard currentGuard() {
         return OPEN.get().stream()

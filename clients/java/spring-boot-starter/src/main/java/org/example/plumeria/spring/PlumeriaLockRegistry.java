@@ -6,29 +6,32 @@ import org.example.plumeria.Plumeria;
 import org.example.plumeria.ThreadLock;
 import org.springframework.integration.support.locks.LockRegistry;
 
-/** Locks for Spring Integration, including its leader election. It stores nothing for a key, so it needs no expiry. */
+/**
+ * A lock registry for Spring Integration, including its leader election. It stores nothing per key, so it needs no
+ * expiry.
+ */
 public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
     private final Plumeria client;
     private final String prefix;
     private final Duration outageGrace;
 
     /**
-     * Makes a registry.
+     * Creates a registry.
      *
      * @param client the client
-     * @param prefix text before each key, which keeps the locks of applications apart; it can be empty
+     * @param prefix prepended to each key to keep different applications' locks apart; may be empty
      */
     public PlumeriaLockRegistry(Plumeria client, String prefix) {
         this(client, prefix, Duration.ZERO);
     }
 
     /**
-     * Makes a registry whose locks have an {@linkplain ThreadLock#outageGrace outage grace}. A leader still steps down
+     * Creates a registry whose locks have a {@linkplain ThreadLock#outageGrace grace period}. A leader still steps down
      * when its lease runs out.
      *
      * @param client the client
-     * @param prefix text before each key, which keeps the locks of applications apart; it can be empty
-     * @param outageGrace from 1 s to 24 h; zero means none
+     * @param prefix prepended to each key to keep different applications' locks apart; may be empty
+     * @param outageGrace the grace period, from 1 s to 24 h; zero means none
      */
     public PlumeriaLockRegistry(Plumeria client, String prefix, Duration outageGrace) {
         this.client = client;
@@ -36,7 +39,9 @@ public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
         this.outageGrace = OutageGraces.checked(client, outageGrace);
     }
 
-    /** The key must be a string, because the text of another object can differ between processes. */
+    /**
+     * Returns the lock for a key, which must be a string because other objects may print differently in each process.
+     */
     @Override
     public ThreadLock obtain(Object key) {
         if (!(key instanceof String name)) {

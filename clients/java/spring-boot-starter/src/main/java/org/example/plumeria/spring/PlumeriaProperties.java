@@ -10,19 +10,19 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 
 /**
- * The properties below {@code plumeria}. One that is not set has the default of {@link Builder}.
+ * The configuration properties under {@code plumeria}. Unset properties use the {@link Builder} defaults.
  *
- * @param endpoints addresses of the members
- * @param name name that operators see as the holder; by default that of the application
- * @param lease how long the cluster keeps the locks of a silent client
- * @param lockDelay how long exclusive locks stay closed after the lease has expired
- * @param connectTimeout how long each call waits for a new session, even if its timeout or outage grace is longer
- * @param cache true for explicit caching, false for none
- * @param tlsCert the client's certificate, in PEM
- * @param tlsKey its private key
- * @param tlsCa the CA of the members' certificates
- * @param tlsCluster the cluster's name in the members' certificates
- * @param failFast whether the application refuses to start if no primary answers
+ * @param endpoints the members' addresses
+ * @param name the name that identifies the lock holder to operators; the application's name by default
+ * @param lease how long the cluster keeps a client's locks without a renewal
+ * @param lockDelay how long exclusive locks remain unavailable to others after the lease has expired
+ * @param connectTimeout how long each call waits for a new session, even if its timeout or grace period is longer
+ * @param cache true for explicit caching, false for no caching
+ * @param tlsCert the client's certificate, in PEM format
+ * @param tlsKey the client's private key
+ * @param tlsCa the CA that issued the members' certificates
+ * @param tlsCluster the cluster name expected in the members' certificates
+ * @param failFast whether the application fails to start if no primary responds
  */
 @ConfigurationProperties("plumeria")
 public record PlumeriaProperties(
@@ -38,7 +38,7 @@ public record PlumeriaProperties(
         @Nullable String tlsCluster,
         @DefaultValue("true") boolean failFast) {
 
-    /** Omits the other properties, which can contain a secret by mistake. */
+    /** Omits the other properties, which might contain a secret by mistake. */
     @Override
     public String toString() {
         return "PlumeriaProperties[name=" + name + ", ...]";

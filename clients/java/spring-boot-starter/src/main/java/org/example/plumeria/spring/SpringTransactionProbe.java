@@ -4,7 +4,7 @@ import org.example.plumeria.TransactionProbe;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Shows the transactions of Spring to all clients. Applications do not use this class. */
+/** Exposes Spring's transactions to all clients. Applications do not use this class directly. */
 public final class SpringTransactionProbe implements TransactionProbe {
     /** Only plumeria-junit has this class. */
     private static final String DECLARATION = "org.example.plumeria.junit.RolledBackTransaction$Declaration";
@@ -14,7 +14,7 @@ public final class SpringTransactionProbe implements TransactionProbe {
                     .getResource("org/springframework/transaction/support/TransactionSynchronization.class")
             != null;
 
-    /** For the service loader. */
+    /** Used by the service loader. */
     public SpringTransactionProbe() {}
 
     @Override

@@ -13,7 +13,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
 
-/** Connects the starter's client to the application's {@code MeterRegistry} and {@code Tracer}, if it has them. */
+/** Connects the starter's client to the application's {@code MeterRegistry} and {@code Tracer}, if present. */
 @AutoConfiguration
 public final class TelemetryAutoConfiguration {
     TelemetryAutoConfiguration() {}
