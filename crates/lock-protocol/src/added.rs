@@ -127,29 +127,29 @@ pub enum AddedAnswer {
     Reservations(Page<Reservation>),
 }
 
-/// The features that a cluster has enabled, and the files that the answering member uses.
+/// The features enabled in a cluster, and the files that the responding member is using.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Level {
-    /// Oldest version of the server that can run the cluster, as in "0.1.3".
+    /// Oldest server version that can run the cluster, such as "0.1.3".
     pub oldest_version: String,
-    /// Whether the tokens follow the wall-clock time.
+    /// Whether tokens are based on wall-clock time.
     pub has_clock_tokens: bool,
     /// Whether [`AddedCall::Upgrade`] would enable a feature.
     pub can_upgrade: bool,
-    /// Why tokens could fall after a loss of data, for people. Only a primary reports it.
+    /// Human-readable reason why tokens could decrease after data loss. Only a primary reports it.
     pub warning: Option<String>,
     /// Checksum of the member's access rules, or "none" if it has no such file.
     pub rules_fingerprint: String,
-    /// Whether the member has refused the present content of that file.
+    /// Whether the member has rejected the current contents of its access rules file.
     pub has_rejected_rules: bool,
     /// Checksum of the certificate authorities that the member accepts. `None` without TLS.
     pub authorities_fingerprint: Option<String>,
-    /// Whether the member has refused the present content of its TLS files.
+    /// Whether the member has rejected the current contents of its TLS files.
     pub has_rejected_tls: bool,
-    /// The prefixes that the calling client may list, sorted. None of them begins with another one.
+    /// The prefixes that the calling client may list, sorted. None is a prefix of another.
     pub listable_prefixes: Vec<String>,
-    /// Whether this member's setting `tokens` allows clock tokens.
+    /// Whether this member's `tokens` setting allows clock tokens.
     pub wants_clock_tokens: bool,
 }
 

@@ -43,8 +43,8 @@ pub struct BackupHeader {
     pub view: u64,
     /// Last op in the state.
     pub op: u64,
-    /// Last time at which the state was up to date, by the member's clock, in µs since 1970. 0 if that is
-    /// unknown, because the member has not served since its start.
+    /// When the state was last up to date, in µs since 1970 by the member's clock. 0 if unknown, because the member
+    /// has not been active since it started.
     pub taken_us: u64,
     /// Length of the state in bytes.
     pub state_bytes: u64,
@@ -80,21 +80,21 @@ pub enum BackupAnswer {
 /// Why a file cannot be used as a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The file does not begin like a backup.
+    /// The file does not start with a backup header.
     #[error("the file is not a backup of a Plumeria cluster")]
     Foreign,
-    /// A later version wrote the file.
+    /// The file was written by a newer version.
     #[error("the backup has format {found}, this program reads formats up to {}: use a newer program", MAGIC[NAME_BYTES])]
     Version {
         /// Version of the file.
         found: u8,
     },
-    /// The end of the file is missing.
+    /// The file is truncated.
     #[error("the backup is incomplete: it has {found} of {expected} bytes")]
     Cut {
         /// Length of the file in bytes.
         found: u64,
-        /// Least length that the file must have, in bytes.
+        /// Minimum expected length of the file, in bytes.
         expected: u64,
     },
     /// The file has changed since it was written.
@@ -103,7 +103,7 @@ pub enum BackupError {
 }
 
 impl BackupHeader {
-    /// The bytes of the file before the state.
+    /// Encodes the header, which precedes the state in the file.
     pub fn encode(&self) -> Vec<u8> {
         self.encode_with_view(&[])
     }

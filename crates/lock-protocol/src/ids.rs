@@ -12,19 +12,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Arc<str>);
 
-/// Why a text is not a valid lock name.
+/// Why a string is not a valid lock name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum NameError {
-    /// The text is empty.
+    /// The string is empty.
     #[error("a lock name has 1 to {} bytes, this one is empty", LockName::MAX_BYTES)]
     Empty,
-    /// The text is too long.
+    /// The string is too long.
     #[error("a lock name has 1 to {} bytes, this one has {bytes}", LockName::MAX_BYTES)]
     TooLong {
-        /// Length of the text.
+        /// Length of the string in bytes.
         bytes: usize,
     },
-    /// The text has a control character, which would garble terminals and lists.
+    /// The string contains a control character, which would garble terminal output and lists.
     #[error("a lock name must not have control characters, this one has one at byte {at}")]
     ControlCharacter {
         /// Byte offset of the character.
@@ -33,13 +33,13 @@ pub enum NameError {
 }
 
 impl LockName {
-    /// Length of the longest name in bytes.
+    /// Maximum length of a name in bytes.
     pub const MAX_BYTES: usize = 255;
 
-    /// Makes a name from a text.
+    /// Creates a name from a string.
     ///
     /// # Errors
-    /// The text is empty, too long or has a control character.
+    /// Fails if the string is empty, is too long or contains a control character.
     pub fn new(name: impl AsRef<str>) -> Result<Self, NameError> {
         let name = name.as_ref();
         if name.is_empty() {
@@ -56,7 +56,7 @@ impl LockName {
         Ok(LockName(name.into()))
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -117,7 +117,7 @@ impl Mode {
         self == Mode::Shared && other == Mode::Shared
     }
 
-    /// Whether a grant in this mode is enough for a user that wants `wanted`.
+    /// Whether a grant in this mode satisfies a request for `wanted`.
     pub fn covers(self, wanted: Mode) -> bool {
         self == Mode::Exclusive || wanted == Mode::Shared
     }
@@ -143,8 +143,8 @@ pub struct SessionId(pub u64);
 #[serde(transparent)]
 pub struct RequestNumber(pub u64);
 
-/// The number of the op that granted a lock. Each later grant of the same lock has a greater one.
-/// It is below 2^53, so that programs that read numbers as floating point keep it exact.
+/// The number of the op that granted a lock. Every later grant of the same lock has a higher token. Tokens are
+/// below 2^53, so they stay exact when parsed as floating-point numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FencingToken(pub u64);

@@ -4,21 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LockName, Mark, Marked, SessionId, SetMark};
 
-/// Longest expression of a [`Schedule`], bytes.
+/// Maximum length of a [`Schedule`]'s expression, in bytes.
 pub const SCHEDULE_MAX_BYTES: usize = 255;
-/// Longest time zone of a [`Schedule`], bytes.
+/// Maximum length of a [`Schedule`]'s time zone, in bytes.
 pub const TIME_ZONE_MAX_BYTES: usize = 64;
 /// Longest time that a run may take to begin before its job is overdue, ms.
 const START_GRACE_MAX_MS: u64 = 60_000;
 
-/// When a job starts. The members only store the texts.
+/// A job's schedule. Members store these strings without interpreting them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// Cron expression, at most [`SCHEDULE_MAX_BYTES`].
     pub expression: String,
     /// Name of the time zone, at most [`TIME_ZONE_MAX_BYTES`].
     pub time_zone: String,
-    /// The start that follows the run, in ms since 1970. It is the end of the run's period, unless
+    /// The next scheduled start after the run, in ms since 1970. This is also the end of the run's period, unless
     /// [`crate::PERIOD_MAX`] cuts the period short.
     pub next_start_ms: u64,
 }
@@ -70,7 +70,7 @@ pub struct EndRun {
     pub ended_ms: u64,
 }
 
-/// What became of a run. Variants are only added at the end.
+/// The outcome of a run. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunOutcome {
     /// The run still holds its lock.
@@ -79,12 +79,12 @@ pub enum RunOutcome {
     Succeeded,
     /// The work failed.
     Failed {
-        /// Exit status as a shell reports it. `None` if the work was not a process.
+        /// Exit code, as a shell would report it. `None` if the work was not a process.
         status: Option<i32>,
     },
     /// The run lost its lock before it ended.
     Lost,
-    /// The run has ended, and its client did not say how.
+    /// The run ended, but its client reported no outcome.
     Unknown,
 }
 
@@ -108,21 +108,21 @@ pub struct Job {
     pub run: Mark,
     /// Whether the run's period counts as done; see [`BeginRun::marks_on_success`].
     pub is_marked: bool,
-    /// What became of the run.
+    /// The run's outcome.
     pub outcome: RunOutcome,
-    /// See [`EndRun::ended_ms`]. `None` if the client has reported no end.
+    /// See [`EndRun::ended_ms`]. `None` if the client has not reported the end of the run.
     pub ended_ms: Option<u64>,
-    /// Schedule that the run named.
+    /// The schedule that the run specified.
     pub schedule: Option<Schedule>,
 }
 
 impl Job {
-    /// Whether a scheduled start has passed without a run, at this time in ms since 1970.
+    /// Whether a scheduled start has been missed as of `now_ms`, in ms since 1970.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.schedule.is_some() && self.has_next_start_passed(now_ms)
     }
 
-    /// Whether the run still goes on although the next one is due, at this time in ms since 1970.
+    /// Whether the run is still in progress although the next one is due as of `now_ms`, in ms since 1970.
     pub fn is_hung(&self, now_ms: u64) -> bool {
         self.outcome == RunOutcome::Running && self.has_next_start_passed(now_ms)
     }
@@ -135,7 +135,7 @@ impl Job {
     }
 }
 
-/// One step of a deletion of marks by prefix.
+/// The result of one step in deleting marks by prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedMarks {
     /// Number of marks that this step deleted.

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, LockName, Mark, Mode, PermitEntry, PermitSize, SessionId, WatchPosition};
 
-/// Asks for one page. Variants are only added at the end.
+/// A request for one page of a list. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listing {
     /// Permits by name and token. The holders of a semaphore come before its waiters.
     Permits {
-        /// Common beginning of the names.
+        /// Prefix that the names must start with.
         prefix: String,
         /// Name and token of the last permit of the previous page.
         after: Option<(LockName, FencingToken)>,
@@ -24,7 +24,7 @@ pub enum Listing {
     },
     /// Marks by name.
     Marks {
-        /// Common beginning of the names.
+        /// Prefix that the names must start with.
         prefix: String,
         /// Last name of the previous page.
         after: Option<LockName>,
@@ -36,14 +36,14 @@ pub enum Listing {
     },
     /// Locks that have waiters, by name, and then semaphores that have waiters.
     Waits {
-        /// Common beginning of the names.
+        /// Prefix that the names must start with.
         prefix: String,
         /// `next` of the previous page.
         after: Option<WaitsPosition>,
     },
 }
 
-/// One page. Each variant answers the [`Listing`] of the same name.
+/// One page of a list. Each variant is the response to the [`Listing`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listed {
     /// A page of permits.
@@ -54,7 +54,7 @@ pub enum Listed {
         permits: Vec<PermitEntry>,
         /// Whether another page follows.
         more: bool,
-        /// Position in the changes after `op`, if the client asked for it.
+        /// Position in the change stream after `op`, if the client requested it.
         position: Option<WatchPosition>,
     },
     /// A page of marks.
@@ -71,7 +71,7 @@ pub enum Listed {
         /// Whether another page follows.
         more: bool,
     },
-    /// A page of waits. It can be empty although another page follows.
+    /// A page of waits. It may be empty even if another page follows.
     Waits {
         /// The queues. The last one can continue on the next page.
         queues: Vec<WaitQueue>,
@@ -85,21 +85,21 @@ pub enum Listed {
 pub struct SessionEntry {
     /// Id of the session.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
-    /// Lease in ms.
+    /// Lease duration in ms.
     pub lease_ms: u64,
-    /// Time until the session expires without a renewal, in ms of service time. `None` if it is dead.
+    /// Time until the session expires unless it is renewed, in ms of service time. `None` if it is dead.
     pub lease_left_ms: Option<u64>,
     /// Number of locks that it holds, including cached ones.
     pub locks: u64,
     /// Number of permits that it holds.
     pub permits: u64,
-    /// Number of locks and permits that it waits for.
+    /// Number of locks and permits that it is waiting for.
     pub waits: u64,
 }
 
@@ -142,32 +142,31 @@ pub struct WaitQueue {
     pub resource: Resource,
     /// Its holders. A lock has none if its first waiter is a lock set that waits for another lock.
     pub holders: Vec<Party>,
-    /// Its waiters, in the order of the queue.
+    /// Its waiters, in queue order.
     pub waiters: Vec<Party>,
 }
 
 /// A holder or waiter in a [`WaitQueue`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// The session that holds or waits.
+    /// The holding or waiting session.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
     /// What it holds or wants.
     pub share: Share,
-    /// Fencing token of a holder. For a waiter, a number that rises along the queue and stays the
-    /// same while it waits.
+    /// For a holder, its fencing token. For a waiter, a number that increases along the queue and does not change
+    /// during the wait.
     pub number: u64,
-    /// Time for which it has held or waited, in ms of service time.
+    /// How long it has been holding or waiting, in ms of service time.
     pub since_ms: u64,
     /// See [`SessionEntry::lease_left_ms`].
     pub lease_left_ms: Option<u64>,
-    /// If an operator ended the grant by force: longest time for which it still blocks others, in
-    /// ms of service time.
+    /// After a forced release, the maximum time for which the grant still blocks others, in ms of service time.
     pub blocked_ms: Option<u64>,
 }
 
@@ -185,7 +184,7 @@ pub enum Share {
     },
 }
 
-/// The end of a page of waits. Clients send it back unchanged.
+/// A cursor that marks the end of a page of waits. Clients send it back unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitsPosition {
     /// The last lock or semaphore that the server looked at.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LockName, Mode};
 
-/// Most locks in a [`LockSet`]. One op grants all of them, and an op must stay short.
+/// Maximum number of locks in a [`LockSet`]. A single op grants them all, and ops must stay short.
 pub const LOCK_SET_MAX: usize = 64;
 
 /// A lock set: 1 to [`LOCK_SET_MAX`] different locks, ordered by name, each with its wanted mode.
@@ -21,7 +21,7 @@ pub enum LockSetError {
     /// The list has too many locks.
     #[error("a lock set has at most {LOCK_SET_MAX} locks, this one has {0}: use fewer, or one lock for all of them")]
     TooMany(usize),
-    /// The names of a received set are not in ascending order.
+    /// The names in a received lock set are not in ascending order.
     #[error("the names of a lock set must be in ascending order")]
     Order,
 }

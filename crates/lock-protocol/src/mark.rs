@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, LockName, SessionId};
 
-/// Longest period.
+/// Maximum length of a period.
 pub const PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-/// The primary refuses a period that begins later than this after its own wall-clock time. Otherwise
-/// one wrong clock could suppress all later runs.
+/// How far ahead of its own wall-clock time the primary allows a period to start. Without this limit, one incorrect
+/// clock could suppress all later runs.
 pub const PERIOD_LEAD_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// A span of time of at most [`PERIOD_MAX`], in ms since 1970 in UTC.
+/// A time range no longer than [`PERIOD_MAX`], in ms since 1970 in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedPeriod")]
 pub struct Period {
@@ -29,7 +29,7 @@ struct UncheckedPeriod {
     until_ms: u64,
 }
 
-/// Why there is no such period.
+/// Why a period is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeriodError {
@@ -45,17 +45,17 @@ pub enum PeriodError {
 }
 
 impl Period {
-    /// The period from `from_ms` up to, but not including, `until_ms`.
+    /// Creates the period from `from_ms` up to, but not including, `until_ms`.
     ///
     /// # Errors
-    /// It is empty or longer than [`PERIOD_MAX`].
+    /// Fails if the period is empty or longer than [`PERIOD_MAX`].
     pub fn new(from_ms: u64, until_ms: u64) -> Result<Self, PeriodError> {
         let is_valid = from_ms < until_ms && Duration::from_millis(until_ms - from_ms) <= PERIOD_MAX;
         is_valid.then_some(Period { from_ms, until_ms }).ok_or(PeriodError::Length)
     }
 
-    /// The period that contains `time`. Periods of this length follow each other from `offset`
-    /// after the start of 1970 in UTC. Fractions of a millisecond are dropped.
+    /// Returns the period that contains `time`. Consecutive periods of this length are counted from `offset` after
+    /// the Unix epoch. Fractions of a millisecond are dropped.
     ///
     /// # Errors
     /// See [`PeriodError`].
@@ -101,13 +101,13 @@ pub struct Mark {
     pub name: LockName,
     /// The job counts as done until the end of this period, unless its schedule changes.
     pub period: Period,
-    /// Start of the run by the clock of its host, in ms since 1970.
+    /// When the run started, in ms since 1970 by its host's clock.
     pub started_ms: u64,
     /// The session that ran the job.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,

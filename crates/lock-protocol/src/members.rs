@@ -2,14 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A change of one member. Variants are only added at the end. A repeated request does no harm: the
-/// primary refuses a change that it has already made.
+/// A change to one member. New variants are only appended. Repeating a request is harmless, because the primary
+/// rejects a change that it has already made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Adds a member. Start its process with an empty directory. It counts for commits after it has
-    /// caught up.
+    /// Adds a member. Start its process with an empty directory. It counts towards commits once it has caught up.
     Add {
-        /// Id that no member has.
+        /// An unused member id.
         member: u64,
         /// Address at which the member listens.
         address: String,
@@ -28,18 +27,18 @@ pub enum MemberChange {
         /// Address at which the member will listen.
         address: String,
     },
-    /// Makes another member primary. The members stay the same.
+    /// Makes another member the primary, without changing the membership.
     Promote {
         /// Id of a replica that is in sync.
         member: u64,
     },
 }
 
-/// What a member reports of its installation.
+/// Information about a member's installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     /// Name of the cluster, from the member's settings.
     pub cluster_name: String,
-    /// Version of the member's program, as in "0.1.0".
+    /// The member's software version, such as "0.1.0".
     pub version: String,
 }

@@ -14,8 +14,8 @@ use crate::{FencingToken, LockName, SessionId, WatchPosition};
 /// First [`wire::REVISION`] with semaphores, marks and [`crate::Listing`]s.
 pub const PERMIT_REVISION: u32 = 4;
 
-/// What a request asks of a semaphore. It is granted when it is first in the queue, and its weight
-/// and the weights of all holders together are at most its limit.
+/// The limit and weight of a permit request. The request is granted once it is first in the queue and its weight,
+/// added to that of all holders, does not exceed its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedSize")]
 pub struct PermitSize {
@@ -47,10 +47,10 @@ pub enum PermitSizeError {
 }
 
 impl PermitSize {
-    /// A request for `weight` of `limit` units.
+    /// Creates a request for `weight` out of `limit` units.
     ///
     /// # Errors
-    /// One of them is 0, or the weight is above the limit.
+    /// Fails if either is 0, or if the weight exceeds the limit.
     pub fn new(limit: u32, weight: u32) -> Result<Self, PermitSizeError> {
         match (limit, weight) {
             (0, _) => Err(PermitSizeError::NoLimit),
@@ -59,17 +59,17 @@ impl PermitSize {
         }
     }
 
-    /// Most units that all holders may have together when this request is granted.
+    /// Maximum number of units that may be held in total when this request is granted.
     pub fn limit(self) -> u32 {
         self.limit
     }
 
-    /// Units that the permit takes.
+    /// Number of units that the permit takes up.
     pub fn weight(self) -> u32 {
         self.weight
     }
 
-    /// Whether the request fits beside holders that have `used` units together.
+    /// Whether the request fits when `used` units are already held.
     pub fn fits(self, used: u64) -> bool {
         used <= u64::from(self.limit - self.weight)
     }
@@ -83,36 +83,35 @@ impl TryFrom<UncheckedSize> for PermitSize {
     }
 }
 
-/// A permit that is held or waited for.
+/// A permit that is held or awaited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitEntry {
     /// Name of the semaphore.
     pub name: LockName,
     /// Fencing token that the permit has, or will have when it is granted.
     pub token: FencingToken,
-    /// The session that asked for the permit.
+    /// The session that requested the permit.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
     /// Limit and weight of the request.
     pub size: PermitSize,
-    /// The lowest number that no other permit had at the grant. `None` while the permit waits.
+    /// The lowest number that no other permit had when this one was granted. `None` while it is waiting.
     pub slot: Option<u32>,
-    /// Time since the grant, or since the request if the permit waits, in ms of service time.
+    /// Time since the grant, or since the request if it is still waiting, in ms of service time.
     pub since_ms: u64,
-    /// If an operator took the permit by force: longest time for which it still counts, in ms of
-    /// service time.
+    /// After a forced release, the maximum time for which the permit still counts, in ms of service time.
     pub blocked_ms: Option<u64>,
 }
 
-/// A change of one permit.
+/// A change to one permit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitEvent {
-    /// Number of the op that made the change. Several changes can have the same one.
+    /// Number of the op that made the change. One op can make several changes.
     pub op: u64,
     /// What has changed.
     pub change: PermitChange,
@@ -120,7 +119,7 @@ pub struct PermitEvent {
     pub permit: PermitEntry,
 }
 
-/// What has happened to a permit. Variants are only added at the end.
+/// What has happened to a permit. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PermitChange {
@@ -130,14 +129,14 @@ pub enum PermitChange {
     Granted,
     /// The session released the permit, or closed normally.
     Released,
-    /// The session expired or was abandoned, or an operator took the permit by force.
+    /// The session expired or was abandoned, or an operator forcibly released the permit.
     Lost,
     /// The request left the queue without a grant.
     Left,
 }
 
 impl PermitChange {
-    /// Whether the permit is neither held nor waited for after this change.
+    /// Whether the permit is neither held nor awaited after this change.
     pub fn is_end(self) -> bool {
         !matches!(self, PermitChange::Waiting | PermitChange::Granted)
     }

@@ -7,17 +7,17 @@ use crate::{FencingToken, ForcedGrant, LockName, Mode, PendingRecovery, SessionI
 /// Most entries in one answer. A client asks for the next page with the last entry it received.
 pub const PAGE_MAX_ENTRIES: usize = 1000;
 
-/// A read of the replicated state. It is ordered in the log like every op, so the answer is never
-/// stale. Variants are only added at the end.
+/// A read of the replicated state. It goes through the log like any other op, so the result is never stale. New
+/// variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// Locks that are held or waited for, in the order of their names.
+    /// Locks that have holders or waiters, sorted by name.
     Locks {
-        /// Common beginning of the names.
+        /// Prefix that the names must start with.
         prefix: String,
         /// Last name of the previous page.
         after: Option<LockName>,
-        /// Most entries in the answer, capped at [`PAGE_MAX_ENTRIES`].
+        /// Maximum number of entries to return, capped at [`PAGE_MAX_ENTRIES`].
         limit: u32,
     },
     /// Holders and waiters of one lock.
@@ -25,21 +25,21 @@ pub enum Query {
         /// The lock.
         name: LockName,
     },
-    /// Grants of a lock that an operator ended by force and that still block it.
+    /// A lock's forcibly released grants that are still blocking it.
     Forced {
         /// The lock.
         name: LockName,
     },
-    /// Dead sessions with retained locks, in the order of their ids.
+    /// Dead sessions with retained locks, sorted by id.
     Kept {
         /// Last session of the previous page.
         after: Option<SessionId>,
-        /// Most entries in the answer, capped at [`PAGE_MAX_ENTRIES`].
+        /// Maximum number of entries to return, capped at [`PAGE_MAX_ENTRIES`].
         limit: u32,
     },
 }
 
-/// The answer to a [`Query`]. Each variant answers the query of the same name.
+/// The result of a [`Query`]. Each variant corresponds to the query of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueryAnswer {
     /// A page of locks.
@@ -62,14 +62,14 @@ pub enum QueryAnswer {
     },
 }
 
-/// The retained locks of a dead session, and what they wait for.
+/// A dead session's retained locks, and what must happen before they are freed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedLocks {
     /// The dead session.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
@@ -88,7 +88,7 @@ pub struct LockEntry {
     pub name: LockName,
     /// Holders, ordered by fencing token, at most [`PAGE_MAX_ENTRIES`].
     pub holders: Vec<Holder>,
-    /// Waiters in the order of the queue, at most [`PAGE_MAX_ENTRIES`].
+    /// Waiters in queue order, at most [`PAGE_MAX_ENTRIES`].
     pub waiters: Vec<Waiter>,
 }
 
@@ -97,9 +97,9 @@ pub struct LockEntry {
 pub struct Holder {
     /// The session.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
@@ -111,18 +111,18 @@ pub struct Holder {
     pub since_ms: u64,
 }
 
-/// A session that waits for a lock.
+/// A session that is waiting for a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiter {
     /// The session.
     pub session: SessionId,
-    /// Name that the client chose.
+    /// The client's self-assigned name.
     pub client: String,
-    /// Name of the client's host.
+    /// The client's host name.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,
-    /// Wanted mode.
+    /// The requested mode.
     pub mode: Mode,
     /// Time since the session joined the queue, in ms of service time.
     pub since_ms: u64,
@@ -131,11 +131,11 @@ pub struct Waiter {
 /// Sizes of a member's tables, and counters since its process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activity {
-    /// Number of sessions. It includes dead sessions that still have locks.
+    /// Number of sessions, including dead ones that still hold locks.
     pub sessions: u64,
-    /// Number of locks that are held or waited for.
+    /// Number of locks that have holders or waiters.
     pub locks: u64,
-    /// Number of places in the queues of all locks and semaphores.
+    /// Number of entries in all lock and semaphore queues.
     pub waiters: u64,
     /// Number of grants since the process started.
     pub grants: u64,

@@ -24,15 +24,15 @@ pub const RECOVERIES_MAX: usize = 16;
 pub struct GroupName(LockName);
 
 impl GroupName {
-    /// Makes a name from a text.
+    /// Creates a name from a string.
     ///
     /// # Errors
-    /// The text breaks a rule of [`LockName`].
+    /// Fails if the string is not a valid [`LockName`].
     pub fn new(name: impl AsRef<str>) -> Result<Self, NameError> {
         LockName::new(name).map(GroupName)
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
@@ -54,8 +54,8 @@ pub struct RecoveryGroup {
     pub required: bool,
 }
 
-/// The exclusive right to recover one dead session. It is the number of the op that assigned the
-/// recovery, so a later assignment has a greater one. It is below 2^53.
+/// The exclusive right to recover one dead session. It is the number of the op that assigned the recovery, so later
+/// assignments have higher tokens. It is below 2^53.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RecoveryToken(pub u64);
@@ -112,7 +112,7 @@ pub enum RecoveryAnswer {
     NotAssigned,
 }
 
-/// A recovery that is not finished.
+/// An unfinished recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRecovery {
     /// Group of the dead session.
@@ -122,14 +122,14 @@ pub struct PendingRecovery {
     pub by: Option<Recoverer>,
 }
 
-/// A session that recovers a dead one.
+/// A session that is recovering a dead one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recoverer {
     /// The live session.
     pub session: SessionId,
     /// Right to recover the dead session.
     pub token: RecoveryToken,
-    /// Time until the server assigns the recovery to another session, in ms of service time. A
-    /// report from this session restarts it.
+    /// Time until the server reassigns the recovery, in ms of service time. A report from this session resets the
+    /// timer.
     pub patience_ms: u64,
 }

@@ -16,35 +16,33 @@ use crate::{
     Submission, Usage,
 };
 
-/// Why a server refused a request. Some variants say that nothing was executed. After any other
-/// one, the client repeats the request under the same numbers to learn the outcome. Variants are
-/// only added at the end.
+/// Why a server rejected a request. Some variants guarantee that nothing was executed. For the others, the client
+/// resends the request with the same request numbers to learn the outcome. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The member is not the primary. It executed nothing.
+    /// The member is not the primary. Nothing was executed.
     #[error("not the primary{}", hint.as_ref().map(|at| format!(" (ask {at})")).unwrap_or_default())]
     NotPrimary {
         /// Address of the primary, if the member knows it.
         hint: Option<String>,
     },
-    /// The cluster has no primary that serves. The member executed nothing.
+    /// The cluster has no active primary. Nothing was executed.
     #[error("a view change is under way")]
     ViewChanging,
-    /// A queue is full. The member executed nothing. Wait before the next attempt.
+    /// A queue is full. Nothing was executed. Wait before retrying.
     #[error("busy: {0}")]
     Busy(String),
-    /// The member lost its role as primary while it executed the request. The request may or may
-    /// not take effect.
+    /// The member stopped being primary while executing the request, which may or may not take effect.
     #[error("the primary changed while the request was under way")]
     Unknown,
     /// The session has ended.
     #[error("the session has ended")]
     SessionGone,
-    /// The request is invalid, for the reason given. The member executed nothing.
+    /// The request is invalid, for the reason given. Nothing was executed.
     #[error("{0}")]
     Invalid(String),
-    /// The access rules do not allow this client to make the request. The text names the client and
-    /// the forbidden action. The member executed nothing.
+    /// The access rules do not allow this client to make the request. The message identifies the client and the
+    /// forbidden action. Nothing was executed.
     #[error("{0}")]
     Denied(String),
 }

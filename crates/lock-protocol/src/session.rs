@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Notice, RecoveryGroup, RequestNumber, SessionId};
 
-/// Shortest lease.
+/// Minimum lease duration.
 pub const LEASE_MIN: Duration = Duration::from_millis(500);
-/// Longest lease.
+/// Maximum lease duration.
 pub const LEASE_MAX: Duration = Duration::from_secs(3600);
-/// Longest lock delay.
+/// Maximum lock delay.
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
 
-/// Lease margin: how long before the lease's end the client treats the lease as over. A tenth of
-/// the lease, at least 50 ms.
+/// Returns the safety margin: how long before a lease expires the client treats it as expired.
+/// This is a tenth of the lease, but at least 50 ms.
 pub fn lease_margin(lease: Duration) -> Duration {
     (lease / 10).max(Duration::from_millis(50))
 }
@@ -31,12 +31,12 @@ pub fn tick_interval(lease: Duration) -> Duration {
     (lease / 20).clamp(Duration::from_millis(50), Duration::from_secs(1))
 }
 
-/// A client's identity, for people. The server does not verify it.
+/// A human-readable description of a client. The server does not verify it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientIdentity {
-    /// Name that the client chose ("indexer-7"), at most 255 bytes.
+    /// The client's self-assigned name ("indexer-7"), at most 255 bytes.
     pub client: String,
-    /// Name of the client's host, at most 255 bytes.
+    /// The client's host name, at most 255 bytes.
     pub host: String,
     /// Process id of the client.
     pub pid: u32,

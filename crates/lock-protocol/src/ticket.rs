@@ -20,7 +20,7 @@ const CHECKSUM_BYTES: usize = 4;
 
 /// The right to claim a parked lock once.
 ///
-/// `Display` and `Serialize` write the text, which contains the secret. It has only ASCII letters, digits,
+/// `Display` and `Serialize` produce a string that includes the secret, and consists only of ASCII letters, digits,
 /// `-` and `_`. `Debug` hides the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
@@ -33,17 +33,17 @@ pub struct Ticket {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketSecret(pub [u8; 16]);
 
-/// Why a client cannot use a text as a ticket. The message never contains the text.
+/// Why a string cannot be used as a ticket. The error message never includes the string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketError {
-    /// The text is empty or has only spaces.
+    /// The string is empty or contains only spaces.
     #[error("the ticket is empty")]
     Empty,
-    /// The text does not begin like a ticket.
+    /// The string does not start with the ticket prefix.
     #[error("this is not a ticket: a ticket begins with {PREFIX}")]
     NotATicket,
-    /// The text differs from the one that the transfer returned.
+    /// The string differs from the one that the transfer returned.
     #[error("the ticket is damaged: it was cut short or changed")]
     Damaged,
     /// The lock was parked in another cluster, or before a restore from a backup.
@@ -77,10 +77,10 @@ impl Ticket {
         self.secret
     }
 
-    /// Compares the ticket's cluster with that of a client.
+    /// Checks that the ticket belongs to the client's cluster.
     ///
     /// # Errors
-    /// [`TicketError::OtherCluster`] if they differ.
+    /// Returns [`TicketError::OtherCluster`] if it does not.
     pub fn check_cluster(&self, client: u128) -> Result<(), TicketError> {
         if self.cluster == client { Ok(()) } else { Err(TicketError::OtherCluster { ticket: self.cluster, client }) }
     }

@@ -11,7 +11,7 @@ use crate::{ClientIdentity, FencingToken, LockName, SessionId, TicketSecret};
 
 /// First [`wire::REVISION`] with [`crate::AddedCall::Submit`] and [`crate::AddedCall::Parked`].
 pub const TRANSFER_REVISION: u32 = 7;
-/// Longest time for which a transfer can park a lock.
+/// Maximum time for which a transfer can park a lock.
 pub const TRANSFER_MAX: Duration = Duration::from_secs(3600);
 
 /// Turns a request into a transfer or a claim. Variants are only added at the end.
@@ -37,21 +37,21 @@ pub enum TicketUse {
     },
 }
 
-/// A lock that waits for its claim.
+/// A lock that is waiting to be claimed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ParkedLock {
     /// Name of the lock.
     pub name: LockName,
-    /// The parking session, which other answers show as the holder.
+    /// The parking session, which other responses list as the holder.
     pub session: SessionId,
     /// Fencing token of the parked grant, for a forced release.
     pub token: FencingToken,
-    /// The client that has transferred the lock.
+    /// The client that transferred the lock.
     pub sender: ClientIdentity,
     /// Time since the transfer, in ms of service time.
     pub since_ms: u64,
-    /// Remaining time for the claim, in ms of service time.
+    /// Time left to claim the lock, in ms of service time.
     pub left_ms: u64,
 }
 

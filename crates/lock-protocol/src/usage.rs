@@ -15,7 +15,7 @@ pub const IDENTITY_MAX_BYTES: usize = 255;
 /// One page of a list, with at most [`crate::PAGE_MAX_ENTRIES`] entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T> {
-    /// The entries in the order of their keys.
+    /// The entries, sorted by key.
     pub entries: Vec<T>,
     /// Whether another page follows.
     pub more: bool,
@@ -26,7 +26,7 @@ pub struct Page<T> {
 pub struct Amounts<T> {
     /// Sessions, including dead ones that still hold something.
     pub sessions: T,
-    /// Lock entries of held locks, places in queues, permits and values.
+    /// Lock entries used by held locks, queued requests, permits and values.
     pub lock_entries: T,
     /// Watched prefixes.
     pub watches: T,
@@ -37,35 +37,35 @@ pub struct Amounts<T> {
 /// The limits of one identity. `None` means that only the cluster's limit applies.
 pub type Quota = Amounts<Option<u64>>;
 
-/// The use of the primary's tables and queues.
+/// Usage of the primary's tables and queues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// The use by all clients together.
+    /// Total usage by all clients.
     pub resources: Vec<ResourceUse>,
-    /// The identities that use something, by name.
+    /// The identities that are using any resources, sorted by name.
     pub identities: Page<IdentityUse>,
 }
 
-/// The use of one table or queue.
+/// Usage of one table or queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceUse {
-    /// Name as in the metrics, such as `lock_entries`.
+    /// The name used in metrics, such as `lock_entries`.
     pub resource: String,
     /// Entries in use. Stored data can exceed the limit.
     pub used: u64,
-    /// Most entries.
+    /// Maximum number of entries.
     pub limit: u64,
 }
 
-/// What one identity uses.
+/// One identity's resource usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentityUse {
-    /// Name from the client's certificate. Empty without TLS, and for sessions and marks that an
-    /// earlier version stored.
+    /// Name from the client's certificate. Empty without TLS, and for sessions and marks stored by an earlier
+    /// version.
     pub identity: String,
-    /// Current use.
+    /// Current usage.
     pub used: Amounts<u64>,
-    /// Limits by the primary's access rules.
+    /// Limits set by the primary's access rules.
     pub quota: Quota,
 }
 
@@ -78,28 +78,28 @@ pub struct OwnedSession {
     pub identity: String,
     /// See [`Amounts::lock_entries`].
     pub lock_entries: u64,
-    /// Whether an operator has ended the session, which now waits for the end of its lease.
+    /// Whether an operator has ended the session, which is now waiting for its lease to expire.
     pub is_evicted: bool,
 }
 
-/// States that one session cannot go on until another one has ended, as with `lockctl run` inside
-/// `lockctl run`. It only informs operators.
+/// Declares that one session cannot continue until another has ended, as with `lockctl run` inside `lockctl run`.
+/// It is purely informational, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nesting {
     /// The inner session.
     pub session: SessionId,
-    /// The outer session. It is the older one, so nestings form no cycle.
+    /// The outer session. It is always the older of the two, so nestings cannot form a cycle.
     pub parent: SessionId,
 }
 
-/// The answer to `end_session`. Variants are only added at the end.
+/// The result of `end_session`. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Evicted {
     /// No live session has this id.
     NotFound,
     /// The session has ended. Lock delay and recovery apply to its locks.
     Ended,
-    /// The session gets no renewal, and keeps its locks and permits until it expires.
+    /// The session can no longer be renewed, but keeps its locks and permits until it expires.
     Ending {
         /// Time until it expires, in ms of service time.
         lease_left_ms: u64,

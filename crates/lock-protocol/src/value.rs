@@ -7,28 +7,28 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{FencingToken, LockName, SessionId};
 
-/// A text that the holder of a lock publishes, for example the address of a leader. At most
-/// [`LockValue::MAX_BYTES`] of UTF-8. It may be empty.
+/// A string that a lock's holder publishes, such as a leader's address. It contains at most
+/// [`LockValue::MAX_BYTES`] of UTF-8, and may be empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(try_from = "String")]
 pub struct LockValue(Arc<str>);
 
-/// The text is too long to be a value.
+/// The string is too long to be a lock value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a value has at most {} bytes, this one has {bytes}", LockValue::MAX_BYTES)]
 pub struct ValueError {
-    /// Length of the text.
+    /// Length of the string in bytes.
     pub bytes: usize,
 }
 
 impl LockValue {
-    /// Length of the longest value in bytes.
+    /// Maximum length of a value in bytes.
     pub const MAX_BYTES: usize = 1024;
 
-    /// Makes a value from a text.
+    /// Creates a value from a string.
     ///
     /// # Errors
-    /// The text is too long.
+    /// Fails if the string is too long.
     pub fn new(text: impl AsRef<str>) -> Result<Self, ValueError> {
         let text = text.as_ref();
         match text.len() <= Self::MAX_BYTES {
@@ -37,7 +37,7 @@ impl LockValue {
         }
     }
 
-    /// The value as text.
+    /// Returns the value as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -22,7 +22,7 @@ pub struct WatchedLock {
     pub name: LockName,
     /// Holders, ordered by fencing token, at most [`PAGE_MAX_ENTRIES`].
     pub holders: Vec<WatchedHolder>,
-    /// Waiters in the order of the queue, at most [`PAGE_MAX_ENTRIES`].
+    /// Waiters in queue order, at most [`PAGE_MAX_ENTRIES`].
     pub waiters: Vec<Waiter>,
 }
 
@@ -31,14 +31,14 @@ pub struct WatchedLock {
 pub struct WatchedHolder {
     /// The session and its grant.
     pub holder: Holder,
-    /// Value of the grant. `None` if the holder has published none.
+    /// The published value, or `None` if the holder has not published one.
     pub value: Option<LockValue>,
 }
 
-/// A change of one lock.
+/// A change to one lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockEvent {
-    /// Number of the op that made the change. Several changes can have the same one.
+    /// Number of the op that made the change. One op can make several changes.
     pub op: u64,
     /// The lock.
     pub name: LockName,
@@ -46,13 +46,13 @@ pub struct LockEvent {
     pub change: LockChange,
 }
 
-/// What has changed. Variants are only added at the end.
+/// What has changed. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockChange {
     /// The session was granted the lock. This replaces its earlier grant or its place in the queue,
     /// if it had one.
     Granted(Holder),
-    /// The session's grant is shared from now on.
+    /// The session's grant was downgraded to shared mode.
     Downgraded {
         /// The holder.
         session: SessionId,
@@ -75,8 +75,8 @@ pub enum LockChange {
         /// Fencing token of the grant.
         token: FencingToken,
     },
-    /// The grant ended because the lease of the session ran out, because the client abandoned its
-    /// session, or because an operator took the lock by force.
+    /// The grant ended because the session's lease expired, the client abandoned the session, or an operator
+    /// forcibly released the lock.
     Lost {
         /// The former holder.
         session: SessionId,
@@ -158,7 +158,7 @@ pub enum Changes {
 }
 
 impl LockEvent {
-    /// The session that the event concerns.
+    /// The session that this change affects.
     pub fn session(&self) -> SessionId {
         match &self.change {
             LockChange::Granted(holder) => holder.session,
@@ -182,17 +182,17 @@ impl From<LockEntry> for WatchedLock {
 }
 
 impl WatchedLock {
-    /// A lock that no session holds or waits for.
+    /// Creates a lock with no holders or waiters.
     pub fn free(name: LockName) -> Self {
         WatchedLock { name, holders: Vec::new(), waiters: Vec::new() }
     }
 
-    /// Whether no session holds the lock or waits for it.
+    /// Whether the lock has no holders or waiters.
     pub fn is_free(&self) -> bool {
         self.holders.is_empty() && self.waiters.is_empty()
     }
 
-    /// Applies a change. It must be later than this state.
+    /// Applies a change, which must be newer than this state.
     pub fn apply(&mut self, change: &LockChange) {
         match change {
             LockChange::Granted(holder) => {

@@ -19,13 +19,13 @@ const IPV6_COLONS: usize = 7;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Endpoint {
-    /// `HOST:PORT`. A name is looked up again after a dial that failed, and after some seconds.
+    /// `HOST:PORT`. A host name is resolved again after a failed connection attempt, and after a few seconds.
     Tcp(String),
-    /// `unix:PATH`, a stream socket of this host.
+    /// `unix:PATH`, a local stream socket.
     Unix(PathBuf),
 }
 
-/// Why a text is not an address. Its display is one line that says what to write instead.
+/// Why a string is not a valid address. It displays as a single line that says what to write instead.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{text} is not an address: {problem}; write HOST:PORT (127.0.0.1:7101) or unix:PATH")]
 pub struct EndpointError {

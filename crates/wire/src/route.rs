@@ -53,12 +53,12 @@ const MEMBERS_MAX: usize = 16;
 /// Most servers whose last answers are stored for an error message.
 const TRIED_MAX: usize = 16;
 
-/// Last answer of one server during the search for the primary.
+/// A server's last response during the search for the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
     /// Address of the server.
     pub endpoint: Endpoint,
-    /// Its answer, or the reason why it could not be asked.
+    /// Its response, or the reason why it could not be queried.
     pub answer: String,
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A member's report about itself. Every member answers with one, whatever its state.
+/// A member's status report. Every member returns one, whatever its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     /// Id of the member.
@@ -11,12 +11,11 @@ pub struct MemberStatus {
     pub cluster: u128,
     /// Role of the member in its view.
     pub role: Role,
-    /// Whether the member serves: a primary whose barrier is committed, or a backup that hears from
-    /// one.
+    /// Whether the member is active: a primary whose barrier is committed, or a backup in contact with one.
     pub serving: bool,
-    /// What the member waits for while it does not serve, for people. A primary that serves
-    /// says here why it refuses new clients, if it does. It also names clocks that differ. Any member
-    /// reports here that committed entries are lost, that its store was deleted, or that its disk is full.
+    /// Human-readable description of what an inactive member is waiting for. An active primary uses it to explain
+    /// why it is rejecting new clients, if it is. It also reports clock differences. Any member uses it to report
+    /// that committed entries are lost, that its store was deleted, or that its disk is full.
     pub waits_for: Option<String>,
     /// View that the member has entered. `None` before the bootstrap.
     pub view: Option<ViewSummary>,
@@ -44,15 +43,15 @@ pub enum Role {
     Backup,
     /// A member with a new store that is still copying the state.
     Syncing,
-    /// Votes and stores the end of the log, but has no state.
+    /// Votes and stores the tail of the log, but holds no state.
     Witness,
-    /// Did not answer. Only a summary over several members has this role.
+    /// Did not respond. This role appears only in a summary of several members.
     Unreachable,
-    /// A member that was added and has not caught up yet. It has no vote.
+    /// A newly added member that has not caught up yet. It does not vote.
     Learner,
     /// The member's view does not list its store. The member waits until a view does.
     Unlisted,
-    /// The member was removed. It stops as soon as the other members know that.
+    /// The member was removed, and stops as soon as the other members know.
     Leaving,
 }
 
@@ -63,13 +62,13 @@ pub struct ViewSummary {
     pub id: u64,
     /// Id of the primary.
     pub primary: u64,
-    /// Ids of the members in sync, ascending.
+    /// Ids of the in-sync members, in ascending order.
     pub in_sync: Vec<u64>,
-    /// All members that the view lists.
+    /// All members of the view.
     pub members: Vec<ViewMember>,
 }
 
-/// A member that a view lists.
+/// A member of a view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewMember {
     /// Id of the member.

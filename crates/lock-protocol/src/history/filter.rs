@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Record};
 use crate::{LockName, Resource, SessionId};
 
-/// Conditions that apply before the limit of a [`super::HistoryQuery`]. The default has none.
+/// Filters that are applied before a [`super::HistoryQuery`]'s limit. The default filters nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HistoryFilter {
     /// `Some(true)` selects only semaphores, and `Some(false)` only locks.
     pub of_semaphores: Option<bool>,
-    /// Whether the member leaves out the names that the client may not list, instead of refusing the query.
+    /// Whether to omit names that the client may not list, instead of rejecting the query.
     pub within_rights: bool,
-    /// Whether the records are ordered by their [`Position`], the greatest first.
+    /// Whether to sort the records by [`Position`], highest first.
     pub by_position: bool,
     /// Selects only the records with a lower position.
     pub below: Option<Position>,
 }
 
 impl HistoryFilter {
-    /// Whether the record has the wanted kind and position.
+    /// Whether the record matches the filter's kind and position.
     pub fn admits(&self, record: &Record) -> bool {
         self.of_semaphores.is_none_or(|wanted| wanted == matches!(record.resource, Resource::Semaphore(_)))
             && self.below.as_ref().is_none_or(|below| Position::of(record) < *below)
     }
 }
 
-/// Identifies a record, and orders records by their numbers.
+/// Identifies a record, and orders records by number.
 ///
-/// Times cannot separate two pages: many records can begin in one millisecond, and each member has its own
-/// clock. A position is unique, and the same on all members.
+/// Timestamps are unsuitable for paging, because many records can start in the same millisecond and each member has
+/// its own clock. A position is unique, and the same on all members.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub(super) number: u64,

@@ -19,53 +19,53 @@ pub use json::RecordJson;
 pub use outage::{Impact, OUTAGE_REVISION, OUTAGES_MAX, Outage};
 pub use selection::Selection;
 
-/// Most records in a [`HistoryPage`].
+/// Maximum number of records in a [`HistoryPage`].
 pub const RECORDS_MAX: usize = 1000;
 
 /// Most gaps in a [`HistoryPage`]. A member joins the oldest gaps to stay within it.
 pub const GAPS_MAX: usize = 100;
 
-/// Most blockers in a [`Record`].
+/// Maximum number of blockers in a [`Record`].
 pub const BLOCKERS_MAX: usize = 3;
 
-/// Asks for the records that overlap a span of time.
+/// A query for the records that overlap a time range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryQuery {
-    /// Common beginning of the names.
+    /// Prefix that the names must start with.
     pub prefix: String,
     /// Whether `prefix` is the whole name.
     pub exact: bool,
-    /// Start of the span.
+    /// Start of the time range.
     pub since_ms: u64,
-    /// End of the span. It may lie in the future.
+    /// End of the time range, which may be in the future.
     pub until_ms: u64,
-    /// Which records come first.
+    /// The sort order.
     pub order: Order,
-    /// Most records in the answer, capped at [`RECORDS_MAX`].
+    /// Maximum number of records to return, capped at [`RECORDS_MAX`].
     pub limit: u32,
 }
 
-/// Which records come first. Variants are only added at the end.
+/// The sort order of records. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// All records, the latest start first.
+    /// All records, most recently started first.
     Latest,
-    /// The longest wait for each lock or semaphore, the longest first.
+    /// The longest wait for each lock or semaphore, longest first.
     LongestWaits,
 }
 
-/// What one member knows about a span.
+/// One member's history for a time range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryPage {
     /// The records, in the order of the query.
     pub records: Vec<Record>,
-    /// Whether further records match.
+    /// Whether more records match.
     pub more: bool,
-    /// The parts of the span for which records can be missing, oldest first.
+    /// The parts of the time range where records may be missing, oldest first.
     pub gaps: Vec<Gap>,
-    /// Time of the answer.
+    /// Time of the response.
     pub now_ms: u64,
-    /// Holds and waits that are shorter than this and end normally have no record.
+    /// Holds and waits shorter than this are not recorded if they end normally.
     pub threshold_ms: u64,
 }
 
@@ -88,19 +88,19 @@ pub struct Record {
     pub value: Option<LockValue>,
     /// When it began.
     pub start_ms: u64,
-    /// Whether the member missed the start. Then the true start can be earlier.
+    /// Whether the member missed the start, in which case the actual start may be earlier.
     pub is_start_estimated: bool,
-    /// When it ended, or the time of the answer if it goes on.
+    /// When it ended, or the time of the response if it is ongoing.
     pub end_ms: u64,
     /// How it ended.
     pub outcome: Ended,
-    /// Exit status of a failed run.
+    /// Exit code of a failed run.
     pub status: Option<i32>,
-    /// For a wait: holders that were in its way, the one that blocked it longest first.
+    /// For a wait, the holders that blocked it, starting with the one that blocked it longest.
     pub blockers: Vec<Blocker>,
 }
 
-/// What a session did. Variants are only added at the end.
+/// What a session did. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -112,11 +112,11 @@ pub enum Kind {
     Run,
 }
 
-/// How a hold, wait or run ended. Variants are only added at the end.
+/// How a hold, wait or run ended. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ended {
-    /// It goes on.
+    /// It is still in progress.
     Ongoing,
     /// The holder released it, or closed its session.
     Released,
@@ -124,9 +124,9 @@ pub enum Ended {
     Upgraded,
     /// The session died, or the grant of a run ended without an outcome.
     Lost,
-    /// An operator ended the grant or the session.
+    /// An operator forcibly ended the grant or the session.
     Forced,
-    /// The waiter got its grant.
+    /// The waiter was granted the lock or permit.
     Granted,
     /// The waiter left the queue, for example after a timeout.
     GaveUp,
@@ -134,11 +134,11 @@ pub enum Ended {
     Succeeded,
     /// The run failed.
     Failed,
-    /// The run has ended, and its client did not say how.
+    /// The run ended, but its client reported no outcome.
     Started,
 }
 
-/// A holder that was in the way of a waiter.
+/// A holder that blocked a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocker {
     /// Its session.
@@ -149,24 +149,24 @@ pub struct Blocker {
     pub token: FencingToken,
 }
 
-/// A span of time. Records that ended in it can be missing.
+/// A gap in the history. Records that ended during it may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// Start of the span.
+    /// Start of the time range.
     pub start_ms: u64,
-    /// End of the span.
+    /// End of the time range.
     pub end_ms: u64,
-    /// Why records can be missing.
+    /// Why records may be missing.
     pub cause: GapCause,
 }
 
-/// Why records can be missing. Variants are only added at the end.
+/// Why records may be missing. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapCause {
     /// The member keeps no history.
     Off,
-    /// The history begins later.
+    /// The history does not go back this far.
     NotKept,
     /// The member was stopped, cut off or catching up.
     Down,
@@ -192,7 +192,7 @@ impl fmt::Display for GapCause {
 }
 
 impl HistoryQuery {
-    /// Whether the query asks for this name.
+    /// Whether the query matches this name.
     pub fn covers(&self, name: &LockName) -> bool {
         if self.exact { name.as_str() == self.prefix } else { name.as_str().starts_with(&self.prefix) }
     }

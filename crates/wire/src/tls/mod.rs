@@ -35,7 +35,7 @@ pub use self::files::{check_issued, read_identity};
 pub(crate) use self::files::{is_valid_for, list, names, uris};
 use crate::per_process::{PerProcess, lock};
 
-/// The TLS files of a process, all in PEM, and the name of its cluster.
+/// A process's TLS files, all in PEM format, and the name of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// This process's certificate, followed by the intermediate certificates, if any.
@@ -104,7 +104,7 @@ impl fmt::Debug for TlsSource {
     }
 }
 
-/// What is wrong with the files. Its display is one line that says what to do.
+/// Why the TLS files cannot be used. It displays as a single line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -115,7 +115,7 @@ pub enum TlsError {
         /// The system's error.
         error: io::Error,
     },
-    /// A file does not contain what it should.
+    /// A file's contents are invalid.
     #[error("{}: {problem}", path.display())]
     Content {
         /// The file.
@@ -123,14 +123,14 @@ pub enum TlsError {
         /// What is wrong.
         problem: String,
     },
-    /// The cluster's name is not possible in a certificate.
+    /// The cluster name cannot be used in a certificate.
     #[error(
         "the cluster's name '{0}' is not possible in a certificate; with TLS, use letters, digits, '-' and '.' only"
     )]
     Cluster(String),
 }
 
-/// The certificate of a process and its accepted authorities, as last read. Clones share them.
+/// A process's certificate and trusted authorities, as last loaded. Clones share them.
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
@@ -202,7 +202,7 @@ impl Tls {
         Tls::read(files, Default::default(), None)
     }
 
-    /// Reads the certificate of this member, which must contain its names.
+    /// Reads the given member's certificate, which must contain that member's names.
     ///
     /// # Errors
     /// See [`TlsError`].
@@ -220,10 +220,10 @@ impl Tls {
         lock(self.0.last.get(|| Mutex::new(self.0.first.clone())))
     }
 
-    /// Reads the files again if one of them has changed.
+    /// Reloads the files if any of them has changed.
     ///
-    /// If the new files are wrong, this logs one line and keeps using the old ones. Open
-    /// connections stay as they are.
+    /// If the new files are invalid, this logs one line and keeps using the old ones. Open
+    /// connections are unaffected.
     pub fn refresh(&self) {
         let stamps = self.0.files.stamps();
         let has_changed = self.last_reading().stamps != stamps;
@@ -235,7 +235,7 @@ impl Tls {
         }
     }
 
-    /// Reads the files again, even if they have not changed.
+    /// Reloads the files, even if they have not changed.
     pub fn read_again(&self) {
         if let Err(problem) = self.try_to_read() {
             tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use");
@@ -253,7 +253,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Returns whether the files were wrong at their last reading, so that earlier ones are in use.
+    /// Returns whether the files were invalid when last read, so the previous ones are still in use.
     pub fn is_rejected(&self) -> bool {
         self.last_reading().is_rejected
     }
@@ -264,8 +264,8 @@ impl Tls {
         format!("{:08x}", self.last_reading().sides.authorities_fingerprint)
     }
 
-    /// Returns the period in which others accept the certificate in use, with its intermediate
-    /// certificates. It ends with the certificate of the authority at the latest.
+    /// Returns the validity period of the current certificate and its intermediate certificates.
+    /// It ends no later than the authority's certificate expires.
     pub fn validity(&self) -> RangeInclusive<SystemTime> {
         self.last_reading().sides.validity.clone()
     }
@@ -283,7 +283,7 @@ impl Tls {
         self.last_reading().sides.end_without_authority
     }
 
-    /// Returns the name that the certificate of this member contains.
+    /// Returns the name in the given member's certificate.
     pub fn member_name(&self, member: u64) -> String {
         member_name(member, &self.0.files.cluster)
     }
