@@ -49,23 +49,31 @@ impl Probes {
         let rejected = secrets.rejections().map(|(file, why)| (format!("{{file=\"{file}\"}}"), why.is_some().into()));
 
         let families = [
-            ("info", "Always 1. The label has the version.", version),
-            ("ready", "1 if /readyz answers 200.", unlabelled(is_ready.into())),
-            ("sessions", "Sessions of callers.", unlabelled(counts.sessions as u64)),
-            ("sessions_max", "Limit on sessions.", unlabelled(SESSIONS_MAX as u64)),
-            ("held", "Locks and permits that callers hold.", unlabelled(counts.held as u64)),
-            ("waiting", "Locks and permits that callers wait for.", unlabelled(counts.waiting as u64)),
-            ("sessions_expired_total", "Sessions whose caller did not renew them.", unlabelled(counts.expired)),
-            ("file_rejected", "1 if a file is wrong, so that the service uses its earlier content.", rejected.into()),
-            ("answers_total", "Answers by HTTP status.", answers),
+            ("info", "Always 1, with the version as a label.", version),
+            ("ready", "1 if /readyz returns 200.", unlabelled(is_ready.into())),
+            ("sessions", "Current number of caller sessions.", unlabelled(counts.sessions as u64)),
+            ("sessions_max", "Maximum number of caller sessions.", unlabelled(SESSIONS_MAX as u64)),
+            ("held", "Locks and permits held by callers.", unlabelled(counts.held as u64)),
+            ("waiting", "Locks and permits awaited by callers.", unlabelled(counts.waiting as u64)),
+            (
+                "sessions_expired_total",
+                "Sessions that expired because they were not renewed.",
+                unlabelled(counts.expired),
+            ),
+            (
+                "file_rejected",
+                "1 if a file is invalid and the service is using its previous contents.",
+                rejected.into(),
+            ),
+            ("answers_total", "Responses, by HTTP status (label `code`).", answers),
             (
                 "log_lines_dropped_total",
-                "Lines of output that could not be written.",
+                "Output lines that could not be written.",
                 unlabelled(daemon::output::dropped_lines()),
             ),
             (
                 "certificate_end_seconds",
-                "End of the validity of the HTTPS certificate, seconds since 1970.",
+                "Expiry time of the HTTPS certificate, in seconds since 1970.",
                 end.map(|end| unlabelled(end.as_secs())).unwrap_or_default(),
             ),
         ];

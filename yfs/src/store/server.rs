@@ -89,9 +89,9 @@ pub(crate) async fn start(
 }
 
 rsm_service::families! {
-    MOUNTS: Gauge "mounts" "Mounts of the file system.";
-    MEMORY: Gauge "memory_used_bytes" "Space that the file system uses in the memory of the member. 0 if the store has a database.";
-    DISK: Gauge "disk_used_bytes" "Data of large files, and of everything else if the store has a database.";
+    MOUNTS: Gauge "mounts" "Number of file system mounts.";
+    MEMORY: Gauge "memory_used_bytes" "Memory that the file system uses on this member, or 0 if the store uses a database.";
+    DISK: Gauge "disk_used_bytes" "Size of the data in large files, plus everything else if the store uses a database.";
 }
 
 /// The metrics of the store.
