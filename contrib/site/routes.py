@@ -20,7 +20,7 @@ CONSTRAINTS = {
 def page(document: Node) -> str:
     lines = [
         "# HTTP routes\n",
-        "`lockctl serve` has these routes. [The guide](../docs/clients/http.md) shows how to use them safely, and",
+        "`lockctl serve` provides these routes. [The guide](../docs/clients/http.md) shows how to use them safely, and",
         "[the reference](../docs/reference/http.md) has the rules for tokens, parameters and statuses.",
         "This page is generated from the [OpenAPI document](../lockctl/http/openapi.json).",
     ]
@@ -44,7 +44,7 @@ def route(operation: Node, components: Node) -> Iterator[str]:
         yield from item(label, parameter["schema"] | parameter)
     for body in operation.get("requestBody", {}).get("content", {}).values():
         yield from item("Body", body["schema"])
-    yield "\nAnswers:\n"
+    yield "\nResponses:\n"
     for status, response in operation["responses"].items():
         response = resolve(response)
         for media, body in response["content"].items():
