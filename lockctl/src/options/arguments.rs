@@ -364,13 +364,13 @@ pub(crate) enum MembersAction {
         #[arg(long)]
         witness: bool,
     },
-    /// Remove members permanently. Once they have exited, you can delete their directories
+    /// Remove members permanently. Their processes exit, and you can then delete their directories
     Remove {
         /// Member ids
         #[arg(required = true, value_name = "ID")]
         ids: Vec<u64>,
     },
-    /// Replace a member that has lost its data directory with an empty one
+    /// Replace a member that has lost its data directory. It starts over with an empty one
     Replace {
         /// Member id
         id: u64,

@@ -65,8 +65,8 @@ pub(crate) struct Wait {
 
 const WAIT: &str = "\
 The command returns once the cluster is available and the member is responding,
-counts towards the majority, and has everything that was committed before the
-call. It then warns if the members' access rules differ.
+counts towards commits, and has everything that was committed before the call.
+It then warns if the members' access rules differ.
 
 Exit status:
   0   the member is in sync

@@ -45,9 +45,9 @@ pub(crate) struct Serve {
 /// Text below the options. Lines have at most 80 columns.
 pub(crate) const HELP: &str = "\
 The service runs alongside the applications on a host. Each of its sessions is a
-cluster session, so if the service dies, its callers lose their locks. On
-SIGTERM or SIGINT, it lets callers that hold locks finish. SIGHUP reloads the
-token and certificates.
+cluster session. If the service dies, its callers lose their locks. On SIGTERM
+or SIGINT, it lets callers that hold locks finish. SIGHUP reloads the token and
+certificates.
 
 The default address is reachable only from this host, and a Unix socket accepts
 only processes run by the same user. Other addresses require --https-cert,

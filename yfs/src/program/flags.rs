@@ -77,7 +77,7 @@ pub(super) enum Command {
 pub(super) enum MembersCommand {
     /// Add a member, which you then start with an empty directory
     Add(MemberFlags),
-    /// Remove and stop a member, provided that the others have all file data
+    /// Wait until the others have all file data, then remove and stop a member
     Remove {
         /// Member id
         id: u64,
