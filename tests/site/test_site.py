@@ -62,6 +62,12 @@ def page(browser: Browser) -> Iterator[Page]:
         ("lockctl: unknown option '--ttl'; see 'lockctl run --help'", r"troubleshooting", "--lease 30s"),
         ("check if locked without acquiring", r"concepts/questions", "lockctl inspect"),
         ("is locked", r"concepts/questions", "lockctl inspect"),
+        ("auto extend lock while long task is still running", r"concepts/questions", "renews its lease"),
+        ("allow only 5 workers at a time across servers", r"guides/semaphores", "--limit"),
+        ("does it support rwlock", r"reference/libraries", "shared=True"),
+        ("decommission a node", r"operate/members", "members remove"),
+        ("install on k8s with statefulset", r"operate/kubernetes", "Helm"),
+        ("what happens to my app if the lock server goes down", r"guides/outages", "outage"),
     ],
 )
 def test_a_search_opens_a_right_page(page: Page, query: str, right_page: str, text: str) -> None:
