@@ -1,5 +1,5 @@
 # A cluster of three members on Kubernetes 1.28 or later. This is the output of the Helm chart in
-# the directory plumeria with its default values, which the script update-manifest writes.
+# the folder plumeria with its default values, which the script update-manifest writes.
 #
 # Create the certificates and deploy the members:
 #
