@@ -148,6 +148,7 @@ pub(crate) mod tests {
         assert!(!help.contains('{') && !help.contains("access"), "{help}");
         let with_rules = Program { access_actions: Some("count"), ..PROGRAM };
         let help = with_rules.command::<Flags>().render_long_help().to_string();
+        let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(help.contains("may = [...] with count"), "{help}");
     }
 
