@@ -100,7 +100,7 @@ def test_a_lost_lock_fires_the_alert_and_each_panel_has_data(
     shop.wait_for(f"({queries['Waiters and holders A']}) == 5")
     shop.wait_for(f"({queries['Waiters and holders B']}) == 1")
     # Most holds last far less than 1 ms, so a result in ms would be above this limit.
-    shop.wait_for(f"({queries['Hold, 99th percentile A']}) < 0.6")
+    shop.wait_for(f"({queries['Hold time, 99th percentile A']}) < 0.6")
     jobs = PANELS["templating"]["list"][1]["query"]["query"]
     shop.wait_for(jobs.removeprefix("label_values(").removesuffix(", job)"))
 
