@@ -1,6 +1,6 @@
 """Kills the primary of many clients in Go, and starts it again after 30 s.
 
-Each folder has lock-server, lockctl and crowd-go. The members use TLS.
+Each directory has lock-server, lockctl and crowd-go. The members use TLS.
 """
 
 import argparse
@@ -92,7 +92,7 @@ class Crowd:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench/run crowd", description=__doc__)
     add = parser.add_argument
-    add("folders", type=Path, nargs="+")
+    add("folders", metavar="DIR", type=Path, nargs="+")
     add("--clients", type=int, default=15_000)
     add("--kills", type=int, default=5)
     add("--busy", type=float, default=0, help="share of a core for a busy loop")

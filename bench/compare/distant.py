@@ -99,7 +99,7 @@ def main() -> None:
         "programs",
         type=Path,
         nargs="+",
-        help="folders with lock-server and lockctl, which take turns",
+        help="directories with lock-server and lockctl, which take turns",
     )
     parser.add_argument("--rounds", type=int, default=9)
     arguments = parser.parse_args()

@@ -1,7 +1,7 @@
 """Measures how soon each library gets a lock after the primary has got SIGSTOP.
 
-Each folder has lock-server, lockctl, crowd-go, and the conformance suite's drivers in
-`drivers`. The folders take turns. The members use TLS.
+Each directory has lock-server, lockctl, crowd-go, and the conformance drivers in
+`drivers`. The directories take turns. The members use TLS.
 """
 
 import argparse
@@ -90,7 +90,7 @@ def measure(crowds: list[Crowd], language: str, rounds: int) -> list[list[str]]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench/run hangs", description=__doc__)
     add = parser.add_argument
-    add("folders", type=Path, nargs="+")
+    add("folders", metavar="DIR", type=Path, nargs="+")
     add("--clients", type=int, default=250)
     add("--rounds", type=int, default=7)
     add("--libraries", default=",".join(LIBRARIES))

@@ -145,7 +145,7 @@ def main() -> None:
     add = parser.add_argument
     add("--parts", default=",".join(PARTS), help="default: %(default)s")
     add("--rounds", type=int, help="for a trial; default: 3 to 11")
-    add("--former", type=Path, help="folder with an earlier lock-server and lockctl")
+    add("--former", type=Path, help="directory with an earlier lock-server and lockctl")
     add(
         "--quick", action="store_true", help="one short round, into copies of the pages"
     )

@@ -226,13 +226,13 @@ def main() -> int:
         "--programs",
         type=Path,
         required=True,
-        help="folder with lock-server and lockctl",
+        help="directory with lock-server and lockctl",
     )
     parser.add_argument(
         "--library",
         type=Path,
         required=True,
-        help="folder with the Python package plumeria",
+        help="directory with the Python package plumeria",
     )
     parser.add_argument("--clients", type=int, default=1000)
     parser.add_argument(

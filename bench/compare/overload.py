@@ -1,6 +1,6 @@
 """Measures admissions, lost locks and dials when members or clients lack CPU time.
 
-Each folder has lock-server, lockctl and holders-go, and for the case 'dials' also the
+Each directory has lock-server, lockctl and holders-go, and for 'dials' also the
 conformance suite's drivers in `drivers`. All use TLS and leases of 15 s.
 bench/README.md describes the cases.
 """
@@ -238,7 +238,7 @@ def take_turns(cases: dict[str, Measure], options: Options) -> None:
 def parse_options() -> Options:
     parser = argparse.ArgumentParser(prog="bench/run overload", description=__doc__)
     add = parser.add_argument
-    add("folders", type=Path, nargs="+")
+    add("folders", metavar="DIR", type=Path, nargs="+")
     add("--case", choices=("arrivals", "dials", "process", "crowd"), default="arrivals")
     add("--rounds", type=int, default=1)
     add("--seconds", type=float, default=60, help="duration of each rate of arrivals")
@@ -248,8 +248,8 @@ def parse_options() -> Options:
     add("--client-quota", type=float, default=10, help="for the case 'process'")
     add("--clients", type=int, default=15_000, help="for the case 'crowd'")
     add("--libraries", default="go,rust,java", help="for the case 'dials'")
-    add("--peers", type=Path, default="target/peers", help="folder with etcd37")
-    add("--no-etcd", action="store_true", help="measures only the folders")
+    add("--peers", type=Path, default="target/peers", help="directory with etcd37")
+    add("--no-etcd", action="store_true", help="measures only the directories")
     add("--chart", type=Path, help="draws the arrivals into this SVG file")
     options = parser.parse_args(namespace=Options())
     if min(options.seconds, options.rounds, options.quota, options.client_quota) <= 0:

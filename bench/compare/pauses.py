@@ -1,6 +1,6 @@
 """Measures views, lost locks and failovers while members pause or lack CPU time.
 
-Each folder has lock-server, lockctl and holders-go. The folders and etcd take turns.
+Each directory has lock-server, lockctl and holders-go, and takes turns with etcd.
 All use TLS and leases of 15 s. bench/README.md describes the cases.
 """
 
@@ -67,7 +67,7 @@ def election_timeout(cluster: SecureCluster) -> str:
     if isinstance(cluster, SecurePlumeria) and (
         seconds := cluster.election_timeout_s()
     ):
-        return f", patience {seconds:.2f} s"
+        return f", election timeout {seconds:.2f} s"
     return ""
 
 
@@ -317,7 +317,7 @@ def progress(case: str, system: str, text: str) -> None:
 def parse_options() -> Options:
     parser = argparse.ArgumentParser(prog="bench/run pauses", description=__doc__)
     add = parser.add_argument
-    add("folders", type=Path, nargs="+")
+    add("folders", metavar="DIR", type=Path, nargs="+")
     add("--cases", default=",".join(CASES), help=f"some of {', '.join(CASES)}")
     add("--seconds", type=float, default=60, help="duration of the pauses or the quota")
     add("--rounds", type=int, default=7, help="hangs or kills in each case")
@@ -325,9 +325,9 @@ def parse_options() -> Options:
     add("--holders", type=int, help=f"{HOLDERS}, or {QUOTA_HOLDERS} under a quota")
     add("--quota", type=float, help="for the case 'return', in percent of a core")
     add("--seed", type=int, default=1, help="selects the schedule of the pauses")
-    add("--peers", type=Path, default="target/peers", help="folder with etcd37")
-    add("--no-etcd", action="store_true", help="measures only the folders")
-    add("--logs", type=Path, help="keeps the members' logs in this folder")
+    add("--peers", type=Path, default="target/peers", help="directory with etcd37")
+    add("--no-etcd", action="store_true", help="measures only the directories")
+    add("--logs", type=Path, help="keeps the members' logs in this directory")
     options = parser.parse_args(namespace=Options())
     if options.seconds <= 0 or options.rounds <= 0:
         parser.error("--seconds and --rounds must be positive")

@@ -271,7 +271,7 @@ def main() -> None:
     parser.add_argument(
         "--former",
         type=Path,
-        help="folder with an earlier lock-server and lockctl, whose time is printed",
+        help="directory with an earlier lock-server and lockctl, whose time is printed",
     )
     parser.add_argument(
         "--slow-disk",

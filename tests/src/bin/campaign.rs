@@ -59,7 +59,7 @@ struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Fault>,
-    /// The lockctl under which commands run. By default, the one in the folder LOCK_BIN, or none.
+    /// The lockctl under which commands run. By default, the one in the LOCK_BIN directory, or none.
     #[arg(long)]
     lockctl: Option<PathBuf>,
     /// Run without network namespaces. Members are killed and stopped, but not cut off.
