@@ -15,7 +15,7 @@ Builds and runs the tests. tests/suites.toml describes the suites.
 
   tests/run                   runs the tier 'quick'
   tests/run NAME...           runs these suites or groups of suites
-  tests/run --changed [BASE]  runs the suites that cover your changes since BASE, which is 'main' by default
+  tests/run --changed [BASE]  runs the suites that cover your changes since BASE, by default origin/main or else main
   tests/run --tier TIER       runs the suites of a tier
   tests/run --all             runs the tier 'all': the short form of all tests that Cargo starts
   tests/run 'ARGUMENTS'...    passes each string to `cargo test`, such as '--test lab primary'
@@ -32,7 +32,6 @@ A tier or filter that selects no test is a failure. So is a skipped test, if the
 SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by default.";
 
 const DEFAULT_TIER: &str = "quick";
-const DEFAULT_BASE: &str = "main";
 const DEFAULT_SUITES_AT_ONCE: usize = 3;
 /// Seeds of the tree are below this number, so that a command can multiply them.
 const SEED_END: u64 = 1_000_000_000;
@@ -83,7 +82,7 @@ impl<'a> Arguments<'a> {
                 "--tier" => tiers.push(value()?),
                 "--changed" => {
                     let base = words.next_if(|next| !next.starts_with('-'));
-                    changed_paths.extend(changes::since(base.as_deref().unwrap_or(DEFAULT_BASE), table)?);
+                    changed_paths.extend(changes::since(&base.unwrap_or_else(changes::default_base), table)?);
                 }
                 "--only" => only = Some(value()?),
                 "--seed" => seed = Some(value()?.parse().context("--seed needs a number")?),

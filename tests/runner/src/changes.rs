@@ -31,6 +31,12 @@ impl<'a> ChangedPath<'a> {
     }
 }
 
+/// Prefers the remote branch, because commits on the local `main` are changes too.
+pub(crate) fn default_base() -> String {
+    let has_remote = paths_from_git(&["rev-parse", "--verify", "origin/main"]).is_ok();
+    if has_remote { "origin/main" } else { "main" }.to_owned()
+}
+
 /// The paths that have changed since the branch left `base`, including uncommitted changes and untracked files.
 pub(crate) fn since<'a>(base: &str, table: &'a Table) -> Result<Vec<ChangedPath<'a>>> {
     // With rename detection, Git would list only the new path of a moved file.

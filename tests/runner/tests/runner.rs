@@ -369,6 +369,16 @@ fn committed_edited_and_new_files_select_the_suites_of_all_their_rows() {
 }
 
 #[test]
+fn commits_on_the_main_branch_of_a_clone_are_changes() {
+    let checkout = Checkout::with_history();
+    checkout.git("switch -q main");
+    checkout.git("update-ref refs/remotes/origin/main main");
+    checkout.write("go/lock.go", "edited");
+    checkout.git("commit -qam edit");
+    assert_eq!(checkout.planned(&["--changed"]), ["go-tests"]);
+}
+
+#[test]
 fn a_moved_file_selects_the_suites_of_both_paths() {
     let checkout = Checkout::with_history();
     checkout.git("mv go/lock.go lock.md");
