@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// File name of the lock server with break points.
 pub const SERVER: &str = "lock-server-under-test";
@@ -45,6 +46,22 @@ pub fn existing(path: PathBuf) -> Result<PathBuf, String> {
 /// The system refused it.
 pub fn runtime() -> Result<Runtime, String> {
     Builder::new_current_thread().enable_all().build().map_err(|error| format!("the runtime cannot start: {error}"))
+}
+
+/// Runs `work`. On SIGINT or SIGTERM, drops it and exits, so that its clusters remove their directories first.
+///
+/// # Errors
+/// The work failed, or the signals cannot be handled.
+pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let received = tokio::select! {
+        // Ctrl-C also stops the members, which the work would report as a failure.
+        biased;
+        _ = interrupt.recv() => SignalKind::interrupt(),
+        _ = terminate.recv() => SignalKind::terminate(),
+        outcome = work => return outcome,
+    };
+    std::process::exit(128 + received.as_raw_value())
 }
 
 /// Prints an error of `program` and returns its exit status.

@@ -26,12 +26,14 @@ fn main() -> ExitCode {
 
 fn run(part: Part) -> Result<(), String> {
     let (server, runtime) = (program::server(None)?, program::runtime()?);
-    let outcome = match part {
-        Part::Caching => runtime.block_on(demo::caching(&server)),
-        Part::Failover => runtime.block_on(demo::failover(&server)),
-        Part::Recovery => runtime.block_on(demo::recovery(&server)),
-        Part::Index => demo::index(),
-    };
+    let outcome = runtime.block_on(program::interruptible(async {
+        match part {
+            Part::Caching => demo::caching(&server).await,
+            Part::Failover => demo::failover(&server).await,
+            Part::Recovery => demo::recovery(&server).await,
+            Part::Index => demo::index(),
+        }
+    }));
     // The failure comes last, where the reader looks first.
     outcome.inspect_err(|_| eprintln!("{}", last_words())).map_err(|failure| failure.to_string())?;
     println!("\nall checks passed");

@@ -48,7 +48,7 @@ fn main() -> ExitCode {
                 print!("{:>2} {what:<95} ", scenario.number);
                 // The scenarios continue if the terminal is gone.
                 drop(std::io::stdout().flush());
-                let verdict = scenario.run(&programs, *way);
+                let verdict = scenario.run_interruptibly(&programs, *way);
                 let outcome = if verdict.failure.is_none() { "ok" } else { "FAILED" };
                 println!("{outcome:<6} {:.1} s", verdict.took.as_secs_f64());
                 if let Some(failure) = verdict.failure {

@@ -7,6 +7,7 @@ use super::cluster::{Blow, last_words};
 use super::failure::{Checked, Failure};
 use super::stage::{Programs, Way};
 use super::{beyond, load, quiet};
+use crate::program::interruptible;
 
 type Run = fn(Programs, Way) -> Pin<Box<dyn Future<Output = Checked<()>>>>;
 
@@ -99,16 +100,21 @@ pub struct Verdict {
 impl Scenario {
     /// Runs the scenario once, in its own runtime.
     pub fn run(&self, programs: &Programs, way: Way) -> Verdict {
-        let started = Instant::now();
-        let failure = self.check(programs, way).err();
-        let last_words = if failure.is_some() { last_words() } else { String::new() };
-        Verdict { failure, took: started.elapsed(), last_words }
+        judge((self.run)(programs.clone(), way))
     }
 
-    fn check(&self, programs: &Programs, way: Way) -> Checked<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on((self.run)(programs.clone(), way))
+    /// Like [`Scenario::run`], but cleans up and exits the process on SIGINT or SIGTERM.
+    pub fn run_interruptibly(&self, programs: &Programs, way: Way) -> Verdict {
+        judge(interruptible((self.run)(programs.clone(), way)))
     }
+}
+
+fn judge(scenario: impl Future<Output = Checked<()>>) -> Verdict {
+    let started = Instant::now();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let failure = runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(scenario)).err();
+    let last_words = if failure.is_some() { last_words() } else { String::new() };
+    Verdict { failure, took: started.elapsed(), last_words }
 }
 
 impl std::fmt::Display for Way {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use plumeria_tests::lab::{Cluster, run_test};
 use plumeria_tests::program::expect_success;
+use rustix::process::{Pid, Signal, kill_process};
+use test_cluster::wait::until;
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -46,6 +48,22 @@ fn the_index_demo_passes() {
 fn the_rsm_tester_script_runs_a_scenario() {
     let output = expect_success(script("rsm-tester").arg("2"));
     assert!(output.contains("the primary dies") && output.ends_with("all passed\n"), "{output}");
+}
+
+#[test]
+fn an_interrupted_script_leaves_no_files_behind() {
+    run_test(async {
+        for (name, argument) in [("demo", "recovery"), ("rsm-tester", "16")] {
+            let temporary = tempfile::tempdir()?;
+            let is_empty = || temporary.path().read_dir().expect("a directory").next().is_none();
+            let mut child = script(name).arg(argument).env("TMPDIR", temporary.path()).stdout(Stdio::null()).spawn()?;
+            until("a cluster has a directory", || !is_empty()).await;
+            kill_process(Pid::from_child(&child), Signal::INT).expect("the script is running");
+            assert_eq!(child.wait()?.code(), Some(130), "{name}");
+            assert!(is_empty(), "{name}");
+        }
+        Ok(())
+    });
 }
 
 #[test]
