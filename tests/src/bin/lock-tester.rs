@@ -15,6 +15,7 @@ const HOLDER_TICK: Duration = Duration::from_millis(10);
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Servers: HOST:PORT,HOST:PORT,...
+    #[arg(env = "LOCK_ENDPOINTS")]
     endpoints: String,
     /// Numbers of the tests to run. Default: 1 to 5.
     #[arg(value_parser = clap::value_parser!(u32).range(1..=5))]

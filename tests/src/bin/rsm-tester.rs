@@ -16,7 +16,7 @@ struct Arguments {
     #[arg(long)]
     list: bool,
     /// Number of runs of each scenario.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     times: u32,
 }
 

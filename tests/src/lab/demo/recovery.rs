@@ -76,9 +76,8 @@ pub async fn recovery(server: &Path) -> Checked<()> {
     for case in &cases {
         run(server, case).await?;
     }
-    println!(
-        "\nReplayed, skipped and fetched count log entries. An entry is skipped if the snapshot already covers it."
-    );
+    println!("\nReplayed, skipped and fetched count log entries, and one entry can hold many acquisitions.");
+    println!("An entry is skipped if the snapshot covers it. Acquire is the median latency before the crash.");
     println!("The disk is {}, and {SHARED_MEMORY} stands in for persistent memory.", disk.display());
     println!("Timings are from one restart with a {BUILD}. See docs/internals/benchmarks.md#recovery for benchmarks.");
     Ok(())
