@@ -141,7 +141,9 @@ def measure(cluster: Scraped, address: str, quick: bool) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, help="has lock-server and lockctl")
+    parser.add_argument(
+        "programs", type=Path, help="directory with lock-server and lockctl"
+    )
     parser.add_argument(
         "--data", type=Path, default="/var/tmp", help="directory on a disk"
     )

@@ -31,7 +31,7 @@ fn run(part: Part) -> Result<(), String> {
             Part::Caching => demo::caching(&server).await,
             Part::Failover => demo::failover(&server).await,
             Part::Recovery => demo::recovery(&server).await,
-            Part::Index => demo::index(),
+            Part::Index => demo::index().await,
         }
     }));
     // The failure comes last, where the reader looks first.

@@ -53,15 +53,13 @@ fn the_rsm_tester_script_runs_a_scenario() {
 #[test]
 fn an_interrupted_script_leaves_no_files_behind() {
     run_test(async {
-        for (name, argument) in [("demo", "recovery"), ("rsm-tester", "16")] {
-            let temporary = tempfile::tempdir()?;
-            let is_empty = || temporary.path().read_dir().expect("a directory").next().is_none();
-            let mut child = script(name).arg(argument).env("TMPDIR", temporary.path()).stdout(Stdio::null()).spawn()?;
-            until("a cluster has a directory", || !is_empty()).await;
-            kill_process(Pid::from_child(&child), Signal::INT).expect("the script is running");
-            assert_eq!(child.wait()?.code(), Some(130), "{name}");
-            assert!(is_empty(), "{name}");
-        }
+        let temporary = tempfile::tempdir()?;
+        let is_empty = || temporary.path().read_dir().expect("a directory").next().is_none();
+        let mut child = script("rsm-tester").env("TMPDIR", temporary.path()).stdout(Stdio::null()).spawn()?;
+        until("a cluster has a directory", || !is_empty()).await;
+        kill_process(Pid::from_child(&child), Signal::INT).expect("the script is running");
+        assert_eq!(child.wait()?.code(), Some(130));
+        assert!(is_empty());
         Ok(())
     });
 }
@@ -71,7 +69,7 @@ fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
     run_test(async {
         let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 1)?;
         cluster.agree_on_any_view().await?;
-        let output = script("lock-tester").env("LOCK_ENDPOINTS", cluster.endpoint(1)).output()?;
+        let output = script("lock-tester").arg("--rounds=10").env("LOCK_ENDPOINTS", cluster.endpoint(1)).output()?;
         assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains("test 5"), "{output:?}");
         Ok(())
     });

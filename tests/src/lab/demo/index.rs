@@ -21,17 +21,17 @@ const ROUNDS: usize = 11;
 ///
 /// # Errors
 /// The index skips too little, or leads to other entries than reading the whole log.
-pub fn index() -> Checked<()> {
+pub async fn index() -> Checked<()> {
     println!(
         "Each log is half full. Timings are the median of {ROUNDS} openings with a warm page cache and a {BUILD}."
     );
     for body_bytes in BODY_BYTES {
-        measure(tempfile::tempdir()?.path(), body_bytes)?;
+        measure(tempfile::tempdir()?.path(), body_bytes).await?;
     }
     Ok(())
 }
 
-fn measure(dir: &Path, body_bytes: usize) -> Checked<()> {
+async fn measure(dir: &Path, body_bytes: usize) -> Checked<()> {
     let snapshot_op = fill(dir, body_bytes)?;
     let (mut whole_times, mut indexed_times) = (Vec::new(), Vec::new());
     let (whole, indexed) = (open(dir, &Options::default())?, open(dir, &with_index())?);
@@ -42,6 +42,8 @@ fn measure(dir: &Path, body_bytes: usize) -> Checked<()> {
         return wrong("the index did not skip the entries that the snapshot covers");
     }
     for _ in 0..ROUNDS {
+        // Lets the caller react to Ctrl-C.
+        tokio::task::yield_now().await;
         whole_times.push(open(dir, &Options::default())?.elapsed);
         indexed_times.push(open(dir, &with_index())?.elapsed);
     }

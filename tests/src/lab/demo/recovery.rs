@@ -76,8 +76,8 @@ pub async fn recovery(server: &Path) -> Checked<()> {
     for case in &cases {
         run(server, case).await?;
     }
-    println!("\nReplayed, skipped and fetched count log entries, and one entry can hold many acquisitions.");
-    println!("An entry is skipped if the snapshot covers it. Acquire is the median latency before the crash.");
+    println!("\nThe replayed, skipped and fetched columns count log entries. One entry can hold many acquisitions.");
+    println!("An entry is skipped if the snapshot covers it. The last column is the median latency before the crash.");
     println!("The disk is {}, and {SHARED_MEMORY} stands in for persistent memory.", disk.display());
     println!("Timings are from one restart with a {BUILD}. See docs/internals/benchmarks.md#recovery for benchmarks.");
     Ok(())
