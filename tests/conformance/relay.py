@@ -52,8 +52,9 @@ class Relay:
         self.delay_s = 0.0
         # Takes the body of each frame of the client.
         self.change_call: Callable[[bytes], bytes] = lambda body: body
-        # Whether the calls of the client do not reach the member.
-        self.drops_calls = False
+        # While this is set, the client's calls wait. They must not be dropped, because
+        # clients rely on TCP never to deliver a call without the ones before it.
+        self.stalls_calls = False
         # Whether the connection ends in place of the next call. This happens once.
         self.resets_at_next_call = False
         # Whether the connection ends in place of an answer to the call of this number.
@@ -68,6 +69,7 @@ class Relay:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
+        self.stalls_calls = False
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
@@ -89,6 +91,8 @@ class Relay:
         with contextlib.suppress(OSError), client.makefile("rb") as got:
             member.sendall(got.read(HELLO_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):
+                while self.stalls_calls:
+                    time.sleep(0.01)
                 if self.resets_at_next_call:
                     self.resets_at_next_call = False
                     break
@@ -96,7 +100,7 @@ class Relay:
                 send = partial(member.sendall, len(body).to_bytes(4, "big") + body)
                 if self.holds_back and call_of(body) == SUBMIT:
                     self.holds_back(send)
-                elif not self.drops_calls and number not in self.drops_calls_of:
+                elif number not in self.drops_calls_of:
                     send()
             member.shutdown(socket.SHUT_RDWR)
         self._open.discard(number)

@@ -69,10 +69,10 @@ def test_calls_a_cut_off_client_signals_its_loss_and_its_waits_go_on(
     own = [client.acquire("own")[0], client.take("permit", "own", 1, 1, -1)]
     local = client.send("acquire", "own", "exclusive", -1)
     keys = [*queue_up(stage.cluster, client), local]
-    relay.drops_calls = True
+    relay.stalls_calls = True
     held.append(rival.acquire("own")[0])
     assert all(map(client.has_signalled, own))
-    relay.drops_calls = False
+    relay.stalls_calls = False
     rival.pass_on(held, client, keys)
     wait_until("a notice of the loss", lambda: client.state()[1] == 1)
     assert not any(map(client.is_valid, own))
@@ -110,11 +110,11 @@ def test_calls_a_grant_that_was_forced_before_it_arrived_is_not_used(
     client = stage.client(endpoints=relay.address, lease_ms=10_000)
     waiter = client.send(*WAITS["set"](-1))
     wait_until("the set waits", lambda: stage.cluster.waiters("a"))
-    relay.drops_calls = True
+    relay.stalls_calls = True
     holder.release(held)
     wait_until("the grant", lambda: stage.cluster.holders("b"))
     stage.cluster.force("b", forced := stage.cluster.holders("b")[0]["token"])
-    relay.drops_calls = False
+    relay.stalls_calls = False
     assert min(map(int, client.expect(waiter, "granted"))) > forced
 
 

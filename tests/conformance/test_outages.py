@@ -271,7 +271,7 @@ def test_c14_a_suspended_guard_is_lost_with_its_session(stage: Stage) -> None:
 
     for relay in relays[::2]:
         relay.is_cut_at = lambda call: call in (RENEW, RENEW_WAITS)
-    relays[1].drops_calls = True
+    relays[1].stalls_calls = True
     for holder, witness, key, job in zip(holders, witnesses, bare, jobs, strict=True):
         holder.wait_for_signal(witness)
         holder.start_waiting("confirm", key)
@@ -282,7 +282,7 @@ def test_c14_a_suspended_guard_is_lost_with_its_session(stage: Stage) -> None:
     assert not expired.client.has_answered(bare[1])
     for relay in relays[::2]:
         relay.is_cut_at = lambda _: False
-    relays[1].drops_calls = False
+    relays[1].stalls_calls = False
 
     for holder, key, job in zip(holders, bare, jobs, strict=True):
         assert re.search("session|operator", holder.loss(key))
