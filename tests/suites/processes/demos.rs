@@ -55,7 +55,7 @@ fn an_interrupted_script_leaves_no_files_behind() {
     run_test(async {
         let temporary = tempfile::tempdir()?;
         let is_empty = || temporary.path().read_dir().expect("a directory").next().is_none();
-        let mut child = script("rsm-tester").env("TMPDIR", temporary.path()).stdout(Stdio::null()).spawn()?;
+        let mut child = script("rsm-tester").arg("16").env("TMPDIR", temporary.path()).stdout(Stdio::null()).spawn()?;
         until("a cluster has a directory", || !is_empty()).await;
         kill_process(Pid::from_child(&child), Signal::INT).expect("the script is running");
         assert_eq!(child.wait()?.code(), Some(130));
@@ -64,6 +64,7 @@ fn an_interrupted_script_leaves_no_files_behind() {
     });
 }
 
+/// An option must not stop it from looking there.
 #[test]
 fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
     run_test(async {
