@@ -84,8 +84,8 @@ impl Common {
 /// `tls_cert`, `tls_key` and `tls_ca` must be given together. With them, the client uses only TLS.
 #[derive(Clone, Args)]
 pub(crate) struct TlsOptions {
-    /// Path to a 'credentials' file from 'lock-server setup', which replaces --endpoints and the TLS flags. The
-    /// environment variable takes the file's contents, not its path [env: LOCK_CREDENTIALS]
+    /// Path to a 'credentials' file from 'lock-server setup'. It supplies the endpoints and TLS settings, unless you
+    /// pass those flags too. The environment variable takes the file's contents, not its path [env: LOCK_CREDENTIALS]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) credentials: Option<String>,
     /// Client certificate (PEM). Requires --tls-key and --tls-ca [env: LOCK_TLS_CERT]

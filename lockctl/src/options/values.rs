@@ -167,7 +167,7 @@ pub(crate) fn lease(text: &str) -> Result<Duration, String> {
         return Ok(lease);
     }
     let (min, max) = (humantime::format_duration(LEASE_MIN), humantime::format_duration(LEASE_MAX));
-    Err(format!("a lease has {min} to {max}"))
+    Err(format!("the lease must be between {min} and {max}"))
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
         (&["--endpoints", "localhost", "status"], "write HOST:PORT"),
         (&["--endpoints", "h:1,h:x", "locks"], "port"),
         (&["run", "--lease", "10", "a", "--", "true"], "write 500ms, 30s, 5m"),
-        (&["run", "--lease", "2h", "a", "--", "true"], "a lease has 500ms to 1h"),
+        (&["run", "--lease", "2h", "a", "--", "true"], "the lease must be between 500ms and 1h"),
         (&["run", "--lease", "600ms", "a", "--", "true"], "a lease of 0.60 s is too short"),
         (&["run", "--wait", "1M", "a", "--", "true"], "write 500ms, 30s, 5m"),
         (&["run", "--timeout", "1H", "a", "--", "true"], "write 500ms, 30s, 5m"),
