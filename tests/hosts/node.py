@@ -60,7 +60,8 @@ SERVICES = [
     " --service-account-issuer test --service-account-key-file api.crt --service-account-signing-key-file api.key"
     " --kubelet-client-certificate api.crt --kubelet-client-key api.key --enable-priority-and-fairness=false",
     f"kube-controller-manager {CONFIG} --leader-elect=false --secure-port 0 --root-ca-file api.crt",
-    f"kube-scheduler {CONFIG} --leader-elect=false --secure-port 0",
+    # If the scheduler misses the moment when a pod's claim is bound, it waits five minutes by default.
+    f"kube-scheduler {CONFIG} --leader-elect=false --secure-port 0 --pod-max-in-unschedulable-pods-duration 5s",
     f"kubelet {CONFIG} --config kubelet.json --node-ip {ADDRESS}",
     f"kube-proxy {CONFIG} --masquerade-all --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0"
     " --conntrack-tcp-timeout-close-wait 0",
