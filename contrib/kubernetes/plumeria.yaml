@@ -33,7 +33,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -52,7 +52,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   clusterIP: None
   # Members must find each other before they are ready.
@@ -74,7 +74,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   clusterIP: None
   selector:
@@ -93,7 +93,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -113,7 +113,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -133,7 +133,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -153,7 +153,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.9"
+    helm.sh/chart: "plumeria-0.2.0"
 spec:
   serviceName: "plumeria"
   replicas: 3
@@ -171,7 +171,7 @@ spec:
         app.kubernetes.io/instance: "plumeria"
         app.kubernetes.io/part-of: "plumeria"
         app.kubernetes.io/managed-by: "Helm"
-        helm.sh/chart: "plumeria-0.1.9"
+        helm.sh/chart: "plumeria-0.2.0"
     spec:
       # The longest time for which a member that the majority needs delays its stop.
       terminationGracePeriodSeconds: 3600
@@ -196,7 +196,7 @@ spec:
                   app.kubernetes.io/name: "plumeria"
       containers:
         - name: lock-server
-          image: plumeria:0.1.9
+          image: plumeria:0.2.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
