@@ -1,10 +1,11 @@
-//! Reservations at a member with access rules.
+//! Reservations at a member with a rules file or the built-in rules.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
 use lock_protocol::{AddedAnswer, AddedCall, Refusal};
 
 use crate::cluster::metrics::wait_for;
-use crate::cluster::{name, run};
+use crate::cluster::secured::{Client, Secured};
+use crate::cluster::{Cluster, name, run};
 use crate::teams::start;
 
 const RULES: &str = "rule = [
@@ -50,5 +51,38 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
         assert!(matches!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Reserved(_))));
         assert!(matches!(ask("boss", take("a/1", TakeOver::Now)).await, Ok(ReservationAnswer::Reserved(_))));
         assert_eq!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Gone));
+    });
+}
+
+#[test]
+fn under_the_built_in_rules_a_take_over_never_replaces_a_reservation_that_another_identity_has_just_made() {
+    run(async {
+        let secured = Secured::start(Cluster::stopped(1));
+        let ask = async |client: &Client, call| match secured.added(client, AddedCall::Reservation(call)).await {
+            Ok(AddedAnswer::Reservation(ReservationAnswer::Reserved(reserved))) => Some(*reserved),
+            Ok(_) | Err(Refusal::Denied(_)) => None,
+            Err(refusal) => panic!("{refusal}"),
+        };
+        let take = |holder, take_over| {
+            ReservationCall::Take(Box::new(Take { take_over, ..Take::new(vec![name("a")], holder, Term::Forever) }))
+        };
+        let shop = secured.connect(secured.issue("shop")).await;
+        let mail = secured.connect(secured.issue("mail")).await;
+
+        // In each round, a reservation of `shop` is released and `mail` reserves the lock, while `shop` takes it over.
+        for _ in 0..50 {
+            let first = ask(&shop, take("ann", TakeOver::Never)).await.expect("the lock is free");
+            let (of_shop, _, of_mail) = tokio::join!(
+                ask(&shop, take("bob", TakeOver::Now)),
+                ask(&shop, ReservationCall::Free { id: first.reservation.id }),
+                ask(&mail, take("eve", TakeOver::Never)),
+            );
+            assert!(of_mail.is_none() || of_shop.is_none(), "{of_shop:?}");
+            for (client, reserved) in [(&mail, of_mail), (&shop, of_shop)] {
+                if let Some(reserved) = reserved {
+                    ask(client, ReservationCall::Free { id: reserved.reservation.id }).await;
+                }
+            }
+        }
     });
 }

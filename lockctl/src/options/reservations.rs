@@ -78,8 +78,9 @@ for any active 'run --as', and for any validity that the HTTP service has
 guaranteed the holder (up to 15 minutes). If the lock is not reserved, or its
 reservation ends in the meantime, the request queues behind earlier waiters.
 
-With access rules, you need the acquire and reserve permissions, plus
-force-release for --take-over.
+With an access rules file, you need the acquire and reserve permissions, plus
+force-release for --take-over. With TLS but no such file, only the operator can
+take over a reservation of another certificate.
 
 Exit status:
   0   the holder has the reservation

@@ -20,6 +20,7 @@ mod one_address;
 mod operating;
 mod orphans;
 mod outages;
+mod permissions;
 mod program;
 mod reservations;
 mod restore;

@@ -134,7 +134,7 @@ impl Drop for Edge {
 impl Clients for Edge {
     async fn check(self: &Arc<Self>, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         if self.tls.is_some() {
-            let identity = Caller::new(self.names(connection), self.access.clone()).identity();
+            let identity = self.caller(self.names(connection)).identity();
             let is_path_full = connection.forwarder().is_some_and(|it| self.resources.forwarders.has_only_reserve(it));
             self.resources.shares.admit(&identity, is_path_full).map_err(|reason| (TurnedAway::Full, reason))?;
         }
@@ -147,7 +147,7 @@ impl Clients for Edge {
     /// Serves one connection until it ends: answers its calls, or sends notices if it is a callback connection.
     async fn serve(self: &Arc<Self>, connection: Connection, hello: Hello) {
         let names = self.names(&connection);
-        let caller = Caller::new(names.clone(), self.access.clone());
+        let caller = self.caller(names.clone());
         // While these two values live, the connection counts for the limits of its identity and its forwarding member.
         let share = self.resources.shares.join(self.tls.is_some().then(|| caller.identity().into()));
         let _forwarded = connection.forwarder().map(|host| self.resources.forwarders.join(host));
@@ -272,6 +272,10 @@ impl Edge {
     /// The names in a client's certificate; `None` without TLS.
     fn names(&self, connection: &Connection) -> Option<CertificateNames> {
         self.tls.is_some().then(|| CertificateNames::new(&[connection.names(), connection.uris()].concat()))
+    }
+
+    fn caller(&self, names: Option<CertificateNames>) -> Caller {
+        Caller::new(names, self.access.clone(), &self.about.cluster_name)
     }
 
     /// Binds the names of a client to a session, after the client has proved that the session is

@@ -52,19 +52,60 @@ impl Service {
             ReservationCall::Free { .. } | ReservationCall::Find { .. } => Lane::Release,
         };
 
-        let op = AddedOp::Reservation { call, owner: self.caller.identity(), quota: self.caller.quota().lock_entries };
-        let reply = self.submit_encoded(lane, op.encode()).await?;
-        let answer = ReservationReply::decode(&reply).map_err(|_| Refusal::Unknown)?.0?;
+        let answer = match call {
+            ReservationCall::Take(take)
+                if take.take_over != TakeOver::Never && self.caller.takes_over_only_its_own() =>
+            {
+                self.take_over_own(take).await?
+            }
+            call => self.submit_reservation(lane, call, self.caller.quota().lock_entries).await?,
+        };
 
         match &answer {
             ReservationAnswer::LimitReached(limit) => self.edge.counters.limit(limit),
             ReservationAnswer::Reserved(reserved) if reserved.replaced.is_some() => {
                 let Reservation { name, holder, .. } = &reserved.reservation;
-                tracing::warn!(%name, holder, client = %self.caller, "an operator took over the reservation of this lock");
+                tracing::warn!(%name, holder, client = %self.caller, "a client took over the reservation of this lock");
             }
             _ => {}
         }
         Ok(answer)
+    }
+
+    /// Submits the call as one op. `quota` is the most lock entries that the caller's identity may have afterwards.
+    async fn submit_reservation(
+        &self,
+        lane: Lane,
+        call: ReservationCall,
+        quota: Option<u64>,
+    ) -> Result<ReservationAnswer, Refusal> {
+        let op = AddedOp::Reservation { call, owner: self.caller.identity(), quota };
+        let reply = self.submit_encoded(lane, op.encode()).await?;
+        ReservationReply::decode(&reply).map_err(|_| Refusal::Unknown)?.0
+    }
+
+    /// Executes a take-over that may only replace a reservation of the caller's identity.
+    ///
+    /// Another identity can reserve the lock between the read and the op, so the op itself must be unable to replace
+    /// that reservation. Such a caller has no quota, because quotas need a rules file.
+    async fn take_over_own(&self, mut take: Box<Take>) -> Result<ReservationAnswer, Refusal> {
+        // `Take::check` has ensured that a take-over has exactly one name.
+        let name = take.names[0].clone();
+        let Some(old) = self.read_page(move |application| application.machine().reservation_of_lock(&name)).await?
+        else {
+            take.take_over = TakeOver::Never;
+            return self.submit_reservation(Lane::Acquire, ReservationCall::Take(take), None).await;
+        };
+        if old.identity != self.caller.identity() {
+            return Err(self.caller.foreign_take_over(&old));
+        }
+
+        // A take-over within one identity is the only way to a new reservation that needs no more lock entries, so a
+        // quota of 0 rules out all others. If it applies, the old reservation has ended, and the caller tries again.
+        match self.submit_reservation(Lane::Acquire, ReservationCall::Take(take), Some(0)).await? {
+            ReservationAnswer::LimitReached(_) => Ok(ReservationAnswer::InUse { is_reserved: false }),
+            answer => Ok(answer),
+        }
     }
 
     /// A take needs `acquire` even for a free lock, so that a missing rule shows before the first wait.
@@ -75,7 +116,7 @@ impl Service {
             }
             self.caller.may(Action::Reserve, name)?;
             self.caller.may(Action::Acquire, name)?;
-            if take.take_over != TakeOver::Never {
+            if take.take_over != TakeOver::Never && !self.caller.takes_over_only_its_own() {
                 self.caller.may(Action::ForceRelease, name)?;
             }
         }

@@ -23,6 +23,7 @@ use rsm_service::{MemberList, client_name, create_private_file, create_private_f
 use wire::Endpoint;
 use wire::credentials::Credentials;
 
+use crate::shell::edge::access::built_in::OPERATOR;
 use crate::shell::options::added::{AddedFlags, BootstrapCode};
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::program::PROGRAM;
@@ -35,8 +36,6 @@ const NAME_FILE: &str = "cluster-name";
 const ADDRESS_FILE: &str = "address";
 const PREFERRED_FILE: &str = "preferred-primaries";
 const CODE_FILE: &str = "bootstrap-code";
-/// The client that runs `lockctl init`.
-const OPERATOR: &str = "operator";
 /// Distance between a member's port and the port of its metrics.
 const METRICS_PORT_OFFSET: u16 = 10;
 /// The same for its port `forward-listen`.

@@ -45,6 +45,11 @@ impl Machine {
         })
     }
 
+    /// The live reservation of the lock with this name.
+    pub(crate) fn reservation_of_lock(&self, name: &LockName) -> Option<Reservation> {
+        self.reservation(self.sessions.reservations.of_lock(name)?)
+    }
+
     /// The token of a reservation's grant. `None` while its lock is borrowed.
     pub(super) fn reserved_token(&self, id: SessionId) -> Option<FencingToken> {
         match &self.sessions.live(id)?.reservation()?.resource {

@@ -15,6 +15,8 @@
 //! Releasing, cancelling, renewing a session, ending it, and upgrading a held lock are always
 //! allowed. If a changed file is wrong or allows nothing, the old rules stay in use.
 //!
+//! Without a file, the [`built_in`] rules apply. Without TLS, clients have no names, so everything is allowed.
+//!
 //! # Identities
 //!
 //! A certificate has the rights of all its names, but its use counts for one of them, its *identity*:
@@ -22,6 +24,7 @@
 //! else its lowest DNS name. So hosts with a common name share its quota, and a further name without a
 //! quota evades none. The quota of `"*"` gives each identity the limits that its own quota leaves out.
 
+pub(crate) mod built_in;
 mod rules;
 
 use std::fmt;
@@ -32,6 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lock_protocol::phrases::NO_RULE;
+use lock_protocol::reservation::Reservation;
 use lock_protocol::{Command, LockName, MemberChange, Outcome, Query, Quota, Refusal, Request};
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
@@ -84,7 +88,10 @@ type Stamp = Option<(i64, i64, u64, u64)>;
 pub(crate) struct Caller {
     /// `None` without TLS.
     names: Option<CertificateNames>,
+    /// `None` without a rules file.
     access: Option<Access>,
+    /// Whether the built-in rules apply, and keep this client from managing the cluster.
+    is_unprivileged: bool,
 }
 
 impl Access {
@@ -196,8 +203,25 @@ fn stamp(path: &Path) -> Stamp {
 }
 
 impl Caller {
-    pub(crate) fn new(names: Option<CertificateNames>, access: Option<Access>) -> Self {
-        Caller { names, access }
+    pub(crate) fn new(names: Option<CertificateNames>, access: Option<Access>, cluster: &str) -> Self {
+        let is_unprivileged =
+            access.is_none() && names.as_ref().is_some_and(|names| !built_in::is_privileged(names.all(), cluster));
+        Caller { names, access, is_unprivileged }
+    }
+
+    /// Whether the client may take over the reservations of its own identity, but no others. That gives it nothing
+    /// new, because it could also release them. A rules file has no such permission.
+    pub(crate) fn takes_over_only_its_own(&self) -> bool {
+        self.is_unprivileged
+    }
+
+    /// The denial of a take-over for a client that [takes over only its own](Caller::takes_over_only_its_own).
+    pub(crate) fn foreign_take_over(&self, reservation: &Reservation) -> Refusal {
+        let (name, identity) = (&reservation.name, quoted(&reservation.identity));
+        Refusal::Denied(format!(
+            "{NO_RULE} {self} to take over '{name}', whose reservation belongs to the identity {identity}; {}",
+            built_in::remedy()
+        ))
     }
 
     fn names(&self) -> &[String] {
@@ -277,11 +301,16 @@ impl Caller {
     }
 
     fn check(&self, action: Action, target: &str) -> Result<(), String> {
-        let Some(access) = &self.access else { return Ok(()) };
-        match access.0.rules.read().allow(self.names(), action, target) {
-            true => Ok(()),
-            false => Err(format!("{NO_RULE} {self} to {}", action.on(target))),
+        let denial = || format!("{NO_RULE} {self} to {}", action.on(target));
+        if self.is_unprivileged && !built_in::is_allowed_for_all(action) {
+            return Err(format!("{}; {}", denial(), built_in::remedy()));
         }
+        if let Some(access) = &self.access
+            && !access.0.rules.read().allow(self.names(), action, target)
+        {
+            return Err(denial());
+        }
+        Ok(())
     }
 }
 
@@ -311,9 +340,10 @@ impl Action {
             Action::Acquire => format!("acquire '{target}'"),
             Action::List if target.is_empty() => "list all locks; name an allowed prefix".into(),
             Action::List => format!("list '{target}'"),
+            Action::ForceRelease if target.is_empty() => "end sessions or force-release all names".into(),
             Action::ForceRelease => format!("force-release '{target}'"),
             Action::Reserve => format!("reserve '{target}'"),
-            Action::Members => "change the members".into(),
+            Action::Members => "initialise or upgrade the cluster, or change its members".into(),
             Action::Promote => "promote a member".into(),
             Action::Backup => "save a backup".into(),
         }

@@ -28,7 +28,13 @@ fn access(text: &str) -> (tempfile::TempDir, Result<Access, String>) {
 /// A client with these names, which spaces separate.
 fn caller(names: &str, access: &Access) -> Caller {
     let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
-    Caller::new(Some(CertificateNames::new(&names)), Some(access.clone()))
+    Caller::new(Some(CertificateNames::new(&names)), Some(access.clone()), "prod")
+}
+
+/// The same at a member of the cluster `prod` that has no rules file.
+fn caller_without_file(names: &str) -> Caller {
+    let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
+    Caller::new(Some(CertificateNames::new(&names)), None, "prod")
 }
 
 #[test]
@@ -75,8 +81,49 @@ fn the_refusals_have_the_specified_texts() {
 }
 
 #[test]
-fn without_rules_everything_is_allowed() {
-    let client = Caller::new(None, None);
+fn the_built_in_rules_let_only_the_operator_and_the_members_of_this_cluster_manage_it() {
+    for (names, is_privileged) in [
+        ("operator", true),
+        ("laptop Operator", true),
+        ("member-2.prod member.prod", true),
+        ("nightly", false),
+        ("", false),
+        ("operator.example.org", false),
+        ("spiffe://example.org/operator", false),
+        ("members", false),
+        ("*.prod", false),
+        ("member-2.test member.test", false),
+    ] {
+        let caller = caller_without_file(names);
+        for action in [Action::Acquire, Action::List, Action::Reserve] {
+            caller.may(action, "").expect("every client may");
+        }
+        for action in [Action::ForceRelease, Action::Members, Action::Promote, Action::Backup] {
+            assert_eq!(caller.may(action, "").is_ok(), is_privileged, "{names}: {action:?}");
+        }
+    }
+}
+
+#[test]
+fn the_built_in_rules_change_neither_an_identity_nor_the_fingerprint() {
+    assert_eq!(caller_without_file("laptop operator").identity(), "laptop");
+    assert_eq!(caller_without_file("member-2.prod member.prod").identity(), "member-2.prod");
+    assert_eq!(Access::fingerprint(None), "none");
+}
+
+#[test]
+fn a_rules_file_replaces_the_built_in_rules() {
+    let (_dir, access) = access("[[rule]]\nclient = 'shop'\nmay = ['backup']");
+    let access = access.expect("right");
+    caller("shop", &access).may(Action::Backup, "").expect("its rule allows it");
+    for name in ["operator", "member.prod"] {
+        caller(name, &access).may(Action::Backup, "").expect_err("it has no rule");
+    }
+}
+
+#[test]
+fn without_tls_everything_is_allowed() {
+    let client = Caller::new(None, None, "prod");
     client.may(Action::Members, "").expect("allowed");
     client.may(Action::Acquire, "a").expect("allowed");
 }
