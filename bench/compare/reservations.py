@@ -38,7 +38,8 @@ def http_service(cluster: Plumeria) -> Iterator[str]:
     serve = guarded(
         [cluster.programs / "lockctl", "--config=/dev/null", "serve", *flags]
     )
-    variables = cluster.variables("worker")
+    # Older versions reject the flag --trust-local, but ignore its variable.
+    variables = cluster.variables("worker") | {"LOCK_TRUST_LOCAL": "true"}
     with subprocess.Popen(serve, env=variables, stdout=subprocess.PIPE) as service:
         try:
             if not (service.stdout and service.stdout.readline()):

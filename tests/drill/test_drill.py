@@ -109,7 +109,8 @@ def a_template_empties_the_rules(setting: Setting) -> None:
 
 
 def a_team_serves_the_page_and_empties_its_access_token(setting: Setting) -> None:
-    setting.spawn("web", setting.command(AS_TEAM, f"serve --listen {setting.web} --token-file token"))
+    serve = f"serve --listen {setting.web} --token-file token --trust-local"
+    setting.spawn("web", setting.command(AS_TEAM, serve))
     searches = [f"search?list={name}" for name in ("locks", "sessions", "marks", "jobs")]
     for path in (*searches, "status", "deadlocks", "history", "why?name=team/a", "changes?name=team/a"):
         until(path, partial(get, setting.web, f"/v1/{path}"))

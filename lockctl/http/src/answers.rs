@@ -157,7 +157,8 @@ impl From<Refused> for Problem {
                 Problem::new(StatusCode::FORBIDDEN, "the service has no token; start it with --token-file FILE")
             }
             Refused::NoToken => {
-                let reason = "write the service's token: 'Authorization: Bearer TOKEN'";
+                let reason = "the access token is missing or wrong; send the header 'Authorization: Bearer TOKEN', \
+                              where TOKEN is the contents of the service's --token-file";
                 Problem::new(StatusCode::UNAUTHORIZED, reason).with_header(header::WWW_AUTHENTICATE, "Bearer")
             }
         }

@@ -4,8 +4,9 @@
 //!   a page of another site makes and that could change something. A page can also let its own name
 //!   point to this host (DNS rebinding). Then the header `Host` has that name. The service refuses
 //!   both kinds of requests.
-//! - **A service that other hosts can reach requires the token for every request.** So does one behind
-//!   a proxy. If only this host can reach the service, only operator commands need the token.
+//! - **No caller gets more than it could get from the cluster directly.** So every request needs the token
+//!   if other hosts can reach the service, also through a proxy, or if it offers a client certificate on
+//!   a TCP port without trusting all local processes. Otherwise only operator commands need the token.
 //!
 //! The *access token* is the password of the HTTP service. In other crates, "token" alone always
 //! means a fencing token.

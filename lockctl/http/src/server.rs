@@ -75,11 +75,14 @@ pub struct Settings {
 pub struct Options {
     /// Whether every request needs the token, also on an address that only this host reaches.
     pub require_token: bool,
+    /// Whether every process on this host may use the certificate in `cluster_tls` without the token.
+    pub trust_local: bool,
     /// A second address with only health, readiness and metrics, without HTTPS and token.
     pub metrics_listen: Option<Endpoint>,
     /// Longest time for which a stopping service lets its callers finish.
     pub stop_timeout: Duration,
-    /// The certificate with which the backend connects. The service reports it if its files become wrong.
+    /// The certificate with which the backend connects. With one, TCP callers need the token. The service reports it
+    /// if its files become wrong.
     pub cluster_tls: Option<lock_client::Tls>,
 }
 
@@ -132,6 +135,16 @@ impl Server {
                 "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
             )));
         }
+        // Any user can connect to a TCP port, including those who cannot read the certificate's key.
+        let lends_certificate = options.cluster_tls.is_some() && matches!(address, Endpoint::Tcp(_));
+        let needs_token = is_public || options.require_token || (lends_certificate && !options.trust_local);
+        if needs_token && token_file.is_none() {
+            return Err(StartError::Settings(format!(
+                "any process on this host could use the service's client certificate through {address}: pass \
+                 --token-file FILE so that callers need the access token, or --trust-local (LOCK_TRUST_LOCAL=true) \
+                 if you trust every local process"
+            )));
+        }
         let secrets =
             Arc::new(Secrets::read(token_file, https, options.cluster_tls.clone()).map_err(StartError::Settings)?);
         let bind =
@@ -140,7 +153,7 @@ impl Server {
             Some(address) => Some(bind(address).await?),
             None => None,
         };
-        let protection = Protection { always: is_public || options.require_token };
+        let protection = Protection { always: needs_token };
         Ok(Server { listener: bind(&address).await?, address, probe_listener, secrets, protection, options })
     }
 

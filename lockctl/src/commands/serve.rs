@@ -1,8 +1,10 @@
 //! `lockctl serve`: starts the HTTP service of the crate `lock-http`.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use lock_client::history::{self, History, HistoryError, HistoryFilter, HistoryQuery};
+use lock_client::input::or_variable;
 use lock_client::{About, LockClient, Operator, Role, member_about};
 use lock_http::{Backend, MemberState, Options, Overview, Server, Settings, StartError};
 use rustix::process::{Pid, Signal, getppid};
@@ -94,6 +96,7 @@ fn end_with_parent(parent: Pid) -> Result<(), Failure> {
 async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
     let mut further = Options::default();
     further.require_token = options.require_token;
+    further.trust_local = options.trust_local || trusts_local_by_variable()?;
     further.metrics_listen = options.metrics_listen;
     further.cluster_tls.clone_from(&common.tls);
     // The parent takes its cluster with it, so no caller could finish.
@@ -105,6 +108,15 @@ async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
         StartError::Settings(_) => Failure::usage(error),
         StartError::Listen(..) => Failure::system(error),
     })
+}
+
+fn trusts_local_by_variable() -> Result<bool, Failure> {
+    let parse = |value: &OsStr| match value.to_ascii_lowercase().to_str() {
+        Some("true") => Ok(true),
+        Some("false") => Ok(false),
+        _ => Err("write true or false"),
+    };
+    Ok(or_variable(None, "LOCK_TRUST_LOCAL", parse).map_err(Failure::usage)?.unwrap_or(false))
 }
 
 /// The cluster as the options of `lockctl` name it.

@@ -15,13 +15,17 @@ pub(crate) struct Serve {
     /// Address to listen on: HOST:PORT or unix:PATH
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7180", value_parser = endpoint)]
     pub(crate) listen: Endpoint,
-    /// File containing the operator token, created if missing. If other hosts can reach the address, every
-    /// request needs this token
+    /// File containing the access token, created if missing. Every TCP request needs this token if the service
+    /// has a client certificate, or if other hosts can reach the address
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Require the token for all requests, and accept any host name. Use this behind a proxy
     #[arg(long, requires = "token_file")]
     pub(crate) require_token: bool,
+    /// Let every process on this host use the service's client certificate without the token, for example in a
+    /// pod [env: LOCK_TRUST_LOCAL]
+    #[arg(long)]
+    pub(crate) trust_local: bool,
     /// Certificate for HTTPS (PEM)
     #[arg(long, value_name = "FILE", requires = "https_key")]
     pub(crate) https_cert: Option<PathBuf>,
@@ -53,7 +57,11 @@ The default address is reachable only from this host, and a Unix socket accepts
 only processes run by the same user. Other addresses require --https-cert,
 --https-key and --token-file.
 
+If the cluster uses TLS, callers act with the service's certificate, so a TCP
+address requires either --token-file or --trust-local.
+
 Examples:
   lockctl serve                            then open http://127.0.0.1:7180
+  lockctl serve --token-file token         for a cluster with TLS
   lockctl serve --listen unix:/run/user/1000/locks --token-file token
   curl -X POST http://127.0.0.1:7180/v1/session";

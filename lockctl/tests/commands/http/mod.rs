@@ -1,5 +1,6 @@
 //! `lockctl serve`: its answers, the example programs of its documentation, and its web page.
 
+mod access_token;
 mod answers;
 mod browser;
 pub(crate) mod caller;

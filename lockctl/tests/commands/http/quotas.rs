@@ -8,7 +8,8 @@ use crate::tls::{configured, start_with_rules};
 fn a_refusal_names_the_quota_and_a_service_without_a_session_still_lists() {
     let rules = "[[rule]]\nclient = 'me'\nprefix = ''\nmay = ['acquire', 'list']\nquota = { sessions = 2, lock-entries = 20, marks = 1 }";
     let cluster = start_with_rules("", Some(rules));
-    let serve = || Service::spawn(configured(cluster.dir.path(), &["serve", "--listen", "127.0.0.1:0"]));
+    let serve =
+        || Service::spawn(configured(cluster.dir.path(), &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
     let refuses = |service: &Service, session: &str, path: &str, expected: u16| {
         until(path, || {
             let (status, answer) = service.of(session, "POST", path);
@@ -37,7 +38,8 @@ fn a_refusal_names_the_quota_and_a_service_without_a_session_still_lists() {
 #[test]
 fn jobs_and_the_history_are_protected_like_the_locks() {
     let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['list']"));
-    let service = Service::spawn(configured(cluster.dir.path(), &["serve", "--listen", "127.0.0.1:0"]));
+    let service =
+        Service::spawn(configured(cluster.dir.path(), &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
     for list in ["locks", "jobs", "history"] {
         let allowed = format!("/v1/{list}?prefix=team/");
         service.get(&allowed);

@@ -242,7 +242,8 @@ fn an_id_with_all_its_digits_frees_its_reservation_in_each_form() {
 fn access_rules_and_quotas_apply_and_hide_the_holder() {
     let rules = "[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['acquire', 'reserve']\nquota = { sessions = 1, lock-entries = 40 }";
     let cluster = start_with_rules("", Some(rules));
-    let service = Service::spawn(configured(cluster.dir.path(), &["serve", "--listen", "127.0.0.1:0"]));
+    let service =
+        Service::spawn(configured(cluster.dir.path(), &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
     call(&service, "POST", "name=team/a&holder=alice&for=1h&wait=20s", 200);
     call(&service, "POST", "name=other&holder=alice&for=1h", 403);
     call(&service, "GET", "prefix=team/", 403);

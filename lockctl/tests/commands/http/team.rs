@@ -26,7 +26,8 @@ fn names(rows: &Value) -> String {
 #[test]
 fn the_page_shows_all_that_a_team_may_list_and_follows_a_change_of_its_rights() {
     let cluster = start_with_rules("", Some(&rules(&["team/", "public/", "team/j"])));
-    let service = Service::spawn(configured(cluster.dir.path(), &["serve", "--listen", "127.0.0.1:0"]));
+    let service =
+        Service::spawn(configured(cluster.dir.path(), &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
     let [one, other] = ["one", "other"].map(|name| service.open(name, 600_000));
     service.acquire(&one, "team/a");
     let permit = "/v1/semaphores?name=public/s&limit=1";
@@ -76,7 +77,7 @@ fn the_page_shows_all_that_a_team_may_list_and_follows_a_change_of_its_rights() 
 fn the_status_reports_the_wrong_files_of_a_member_and_a_gauge_those_of_the_service() {
     let cluster = start_with_rules("", Some(&rules(&[])));
     let dir = cluster.dir.path();
-    let service = Service::spawn(configured(dir, &["serve", "--listen", "127.0.0.1:0"]));
+    let service = Service::spawn(configured(dir, &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
     ["rules.toml", "member.pem"].iter().for_each(|file| fs::write(dir.join(file), "").expect("written"));
     until("the status warns", || {
         let stderr = String::from_utf8(configured(dir, &["status"]).output().expect("it runs").stderr).expect("text");
