@@ -98,17 +98,18 @@ async fn selected_sessions(client: &Operator, options: &EndSession) -> Result<BT
     Ok(sessions)
 }
 
-/// Returns the sessions of all parked locks. Returns none if the cluster is too old or denies the listing.
-async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, QueryError> {
+/// Returns the sessions of all parked locks. A cluster that is too old has none.
+async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> {
     match client.parked_locks("").await {
         Ok(parked) => Ok(parked.into_iter().map(|lock| lock.session).collect()),
         Err(error) if error.is_unsupported() => Ok(Vec::new()),
         // The right to end sessions does not include the right to list them.
-        Err(QueryError::Denied(_)) => {
-            say("the access rules do not allow list for all names, so parked locks are not skipped");
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error),
+        Err(QueryError::Denied(_)) => Err(Failure::new(
+            exit::DENIED,
+            "no session was ended, because parked locks cannot be recognised without the list permission for all names; \
+             grant it to this client, or pass --parked to free such locks too",
+        )),
+        Err(error) => Err(error.into()),
     }
 }
 

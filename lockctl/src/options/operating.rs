@@ -101,9 +101,9 @@ A client that is still running will open a new session and queue again. To
 prevent that, first stop its process, or set 'quota = { sessions = 0 }' in its
 access rule on all members.
 
-You need the force-release permission for all names. Unless you also have the
-list permission for all names, the command cannot recognise parked locks, and
-frees them too.
+You need the force-release permission for all names. To recognise parked locks,
+the command also needs the list permission for all names, unless you pass
+--parked.
 
 Exit status: 1 if any of the sessions is not live, or if none was ended.
 

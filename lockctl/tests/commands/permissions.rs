@@ -123,3 +123,17 @@ fn without_a_rules_file_a_client_takes_over_only_the_reservations_of_its_identit
     assert_eq!(site.json("nightly", "reservations")[0]["identity"], "shop");
     site.expect("operator", "reserve deploy --as boss --forever --take-over", 0, "reserved by boss");
 }
+
+#[test]
+fn end_session_frees_no_parked_lock_that_its_caller_may_not_list() {
+    let rules =
+        "rule = [{ client = 'shop', may = ['acquire', 'list'] }, { client = 'operator', may = ['force-release'] }]";
+    let site = Site::start(Some(rules));
+    site.expect("shop", "run --transfer ticket --within 10m parked -- true", 0, "");
+    let session = &site.json("shop", "inspect parked")["parked"]["session"];
+
+    site.expect("operator", &format!("end-session {session}"), 77, "pass --parked");
+    site.expect("shop", "run --try parked -- true", 75, "");
+    site.expect("operator", &format!("end-session --parked {session}"), 0, "ended session");
+    site.expect("shop", "run --wait 20s parked -- true", 0, "");
+}
