@@ -33,7 +33,7 @@ use crate::shell::revoker::RevokerDuty;
 use crate::shell::tick::{KeepAlives, TickerTask, sweep};
 use crate::shell::watches::Watches;
 
-/// A running lock server without access rules. Use it within the runtime in which it was started.
+/// A running lock server without a file of access rules. Use it within the runtime in which it was started.
 /// Dropping it ends the server like a crash.
 #[derive(Debug)]
 pub struct Server(Member);

@@ -91,6 +91,8 @@ pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> Stri
     if let Some(access) = access {
         text += "access      by rules\n";
         text.extend(access.warnings().iter().map(|warning| format!("warning     access {warning}\n")));
+    } else if settings.node.tls.is_some() {
+        text += "access      by the built-in rules: only operator and the members manage the cluster\n";
     }
     text
 }

@@ -125,8 +125,9 @@ settings! {
     #[serde(deserialize_with = "path_from_text")]
     tls_ca: PathBuf = input::path,
     /// TOML file that defines what each client may do. Requires TLS, because clients are identified by their
-    /// certificates. Without this file, any client can do anything. The file is reloaded when it changes, and
-    /// on SIGHUP [env: {variables}_ACCESS_RULES].
+    /// certificates. Without this file, every client may use and list locks, and only the client named operator and
+    /// the members may manage the cluster. The file is reloaded when it changes, and on SIGHUP
+    /// [env: {variables}_ACCESS_RULES].
     ///
     /// Each [[rule]] sets client = "NAME" or "*", where NAME is a DNS name or URI, and may = [...] with
     /// {access_actions} as possible values. Optionally, prefix = "TEXT" limits the rule to {contents} with that
