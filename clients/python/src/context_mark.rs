@@ -30,7 +30,7 @@ impl ContextMark {
         let mut marks = current_marks(py);
         marks.retain(|mark| mark.strong_count() > 0);
         marks.push(Arc::downgrade(&mark));
-        Interpreter::current(py).context_marks.call_method1(py, intern!(py, "set"), (Marks(marks),)).ok()?;
+        Interpreter::get().context_marks.call_method1(py, intern!(py, "set"), (Marks(marks),)).ok()?;
         Some(ContextMark(mark))
     }
 
@@ -41,7 +41,7 @@ impl ContextMark {
 }
 
 fn current_marks(py: Python<'_>) -> Vec<Weak<()>> {
-    let variable = &Interpreter::current(py).context_marks;
+    let variable = &Interpreter::get().context_marks;
     let Ok(value) = variable.call_method1(py, intern!(py, "get"), (py.None(),)) else { return Vec::new() };
     value.cast_bound::<Marks>(py).map_or(Vec::new(), |marks| marks.get().0.clone())
 }

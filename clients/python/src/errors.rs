@@ -8,7 +8,7 @@ use crate::interpreter::Interpreter;
 
 macro_rules! classes {
     ($($name:ident)+) => {
-        /// Stands for the class of this name in the current interpreter.
+        /// Stands for the class of this name.
         #[derive(Clone, Copy)]
         pub(crate) enum Class {
             $($name),+
@@ -35,7 +35,7 @@ impl Class {
     }
 
     fn get(self, py: Python<'_>) -> &Bound<'_, PyType> {
-        Interpreter::current(py).errors[self as usize].bind(py)
+        Interpreter::get().errors[self as usize].bind(py)
     }
 }
 

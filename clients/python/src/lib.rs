@@ -30,29 +30,28 @@ mod site;
 mod transfer;
 mod watch;
 
-#[pyo3::pymodule(gil_used = true)]
-mod _native {
-    use pyo3::prelude::*;
+use pyo3::prelude::*;
 
-    #[pymodule_export]
-    use crate::{
-        client::Client,
-        confirm_request::Ending,
-        doorbell::Doorbell,
-        held::Held,
-        lock_objects::{ClaimRequest, LockRequest, PermitRequest, ReentrantRequest, SetRequest, TicketRequest},
-        operation::Operation,
-        request::Request,
-        revocation::{Revocation, Revocations},
-        transfer::begin_transfer,
-        watch::Watch,
-    };
+#[pymodule(gil_used = true)]
+fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    // This comes first, so that a second interpreter never touches the classes.
+    interpreter::Interpreter::register(module.py(), errors::CLASS_NAMES)?;
 
-    #[pymodule_export]
-    const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-    #[pymodule_init]
-    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::interpreter::Interpreter::register(module.py(), crate::errors::CLASS_NAMES)
-    }
+    module.add_class::<client::Client>()?;
+    module.add_class::<confirm_request::Ending>()?;
+    module.add_class::<doorbell::Doorbell>()?;
+    module.add_class::<held::Held>()?;
+    module.add_class::<lock_objects::ClaimRequest>()?;
+    module.add_class::<lock_objects::LockRequest>()?;
+    module.add_class::<lock_objects::PermitRequest>()?;
+    module.add_class::<lock_objects::ReentrantRequest>()?;
+    module.add_class::<lock_objects::SetRequest>()?;
+    module.add_class::<lock_objects::TicketRequest>()?;
+    module.add_class::<operation::Operation>()?;
+    module.add_class::<request::Request>()?;
+    module.add_class::<revocation::Revocation>()?;
+    module.add_class::<revocation::Revocations>()?;
+    module.add_class::<watch::Watch>()?;
+    module.add_function(wrap_pyfunction!(transfer::begin_transfer, module)?)?;
+    module.add("VERSION", env!("CARGO_PKG_VERSION"))
 }

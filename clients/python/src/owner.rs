@@ -43,7 +43,7 @@ impl Owner {
 /// The running greenlet, if gevent or eventlet has made its address the id of the thread. Without their patches, as
 /// under SQLAlchemy's asyncio, a hold belongs to the thread and outlives the greenlet.
 fn greenlet_with_id(py: Python<'_>, caller: Caller) -> Option<Py<PyWeakrefReference>> {
-    let module = Interpreter::current(py).modules.bind(py).get_item(intern!(py, "greenlet")).ok()??;
+    let module = Interpreter::get().modules.bind(py).get_item(intern!(py, "greenlet")).ok()??;
     let greenlet = module.call_method0(intern!(py, "getcurrent")).ok()?;
     if greenlet.as_ptr().addr() as Caller != caller {
         return None;

@@ -24,7 +24,7 @@ const INSTRUCTION_BYTES: usize = 2;
 
 /// The result of `sys.getrefcount`, which may include references of the call itself.
 pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
-    Interpreter::current(object.py()).get_refcount.bind(object.py()).call1((object,))?.extract()
+    Interpreter::get().get_refcount.bind(object.py()).call1((object,))?.extract()
 }
 
 pub(crate) struct Site {
@@ -67,7 +67,7 @@ impl Site {
     }
 
     fn is_with_statement(&self, py: Python<'_>, offset: usize) -> PyResult<bool> {
-        let names = Interpreter::current(py).instruction_names.bind(py);
+        let names = Interpreter::get().instruction_names.bind(py);
         let code = self.frame.bind(py).getattr("f_code")?.getattr("co_code")?;
         for at in (0..=offset).rev().step_by(INSTRUCTION_BYTES) {
             let name: String = names.get_item(code.get_item(at)?)?.extract()?;
@@ -81,7 +81,7 @@ impl Site {
 
 /// The innermost Python frame, which has called this module.
 pub(crate) fn calling_frame(py: Python<'_>) -> Option<Bound<'_, PyAny>> {
-    Interpreter::current(py).get_frame.bind(py).call0().ok()
+    Interpreter::get().get_frame.bind(py).call0().ok()
 }
 
 /// The frames that cannot go on until the current call returns.

@@ -1,15 +1,17 @@
 """Several interpreters in one process, as under mod_wsgi."""
 
+import subprocess
+import sys
 from collections.abc import Callable
 
 import pytest
-from support import Script
+from support import TIMEOUT, Script
 
 # The interpreter shares the GIL, like those of mod_wsgi, and ends after the code.
 RUN = """
 from _testcapi import run_in_subinterp
 def run(code):
-    assert run_in_subinterp(f"NAME = {NAME!r}\\n{code}") == 0
+    assert run_in_subinterp(f"NAME = 'interpreters'\\n{code}") == 0
 """
 CATCH_ERRORS = """
 import plumeria
@@ -38,24 +40,29 @@ with plumeria.Client() as client:
     except plumeria.Deadlock:
         print("caught")
 """
-# The real greenlet does not support several interpreters in every version.
-FIND_GREENLET = """
-import sys, types, plumeria
-sys.modules["greenlet"] = types.SimpleNamespace(getcurrent=lambda: print("asked"))
-with plumeria.Client() as client, client.rlock(NAME):
-    pass
+IMPORT_AGAIN = """
+try:
+    import plumeria
+except ImportError as error:
+    print("WSGIApplicationGroup %{GLOBAL}" in str(error))
 """
 
 
-def test_each_interpreter_catches_its_errors(script: Callable[[str], Script]) -> None:
+def output_of(code: str) -> list[str]:
+    """Unlike a `Script`, this process does not start by importing the library."""
     pytest.importorskip("_testcapi")
-    program = script(RUN + f"run({CATCH_ERRORS!r})\n" * 2 + CATCH_ERRORS)
-    assert program.finish() == ["caught"] * 3
+    command = [sys.executable, "-u", "-c", RUN + code]
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT).split()
 
 
-def test_an_interpreter_finds_its_own_modules(script: Callable[[str], Script]) -> None:
-    pytest.importorskip("_testcapi")
-    assert "asked" in script(f"{RUN}run({FIND_GREENLET!r})").finish()
+def test_a_second_interpreter_is_rejected_and_the_first_one_goes_on() -> None:
+    code = f"import plumeria\nNAME = 'main'\nrun({IMPORT_AGAIN!r})\n{CATCH_ERRORS}"
+    assert output_of(code) == ["True", "caught"]
+
+
+def test_a_subinterpreter_can_be_the_only_user() -> None:
+    code = f"run({CATCH_ERRORS!r})\nrun({IMPORT_AGAIN!r})\n{IMPORT_AGAIN}"
+    assert output_of(code) == ["caught", "True", "True"]
 
 
 def test_both_copies_catch_errors_after_a_repeated_import(
