@@ -12,13 +12,24 @@ use pyo3::prelude::*;
 
 use crate::interpreter::Interpreter;
 
-/// The instructions that look up `__enter__` or `__aenter__`, in CPython 3.10 to 3.14. With other
+/// The instructions that look up `__enter__` or `__aenter__`, in CPython 3.10 to 3.15. With other
 /// names, no block counts as a `with` statement, and no deadlock is reported.
 const WITH: [&str; 4] = ["SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"];
 /// The instructions that then call and await that method.
-const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_FROM"];
-/// `CO_COROUTINE` and `CO_ASYNC_GENERATOR`.
-const ASYNC_FLAGS: u32 = 0x80 | 0x200;
+const CALL: [&str; 9] = [
+    "CACHE",
+    "CALL",
+    "EXTENDED_ARG",
+    "GET_AWAITABLE",
+    "LOAD_COMMON_CONSTANT",
+    "LOAD_CONST",
+    "PUSH_NULL",
+    "SEND",
+    "YIELD_FROM",
+];
+/// Flags of a code object.
+const CO_COROUTINE: u32 = 0x80;
+const CO_ASYNC_GENERATOR: u32 = 0x200;
 /// Length of an instruction in bytes.
 const INSTRUCTION_BYTES: usize = 2;
 

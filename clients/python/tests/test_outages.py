@@ -31,7 +31,7 @@ def test_a_fenced_transaction_never_waits_while_it_is_open(
     own_cluster, client, name, tmp_path
 ):
     first, second = (
-        sqlite3.connect(tmp_path / "db", TIMEOUT, check_same_thread=False)
+        sqlite3.connect(tmp_path / "db", timeout=TIMEOUT, check_same_thread=False)
         for _ in range(2)
     )
     create_table(first)
