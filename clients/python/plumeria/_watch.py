@@ -114,7 +114,7 @@ class Watch(_Watching):
         return self._apply(*wait(self._native.next()))
 
     def poll(self, timeout: float) -> WatchEvent | None:
-        """Returns the next event, or None after `timeout` seconds."""
+        """Returns the next event, or None after `timeout` seconds, which may be 0."""
         self._session.prepare()
         update = wait_at_most(self._native.next(), timeout)
         return None if update is None else self._apply(*update[0])

@@ -96,7 +96,7 @@ impl Client {
     }
 
     fn watch(&self, name: String, is_prefix: bool) -> PyResult<Watch> {
-        self.client.watch(name, is_prefix).map(Watch).map_err(exception)
+        Ok(Watch::new(self.client.watch(name, is_prefix).map_err(exception)?)?)
     }
 
     fn revocations(&self) -> Revocations {

@@ -17,6 +17,7 @@ mod context_mark;
 mod doorbell;
 mod errors;
 mod events;
+mod executor;
 mod held;
 mod holds;
 mod interpreter;

@@ -1,10 +1,15 @@
+import asyncio
+import contextlib
+import functools
 import os
 import signal
+import socket
 import subprocess
 import sys
+import time
 
 import pytest
-from support import TIMEOUT, example, in_thread
+from support import TIMEOUT, example, in_thread, until
 
 import plumeria
 
@@ -31,6 +36,65 @@ def test_a_watch_follows_the_leaders_of_exactly_one_name(client, other, name):
         ("released", None),
     ]
     assert watch.poll(0.1) is None
+
+
+@pytest.fixture
+def distant(cluster):
+    """An endpoint whose answers take 50 ms, so none arrives during a short poll."""
+
+    def forward(source, target, delay):
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                time.sleep(delay)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_WR)
+
+    def serve():
+        host, _, port = cluster.endpoints[0].rpartition(":")
+        while True:
+            near = stack.enter_context(listener.accept()[0])
+            far = stack.enter_context(socket.create_connection((host, int(port))))
+            in_thread(functools.partial(forward, near, far, 0))
+            in_thread(functools.partial(forward, far, near, 0.05))
+
+    with contextlib.ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        in_thread(serve)
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def test_polls_with_a_timeout_of_zero_get_each_event(distant, other, name):
+    with plumeria.Client(distant) as client:
+        watch = client.watch(name)
+        assert until(lambda: watch.poll(0)).kind == "state"
+        assert watch.poll(0) is None
+        with other.lock(name, cache=False):
+            assert until(lambda: watch.poll(0)).kind == "granted"
+        assert next(watch).kind == "released"
+
+
+def test_cancelled_waits_of_an_asynchronous_watch_get_the_state(distant, name):
+    async def main():
+        async with plumeria.AsyncClient(distant) as client:
+            watch = client.watch(name)
+            while True:
+                waiting = asyncio.ensure_future(anext(watch))
+                await asyncio.sleep(0)
+                if not waiting.cancel():
+                    return waiting.result().kind
+                await asyncio.sleep(0.01)
+
+    assert asyncio.run(asyncio.wait_for(main(), TIMEOUT)) == "state"
+
+
+def test_watches_that_nobody_polls_do_not_block_another_one(client, other, name):
+    # A connection has 128 slots for the requests of its watches.
+    *idle, watch = (client.watch(f"{name}/{number}") for number in range(140))
+    for it in idle:
+        assert next(it).kind == "state" and it.poll(0) is None
+    assert next(watch).kind == "state"
+    with other.lock(f"{name}/139"):
+        assert watch.poll(TIMEOUT).kind == "granted"
 
 
 def test_a_watch_of_a_prefix_keeps_the_state(client, name):
