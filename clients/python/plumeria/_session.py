@@ -27,10 +27,29 @@ _LISTENER_JOIN_MAX_S = 1.0
 # Longest text that an error repeats. The shortest token has one character more.
 _SHOWN_MAX = 15
 _UNOBSERVED = contextlib.nullcontext()
+_PICKLED_KEY = (
+    "a client that was given credentials= cannot be pickled, because the pickle would "
+    "contain its private key; remove that argument, and set LOCK_CREDENTIALS in every "
+    "process that uses the client"
+)
 _OTHER_CLUSTER = (
     "this client was made before the fixture plumeria_cluster, so it would use another "
     "cluster; make it and its decorators in the test, or pass it endpoints"
 )
+
+
+class _Credentials(str):
+    """Contains a private key, and pickles end up in brokers, caches and files."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Like multiprocessing's own key, it may travel through the pipe to a new child.
+        context = sys.modules.get("multiprocessing.context")
+        if context is None or context.get_spawning_popen() is None:
+            raise TypeError(_PICKLED_KEY)
+        return _Credentials, (str(self),)
+
+    def __deepcopy__(self, memo: object) -> _Credentials:
+        return self
 
 
 @dataclasses.dataclass(frozen=True, repr=False)
@@ -178,6 +197,7 @@ class BaseClient:
                 timeout or grace period, or else 10.
             credentials: The line in the `credentials` file from `lock-server setup`,
                 containing the endpoints and TLS settings. Default: `LOCK_CREDENTIALS`.
+                A client with this argument cannot be pickled.
             tls_cert: The client's certificate. Default: `LOCK_TLS_CERT`.
             tls_key: The client's private key. Default: `LOCK_TLS_KEY`.
             tls_ca: The CA for the members' certificates. Default: `LOCK_TLS_CA`.
@@ -203,6 +223,8 @@ class BaseClient:
         """
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
+        if isinstance(credentials, str):
+            credentials = _Credentials(credentials)
         if credentials is None and {*str(endpoints).split(",")} <= Session.test_members:
             credentials = "test-cluster"
         for key, call in [

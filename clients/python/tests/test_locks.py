@@ -1,10 +1,13 @@
 import asyncio
 import gc
+import multiprocessing
 import pathlib
 import pickle
+import subprocess
 import threading
 import time
 import traceback
+from copy import deepcopy
 
 import cloudpickle
 import pytest
@@ -267,6 +270,32 @@ def test_a_close_ends_waiters_and_later_calls(client, other, name):
 def test_a_pickled_client_is_another_holder(client, name):
     with client.lock(name), pickle.loads(pickle.dumps(client)) as copy:
         assert not copy.lock(name).acquire(blocking=False)
+
+
+def test_a_pickle_never_contains_credentials(monkeypatch, tmp_path):
+    setup = [
+        "lock-server",
+        "setup",
+        tmp_path,
+        "--cluster=1=127.0.0.1:7101",
+        "--client=me",
+    ]
+    subprocess.run(setup, check=True, capture_output=True)
+    credentials = (tmp_path / "me/credentials").read_text()
+    client = plumeria.Client(credentials=credentials)
+    for it in (client, client.lock("a"), client.lock("a")(lambda: None)):
+        with pytest.raises(TypeError, match="set LOCK_CREDENTIALS"):
+            cloudpickle.dumps(it)
+
+    # These copies never leave the application.
+    assert deepcopy(client).state == "idle"
+    child = multiprocessing.get_context("spawn").Process(target=id, args=[client])
+    child.start()
+    child.join(TIMEOUT)
+    assert child.exitcode == 0
+
+    monkeypatch.setenv("LOCK_CREDENTIALS", credentials)
+    assert credentials.strip().encode() not in pickle.dumps(plumeria.Client())
 
 
 def test_a_pickled_function_keeps_its_lock_and_shares_its_client(client, name):
