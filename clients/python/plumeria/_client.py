@@ -90,7 +90,7 @@ class Client(BaseClient):
                 `blocking_timeout`; its `timeout` corresponds to `max_hold`.
             cache: Overrides the client's `cache` option for this lock.
             max_hold: Seconds after which the lock becomes invalid and is released, even
-                if your code hangs. Default: no limit.
+                if your code hangs. It must be more than 0. Default: no limit.
             outage_grace: Grace period in seconds (1 s to 24 hours) during which the
                 lock is suspended rather than lost once its lease runs out.
                 `Held.confirm` and leaving the block then wait for the cluster. Another

@@ -10,7 +10,7 @@ use lock_client::{LockName, Mode, Ticket};
 use pyo3::prelude::*;
 
 use crate::client::Client;
-use crate::errors::exception;
+use crate::errors::{exception, invalid};
 use crate::holds::{Hold, Holds, Kind};
 use crate::owner::Caller;
 
@@ -72,6 +72,9 @@ impl Request {
     ) -> PyResult<Self> {
         timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
+        if max_hold == Some(Duration::ZERO) {
+            return Err(invalid("max_hold must be more than 0 seconds; for no limit, leave it out or pass None"));
+        }
         let request = binding::Request { locks, cache, max_hold };
         let grace = grace_s.map(|seconds| duration("outage_grace", seconds).and_then(outage_grace));
         let grace = grace.transpose().map_err(exception)?.unwrap_or_default();
