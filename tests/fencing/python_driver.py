@@ -19,7 +19,6 @@ from plumeria.sql import (
     UnsafeTransaction,
     create_table,
     create_table_async,
-    fence,
     fenced,
 )
 from plumeria.testing import rolled_back
@@ -421,8 +420,6 @@ class Interpreter:
                 await create_table_async(adapter.db, schema=argument or None)
             case "create":
                 create_table(adapter.db, schema=argument or None)
-            case "fence":
-                fence(adapter.db, self.held)
             case "test":
                 await adapter.begin_test()
             case "plain" | "nest":

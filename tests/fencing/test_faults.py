@@ -6,7 +6,7 @@ import pytest
 
 import servers
 from holders import SHORT_LEASE
-from plumeria.sql import StaleToken, create_table, fence
+from plumeria.sql import Adapter, StaleToken, create_table, fenced
 from recipes import RECIPES
 
 pytestmark = pytest.mark.parametrize("store", ["postgresql"], indirect=True)
@@ -20,29 +20,23 @@ def test_a_write_that_outlives_its_block_is_refused_after_later_uses(
     db, slow = store.connect(), store.connect()
 
     def withdraw():
-        with client.lock(name) as held, db.transaction():
-            fence(db, held)
+        with client.lock(name) as held, fenced(db, held):
             store.run(f"UPDATE accounts SET balance = {store.balance(db) - 10}", db)
 
-    class Delayed:
+    def run_late(_, statement, values):
         """The first statement is on its way until three more blocks have ended."""
-
-        commit = None
-
-        def cursor(self):
-            if lock.locked():
-                lock.release()
-                for _ in range(3):
-                    withdraw()
-            return slow.cursor()
+        if lock.locked():
+            lock.release()
+            for _ in range(3):
+                withdraw()
+        return slow.execute(statement, values).fetchall()
 
     lock = client.lock(name)
     assert lock.acquire()
-    with db.transaction():
-        fence(db, lock.held)
+    with fenced(db, lock.held):
         balance = store.balance(db)
-    with pytest.raises(StaleToken), slow.transaction():
-        fence(Delayed(), lock.held, dialect="postgresql")
+    delayed = Adapter("postgresql", slow.transaction, run_late)
+    with pytest.raises(StaleToken), fenced(delayed, lock.held):
         store.run(f"UPDATE accounts SET balance = {balance - 10}", slow)
     assert store.balance() == 70
 

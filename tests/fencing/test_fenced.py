@@ -24,13 +24,12 @@ from plumeria.sql import (
     StaleToken,
     UnsafeTransaction,
     create_table,
-    fence,
     fenced,
 )
 from proxy import Gate, Proxy
 from servers import TIMEOUT, LockCluster, clean_environment, until
 from stores import Sql
-from test_helper import Account, Paused, engine, on, passes, url
+from test_helper import Account, Paused, engine, enter, on, passes, url
 
 CLEAR = "UPDATE accounts SET balance = 0"
 
@@ -40,26 +39,16 @@ def table(store: Sql) -> None:
     create_table(store.admin)
 
 
-def enter(db: object, *locks: Any) -> None:
-    with fenced(db, *locks):
-        pass
-
-
-both_calls = pytest.mark.parametrize("call", [fence, enter])
-
-
 @on()
-@both_calls
-def test_an_unused_fence_refuses_token_0(store: Sql, call: Callable[..., None]) -> None:
+def test_an_unused_fence_refuses_token_0(store: Sql) -> None:
     for shared in (False, True):
         with pytest.raises(plumeria.LockLost, match="token 0"):
-            call(store.connect(), Paused(0, shared=shared))
+            enter(store.connect(), Paused(0, shared=shared))
 
 
 @on("postgresql")
-@both_calls
 def test_a_holder_is_refused_although_a_later_reader_has_rolled_back(
-    store: Sql, client: plumeria.Client, name: str, call: Callable[..., None]
+    store: Sql, client: plumeria.Client, name: str
 ) -> None:
     proxy = store.closes(Proxy(store.admin.info.port))
     slow = store.closes(psycopg.connect(store.url, port=proxy.port))
@@ -67,10 +56,11 @@ def test_a_holder_is_refused_although_a_later_reader_has_rolled_back(
     with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
         stack.callback(proxy.gate.opened.set)
         with client.lock(name) as held:
-            late = pool.submit(call, slow, held)
+            late = pool.submit(enter, slow, held)
             assert proxy.gate.reached.wait(TIMEOUT)
-        with client.lock(name) as held, orm.Session(engine(store)) as session:
-            fence(session, held)
+        with client.lock(name) as held, pytest.raises(KeyError):
+            with fenced(store.connect(), held):
+                raise KeyError
     assert isinstance(late.exception(), plumeria.LockLost)
 
 
@@ -92,10 +82,9 @@ def test_a_revoke_hook_passes_only_until_it_ends(
 
 
 @on()
-def test_both_calls_share_the_rows_of_several_locks(store: Sql) -> None:
+def test_each_of_several_locks_has_its_row(store: Sql) -> None:
     db = store.connect()
-    with fenced(db, Paused(34, "b"), Paused(34, "a")):
-        fence(db, Paused(34, "c"))
+    enter(db, Paused(34, "b"), Paused(34, "a"), Paused(34, "c"))
     assert not any(passes(db, Paused(33, name)) for name in "abc")
     with pytest.raises(StaleToken):
         enter(db, Paused(35, "a"), Paused(33, "c"))

@@ -3,8 +3,6 @@
 import asyncio
 import pickle
 import sqlite3
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 
@@ -14,7 +12,6 @@ import pymysql
 import pytest
 import sqlalchemy
 from sqlalchemy import orm
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import plumeria
 from plumeria.sql import (
@@ -22,7 +19,7 @@ from plumeria.sql import (
     TokenRegressed,
     UnsafeTransaction,
     create_table,
-    fence,
+    fenced,
 )
 from servers import TIMEOUT, until
 from stores import SQL
@@ -54,13 +51,16 @@ def db(store):
     return store.connect()
 
 
+def enter(db, *locks):
+    with fenced(db, *locks):
+        pass
+
+
 def passes(db, *locks):
     try:
-        fence(db, *locks)
+        enter(db, *locks)
     except StaleToken:
-        db.rollback()
         return False
-    db.commit()
     return True
 
 
@@ -131,7 +131,7 @@ def test_sets_runs_and_revoke_hooks_can_fence(store, db, client, cluster, name):
     with client.lock_all([f"{name}/1", f"{name}/2"]) as held:
         assert passes(db, *held.values())
         with pytest.raises(TypeError, match="values"):
-            fence(db, held)
+            enter(db, held)
     client.run_once(f"{name}/3", lambda run: passes(db, run), period=3600)
     endpoints = cluster.endpoints.split(",")
     with plumeria.Client(endpoints, on_revoke=lambda r: passes(db, r)) as caching:
@@ -146,7 +146,7 @@ def test_a_released_lock_is_refused_without_a_statement(store, db, client, name)
     with client.lock(name) as held:
         pass
     with pytest.raises(plumeria.LockLost):
-        fence(db, held)
+        enter(db, held)
     assert not db.in_transaction
 
 
@@ -155,24 +155,11 @@ def test_the_errors_name_the_lock_and_both_tokens(db):
     assert passes(db, Paused(72))
     for valid, kind in ((False, StaleToken), (True, TokenRegressed)):
         with pytest.raises(kind) as raised:
-            fence(db, Paused(4, valid=valid))
-        db.rollback()
+            enter(db, Paused(4, valid=valid))
         error = pickle.loads(pickle.dumps(raised.value))
         assert (error.name, error.token, error.greatest) == ("a", 4, 72)
         assert isinstance(error, plumeria.LockLost) != valid
         assert ("lock-server restore" in str(error)) == valid
-
-
-@on()
-def test_autocommit_is_refused_until_a_transaction_begins(store, db):
-    db = store.connect(autocommit=True)
-    for _ in range(2):
-        with pytest.raises(UnsafeTransaction, match="commits each statement"):
-            fence(db, Paused(33))
-    store.run("BEGIN", db)
-    fence(db, Paused(33))
-    fence(db, Paused(33))
-    db.commit()
 
 
 LEVELS = ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -181,42 +168,24 @@ LEVELS = ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE
 @on("postgresql", "mysql", "mariadb")
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("has_row", [False, True])
-@pytest.mark.parametrize("has_read", [False, True])
-def test_a_holder_that_waited_for_a_transaction_sees_its_write_or_fails(
-    store, db, level, has_row, has_read
+def test_a_holder_that_waited_for_a_transaction_sees_its_write(
+    store, db, level, has_row
 ):
-    store.run("CREATE TABLE IF NOT EXISTS other (n INTEGER)")
     assert not has_row or passes(db, Paused(33))
     later = store.connect()
-    store.run(f"SET TRANSACTION ISOLATION LEVEL {level}", later)
-    if has_read:
-        store.run("SELECT * FROM other", later)
-    fence(db, Paused(33))
-    with ThreadPoolExecutor() as pool:
-        fenced = pool.submit(fence, later, Paused(34))
-        is_waiting = not wait([fenced], 0.2).done
+    scope = "CHARACTERISTICS AS " if store.dialect == "postgresql" else ""
+    store.run(f"SET SESSION {scope}TRANSACTION ISOLATION LEVEL {level}", later)
+    later.commit()
+
+    def read():
+        with fenced(later, Paused(34)):
+            return store.balance(later)
+
+    with ThreadPoolExecutor() as pool, fenced(db, Paused(33)):
+        reading = pool.submit(read)
+        is_waiting = not wait([reading], 0.2).done
         store.run("UPDATE accounts SET balance = 90", db)
-        db.commit()
-        error = fenced.exception(TIMEOUT)
-    assert is_waiting
-    if store.dialect == "postgresql" and level in LEVELS[2:]:
-        assert isinstance(error, psycopg.errors.SerializationFailure)
-    elif store.dialect == "mysql" and level == "REPEATABLE READ" and has_read:
-        # Newer versions of MariaDB report the old snapshot themselves.
-        assert "snapshot" in str(error) or error.args[0] == 1020
-    else:
-        assert (error, store.balance(later)) == (None, 90)
-
-
-@on("sqlite")
-def test_sqlite_refuses_an_old_snapshot(store, db):
-    store.run("PRAGMA journal_mode = WAL")
-    later = store.connect()
-    store.run("BEGIN", later)
-    store.balance(later)
-    assert passes(db, Paused(33))
-    with pytest.raises(sqlite3.OperationalError, match="locked"):
-        fence(later, Paused(34))
+    assert is_waiting and reading.result() == 90
 
 
 @on("postgresql", "mysql", "mariadb")
@@ -258,7 +227,7 @@ def test_a_collation_that_merges_names_is_refused(store):
     db = store.connect()
     assert passes(db, Paused(34, "a"))
     with pytest.raises(UnsafeTransaction, match="byte by byte"):
-        fence(db, Paused(33, "A"))
+        enter(db, Paused(33, "A"))
 
 
 @on_mysql
@@ -320,18 +289,17 @@ def test_objects_that_cannot_be_fenced_are_refused(store, db):
 
     async def asynchronous():
         async with await psycopg.AsyncConnection.connect(store.address) as connection:
-            fence(connection, Paused(33))
+            enter(connection, Paused(33))
 
     with pytest.raises(TypeError, match="asynchronous"):
         asyncio.run(asynchronous())
     for wrong in (db.cursor(), engine(store), None):
         with pytest.raises(TypeError, match="connection"):
-            fence(wrong, Paused(33))
-    with pytest.raises(TypeError, match="dialect="):
-        fence(Unknown(), Paused(33))
+            enter(wrong, Paused(33))
+    with pytest.raises(TypeError, match="Adapter"):
+        enter(Unknown(), Paused(33))
     with pytest.raises(TypeError, match="oracle"):
-        fence(Unknown(), Paused(33), dialect="oracle")
-    fence(Unknown(), Paused(33), dialect="postgresql")
+        create_table(Unknown(), dialect="oracle")
 
 
 def url(store):
@@ -360,7 +328,7 @@ def test_sqlalchemy_commits_the_fence_and_is_refused_in_autocommit(store, db, ki
 
     check_order_of_tokens(connect(engine(store)))
     with pytest.raises(UnsafeTransaction, match="commits each statement"):
-        fence(connect(engine(store, isolation_level="AUTOCOMMIT")), Paused(33, "b"))
+        enter(connect(engine(store, isolation_level="AUTOCOMMIT")), Paused(33, "b"))
 
 
 class Base(orm.DeclarativeBase):
@@ -374,97 +342,30 @@ class Account(Base):
 
 
 @on("postgresql")
-@pytest.mark.parametrize("passed", [lambda session: session, orm.Session.connection])
-def test_a_session_forgets_what_it_read_before_the_fence(store, db, passed):
-    session, other = (store.closes(orm.Session(engine(store))) for _ in range(2))
+def test_a_session_forgets_what_it_read_before_the_fence(store, db):
+    sessions = orm.sessionmaker(engine(store), expire_on_commit=False)
+    session, other = (store.closes(sessions()) for _ in range(2))
     account, unrelated = session.get(Account, 7), other.get(Account, 7)
-    store.run("UPDATE accounts SET balance = 90")
-    fence(passed(session), Paused(34))
-    assert unrelated.balance == 100
-    assert account.balance == 90
     session.commit()
-    account.balance -= 10
-    with pytest.raises(UnsafeTransaction, match="before the fence"):
-        fence(passed(session), Paused(34))
+    store.run("UPDATE accounts SET balance = 90")
+    with fenced(session, Paused(34)):
+        assert (account.balance, unrelated.balance) == (90, 100)
 
 
 @on("postgresql")
-def test_a_session_with_several_binds_must_pass_a_connection(store, db):
+def test_a_session_with_several_binds_is_refused(store, db):
     default = sqlalchemy.create_engine("sqlite://")
     sessions = orm.sessionmaker(default, binds={Account: engine(store)})
     for session in map(store.closes, (sessions(), orm.scoped_session(sessions))):
         with pytest.raises(UnsafeTransaction, match="several binds"):
-            fence(session, Paused(34))
-        fence(session.connection(bind_arguments={"mapper": Account}), Paused(34))
-        session.commit()
-    assert store.run("SELECT seen FROM plumeria_fences") == [(34,)]
+            enter(session, Paused(34))
 
 
 @on("postgresql")
 def test_a_pipeline_must_begin_after_the_fence(store, db):
     for connection in (db, store.connect(autocommit=True)):
         with connection.pipeline(), pytest.raises(UnsafeTransaction, match="pipeline"):
-            fence(connection, Paused(33))
-    fence(db, Paused(33))
-    with db.pipeline():
+            enter(connection, Paused(33))
+    with fenced(db, Paused(33)), db.pipeline():
         db.execute("UPDATE accounts SET balance = 90")
-    db.commit()
     assert store.balance() == 90
-
-
-@on("postgresql")
-def test_an_asynchronous_session_fences_through_run_sync(store, db, cluster, name):
-    async def work():
-        engine = create_async_engine(url(store), poolclass=sqlalchemy.NullPool)
-        async with (
-            plumeria.AsyncClient(cluster.endpoints.split(",")) as client,
-            client.lock(name) as held,
-            AsyncSession(engine) as session,
-            session.begin(),
-        ):
-            await session.run_sync(fence, held)
-            return held.token
-
-    token = asyncio.run(work())
-    assert store.run("SELECT seen FROM plumeria_fences") == [(token,)]
-
-
-DJANGO = """
-import types, django.conf, pymysql, pytest
-from django.db import connection, transaction
-from plumeria.sql import *
-try:
-    import MySQLdb
-except ImportError:
-    pymysql.install_as_MySQLdb()
-django.conf.settings.configure(DATABASES={{"default": {database!r}}})
-
-def held(token):
-    lock = dict(name="a", token=token, shared=False, valid=False, check=lambda: None)
-    return types.SimpleNamespace(**lock)
-
-create_table(connection)
-with pytest.raises(UnsafeTransaction, match="commits each statement"):
-    fence(connection, held(1))
-with transaction.atomic():
-    fence(connection, held(34))
-with pytest.raises(StaleToken), transaction.atomic():
-    fence(connection, held(33))
-"""
-
-
-@on()
-def test_django_needs_an_atomic_block(store):
-    if store.dialect == "sqlite":
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": store.address}
-    else:
-        parts = sqlalchemy.make_url(url(store))
-        database = {
-            "ENGINE": f"django.db.backends.{store.dialect}",
-            "HOST": parts.host,
-            "PORT": parts.port,
-            "USER": parts.username,
-            "NAME": parts.database,
-        }
-    subprocess.run([sys.executable, "-c", DJANGO.format(database=database)], check=True)
-    assert store.run("SELECT seen FROM plumeria_fences") == [(34,)]

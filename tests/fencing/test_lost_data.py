@@ -13,7 +13,7 @@ import pytest
 import plumeria
 import servers
 from bank_operator import Operator
-from plumeria.sql import StaleToken, TokenRegressed, create_table, fence
+from plumeria.sql import StaleToken, TokenRegressed, create_table, fenced
 from plumeria.testing import Cluster
 
 
@@ -39,8 +39,7 @@ def connect(endpoints: str) -> plumeria.Client:
 
 
 def add_one(db: sqlite3.Connection, held: plumeria.Held) -> int:
-    with db:
-        fence(db, held)
+    with fenced(db, held):
         db.execute("UPDATE counter SET n = n + 1")
         return int(db.execute("SELECT n FROM counter").fetchone()[0])
 

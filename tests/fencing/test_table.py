@@ -16,7 +16,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import plumeria
 from holders import block
-from plumeria.sql import create_table, create_table_async, fence, fenced
+from plumeria.sql import create_table, create_table_async, fenced
 from servers import TIMEOUT, until
 from stores import Sql
 from test_helper import Paused, on, passes, url
@@ -118,9 +118,6 @@ def test_serializable_transactions_under_different_locks_do_not_conflict(
     assert passes(first, Paused(1, "a"), Paused(1, "b"))
     store.run("ANALYZE plumeria_fences")
     first.isolation_level = second.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-    with first.transaction(), second.transaction():
-        fence(first, Paused(2, "a"))
-        fence(second, Paused(2, "b"))
     with fenced(first, Paused(3, "a")), fenced(second, Paused(3, "b")):
         pass
     assert store.run("SELECT seen FROM plumeria_fences") == [(3,), (3,)]

@@ -24,7 +24,7 @@ def sql_recipe(kind, body):
     """A recipe with the imports of the guide. `run` commits nothing."""
     opening = RECIPES[kind].text.partition("with client.lock")[0]
     text = f"""{opening}
-from plumeria.sql import fence
+from plumeria.sql import fenced
 {CONNECT.get(kind, "")}
 cursor = db.cursor()
 def run(statement):
@@ -79,9 +79,8 @@ def test_a_select_from_the_fence_table_loses_an_update(store, race, kind):
 @kinds(*SQL)
 def test_a_fence_that_commits_at_once_loses_an_update(store, race, kind):
     body = """
-    run("BEGIN")
-    fence(db, held)
-    db.commit()
+    with fenced(db, held):
+        pass
     balance = run(READ)
     db.commit()
     run(f"UPDATE accounts SET balance = {balance - 10}")  # write"""

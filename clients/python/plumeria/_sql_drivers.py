@@ -95,14 +95,6 @@ class Database:
         refuse_pipeline(self.driver_connection())
         return self.driver_connection().info.transaction_status in OPEN_IN_LIBPQ
 
-    def keeps_row_locked(self, passage: Passage) -> bool:
-        """Whether the statements of the fence ran in a transaction."""
-        if self.dialect == "postgresql":
-            return self.perform(steps.has_mark(self.dialect, passage))
-        if self.dialect == "mysql" and not passage.autocommit:
-            return True
-        return self.is_open()
-
     def present(self, claims: list[steps.Claim]) -> Passage:
         """Records the tokens in the fence's table. Raises if the fence refuses one."""
         refuse_pipeline(self.driver_connection())

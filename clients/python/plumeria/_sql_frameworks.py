@@ -178,8 +178,10 @@ class Alchemy(Database):
         if self.dialect == "postgresql":
             # Asking the driver saves a round trip.
             has_begun = not getattr(self.core().connection, "autocommit", False)
+        elif self.dialect == "mysql" and not passage.autocommit:
+            has_begun = True
         else:
-            has_begun = self.keeps_row_locked(passage)
+            has_begun = self.is_open()
         if not has_begun:
             raise UnsafeTransaction(_AUTOCOMMIT)
         super().before_block(passage)

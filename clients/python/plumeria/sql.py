@@ -35,14 +35,7 @@ from plumeria._sql_drivers import DIALECTS, DRIVERS, Database, dialect_of, packa
 from plumeria._sql_fence import Dialect, StaleToken, TokenRegressed, UnsafeTransaction
 from plumeria._sql_frameworks import Alchemy, Django
 from plumeria._sql_gate import Gate, View
-
-if TYPE_CHECKING:
-    from typing_extensions import deprecated
-else:
-    # The real decorator warns at run time, which fails programs that use `-W error`.
-    def deprecated(message: str) -> Any:
-        return lambda function: function
-
+from plumeria._sql_versions import check_version
 
 __all__ = [
     "Adapter",
@@ -52,17 +45,23 @@ __all__ = [
     "UnsafeTransaction",
     "create_table",
     "create_table_async",
-    "fence",
     "fenced",
     "sqlalchemy_table",
 ]
 
 # Most attempts of a transaction in which the fence's own statements meet a conflict.
 _ATTEMPTS_MAX = 100
-_AUTOCOMMIT = (
-    "the connection commits each statement at once, so a fence would protect nothing; "
-    "begin a transaction first, for example with db.transaction() or Django's atomic()"
-)
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> None:
+        # Python would suggest `fenced`, but that protects nothing as a plain call.
+        if name == "fence":
+            raise ImportError(
+                "plumeria.sql.fence was removed because it could lose updates; replace "
+                "it and the transaction around it with `with fenced(db, held):`"
+            )
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 class fenced:
@@ -90,7 +89,8 @@ class fenced:
         LockLost: A lock is invalid. This is a `StaleToken` if the database rejected it.
         TokenRegressed: The database rejected a lock that is still valid.
         UnsafeTransaction: A transaction is already open, the block ended its
-            transaction, or the fence cannot protect it for another reason.
+            transaction, the database library is too old, or the fence cannot protect
+            the transaction for another reason.
         TypeError: The connection type is not recognised.
     """
 
@@ -107,6 +107,7 @@ class fenced:
         if not self._is_unused:
             raise RuntimeError("call fenced() again for each transaction")
         self._is_unused = False
+        check_version(self._connection)
         # On a second connection of its pool, it would wait for its caller's row.
         db = self._connection
         if isinstance(db, Adapter) and is_in_transaction_of(db):
@@ -167,7 +168,7 @@ def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
 @contextlib.contextmanager
 def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
     """One attempt: begins, passes the fence, runs the program's block, and commits."""
-    database = _open_any(connection, None)
+    database = _open(connection, None)
     with database.transaction():
         passage = database.present(claims)
         database.before_block(passage)
@@ -218,55 +219,6 @@ async def _async_block(
             gate.checker = None
 
 
-@deprecated(
-    "It can lose updates inside an enclosing transaction, such as that of Django's "
-    "ATOMIC_REQUESTS. Use `with fenced(db, held):` instead."
-)
-def fence(
-    connection: object,
-    held: Held | Revocation,
-    /,
-    *others: Held | Revocation,
-    dialect: Dialect | None = None,
-) -> None:
-    """Protects the rest of the current transaction from the locks' other holders.
-
-    Deprecated, because updates can be lost inside an enclosing transaction. Use
-    `fenced`, which enforces the following rules.
-
-    Call this function first in the outermost transaction, and commit while you hold the
-    lock, even if you only read. Values read without a fence are not protected. The
-    protection ends at a commit or rollback, including a rollback to an earlier
-    savepoint. Roll back if this call raises. Under a shared lock, the transaction must
-    not modify the data that the lock protects.
-
-    Args:
-        connection: A psycopg 2 or 3, PyMySQL, mysqlclient, sqlite3 or Django
-            connection, or a SQLAlchemy `Connection` or `Session`. A `Session`'s objects
-            are expired so that it reloads them, even if you pass its connection. Each
-            call fences one database, so if a `Session` uses several or overrides
-            `get_bind`, pass each of its connections.
-        held: A lock, permit or run, or a revoke hook's argument.
-        others: Additional locks. Pass them all in one call, which sorts them to avoid
-            database deadlocks.
-        dialect: The SQL dialect, for a DB-API connection from another driver. The
-            driver must accept `%s` as a placeholder, or `?` for SQLite.
-
-    Raises:
-        LockLost: A lock is invalid. This is a `StaleToken` if the database rejected it.
-        TokenRegressed: The database rejected a lock that is still valid.
-        Unavailable: A lock is suspended. Roll back before calling its `confirm`.
-        UnsafeTransaction: The connection is in autocommit or pipeline mode, the
-            transaction reads from an old snapshot, the table's definition is wrong, or
-            the `Session` has modified objects or multiple binds.
-        TypeError: The connection is asynchronous, or its type is not recognised.
-    """
-    database = _open(connection, dialect)
-    passage = database.present(steps.claims_of((held, *others)))
-    if not database.keeps_row_locked(passage):
-        raise UnsafeTransaction(_AUTOCOMMIT)
-
-
 def create_table(
     connection: object, /, *, dialect: Dialect | None = None, schema: str | None = None
 ) -> None:
@@ -281,7 +233,7 @@ def create_table(
     the table exists in a schema outside the search path. To give a tenant with separate
     data its own table, pass `schema`.
     """
-    database = _open_any(connection, dialect)
+    database = _open(connection, dialect)
     database.create(steps.create(database.dialect, schema))
 
 
@@ -314,13 +266,9 @@ def sqlalchemy_table(metadata: Any, dialect: Dialect, /) -> Any:
     )
 
 
-def _open_any(connection: object, dialect: Dialect | None) -> Database:
+def _open(connection: Any, dialect: Dialect | None) -> Database:
     if isinstance(connection, Adapter):
         return Adapted(connection)
-    return _open(connection, dialect)
-
-
-def _open(connection: Any, dialect: Dialect | None) -> Database:
     kind, packages = connection.__class__.__name__, packages_of(connection)
     commit = getattr(connection, "commit", None)
     if {"asyncpg", "tortoise"} & {*packages} or inspect.iscoroutinefunction(commit):

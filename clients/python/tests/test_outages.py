@@ -7,7 +7,7 @@ import pytest
 from support import TIMEOUT, in_thread, is_free, suspended, until
 
 import plumeria
-from plumeria.sql import create_table, fence, fenced
+from plumeria.sql import create_table, fenced
 
 GRACE = {"outage_grace": 3600}
 START = """
@@ -58,9 +58,6 @@ def test_a_fenced_transaction_never_waits_while_it_is_open(
                 with pytest.raises(plumeria.Unavailable, match="inside a fenced"):
                     call()
         until(lambda: "rollback" in statements)
-        with pytest.raises(plumeria.Unavailable, match="inside a fenced"):
-            fence(first, held)
-        first.rollback()
         assert first.execute("SELECT * FROM parts").fetchall() == [(1,)]
         own_cluster.start_member(1)
         blocked.result(TIMEOUT)
