@@ -13,10 +13,10 @@ from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
-from plumeria._decorators import warn_of_template
 from plumeria._exit import all_sessions
 from plumeria._functions import check_is_coroutine, has_run
 from plumeria._locks import describe, means_in_use, timeout_of
+from plumeria._mistakes import check_no_template
 from plumeria._outages import confirmed_async
 from plumeria._waiting import finishes_within, wait_async
 from plumeria.errors import LockLost, LockTimeout
@@ -189,7 +189,7 @@ class Awaiting(_native.Request, Generic[H]):
     ) -> Callable[P, Coroutine[Any, Any, R]]:
         """Decorates a coroutine function so that each call runs under the lock."""
         check_is_coroutine(function)
-        warn_of_template(self._names, function)
+        check_no_template(self, function)
 
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:

@@ -12,7 +12,7 @@ from plumeria._decorators import LockDecorator, by_name
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
 from plumeria._locks import Claim, Lock, LockSet, RLock, TicketLock
-from plumeria._mistakes import Allow, watching_loop
+from plumeria._mistakes import Allow, check_block, watching_loop
 from plumeria._once import OnceResult, Run, check_job, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
@@ -96,8 +96,9 @@ class Client(BaseClient):
                 `Held.confirm` and leaving the block then wait for the cluster. Another
                 client may hold the lock meanwhile, so confirm it before each step, or
                 use a fence. Default: none.
-            allow: Warnings to suppress, even in a strict client: "no-table",
-                "release-before-commit" or "event-loop".
+            allow: Checks to disable, if your code is correct despite their error or
+                warning: "release-before-commit", "event-loop", "literal-name" or
+                "no-table".
             ticket: A ticket from `Held.transfer`. A valid ticket claims the lock ahead
                 of all waiters; otherwise, you wait as usual. `Held.claimed` tells you
                 which happened.
@@ -290,6 +291,7 @@ class Client(BaseClient):
         lock = self.lock(
             name, cache=False, max_hold=max_hold, outage_grace=outage_grace, allow=allow
         )
+        check_block(lock)
         run = Run()
         self._session.prepare(takes_lock=True)
         try:

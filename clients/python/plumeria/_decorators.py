@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import inspect
-import re
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, ParamSpec, TypeVar
 
 from plumeria._functions import check_is_coroutine, check_runs_at_once, has_run
-from plumeria._mistakes import warn_once
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -81,16 +77,3 @@ def _name_of(
     if not isinstance(result, str):
         raise TypeError(f"the lock's name for {function!r} must be a str: {result!r}")
     return result
-
-
-def warn_of_template(names: list[str], function: Callable[..., object]) -> None:
-    """Warns if a name has a parameter of the decorated function in braces."""
-    for name in names:
-        for field in re.findall(r"\{(\w+)", name):
-            # Some built-in functions have no signature.
-            with contextlib.suppress(TypeError, ValueError):
-                if field in inspect.signature(function).parameters:
-                    warn_once(
-                        f"all calls take one lock with the literal name '{name}'; for "
-                        f"a lock of each {field}, pass a function that makes the name"
-                    )

@@ -11,10 +11,14 @@ from types import FrameType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
-from plumeria._decorators import warn_of_template
 from plumeria._exit import all_sessions
 from plumeria._functions import check_runs_at_once, has_run
-from plumeria._mistakes import check_block, watching_loop
+from plumeria._mistakes import (
+    check_block,
+    check_no_template,
+    check_release,
+    watching_loop,
+)
 from plumeria._outages import confirmed
 from plumeria._waiting import wait, wait_at_most
 from plumeria.errors import (
@@ -129,9 +133,6 @@ class Blocking(_native.Request, Generic[H]):
     ) -> list[H]:
         """Waits for the grant, and returns `locks`, which are then filled."""
         client, thread = self._client, threading.get_ident()
-        if frame is not None and "django.db" in sys.modules:
-            # Inside Django's `atomic`, the block would release before the commit.
-            check_block(self)
         client.prepare(self._kind == "lock")
         # The contexts below matter only with a listener or a running event loop.
         # Even contexts that do nothing would slow the usual acquire.
@@ -175,8 +176,11 @@ class Blocking(_native.Request, Generic[H]):
         Raises:
             LockLost: The lock had already become invalid. It still counts as released.
             NotHeld: The lock is not held, or only by another thread's `with` block.
+            UnsafeTransaction: The lock was released inside a Django transaction.
         """
         self._release(threading.get_ident())
+        if "django.db" in sys.modules:
+            check_release(self)
 
     def locked(self) -> bool:
         """Whether any thread in this process holds the lock through this object.
@@ -193,7 +197,7 @@ class Blocking(_native.Request, Generic[H]):
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a function so that each call runs under the lock."""
         check_runs_at_once(function)
-        warn_of_template(self._names, function)
+        check_no_template(self, function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -217,6 +221,9 @@ class Lock(_native.LockRequest, Blocking[Held]):
     _empty = Held
 
     def __enter__(self) -> Held:
+        # The test is inline because a call would slow down a cached lock.
+        if "django.db" in sys.modules:
+            check_block(self)
         held = Held()
         try:
             return (
@@ -291,6 +298,7 @@ class LockSet(_native.SetRequest, Blocking[Held]):
     _empty = Held
 
     def __enter__(self) -> dict[str, Held]:
+        check_block(self)
         locks = [Held() for _ in self._names]
         try:
             self._wait(locks, self._timeout, sys._getframe(1))

@@ -1,25 +1,32 @@
-"""Reports uses of a lock that look right, but protect nothing or can hang."""
+"""Detects uses of a lock that look right, but protect nothing or can hang.
+
+A mistake that the library detects reliably is an error. If a check depends on timing or
+garbage collection, or often applies to correct code, it only logs a warning.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
-import math
+import re
 import sys
+import threading
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Literal, NamedTuple
 
 from plumeria import _native
 from plumeria.errors import InvalidArgument, PlumeriaError
 
+_Name = Literal["no-table", "release-before-commit", "event-loop", "literal-name"]
 # The argument `allow` of a use.
-Allow = Collection[Literal["no-table", "release-before-commit", "event-loop"]] | None
+Allow = Collection[_Name] | None
 
 
 class Kind(NamedTuple):
-    """A warning that a use can allow."""
+    """A check that a use can disable."""
 
     name: str
     bit: int
@@ -28,25 +35,32 @@ class Kind(NamedTuple):
 NO_TABLE = Kind("no-table", 1)
 _BEFORE_COMMIT = Kind("release-before-commit", 2)
 _EVENT_LOOP = Kind("event-loop", 4)
-_BITS = dict([NO_TABLE, _BEFORE_COMMIT, _EVENT_LOOP])
+_LITERAL_NAME = Kind("literal-name", 8)
+_BITS = dict([NO_TABLE, _BEFORE_COMMIT, _EVENT_LOOP, _LITERAL_NAME])
 
 _BLOCKED_LOOP = (
     "a blocking call of Client has stopped all tasks of an event loop for {:.1f} s; "
     "use AsyncClient and `async with`"
 )
-_RLOCK_OF_OTHER_TASK = (
-    "two tasks of an event loop are inside this rlock, because it belongs to their "
-    "thread; use AsyncClient and `async with`"
+_SHARED_THREAD = (
+    "another request or task holds this rlock on the same thread, so both would be "
+    "inside it; use lock() instead of rlock() in a FastAPI dependency and wherever "
+    "requests share a thread, or use AsyncClient and `async with` on an event loop"
 )
-_RLOCK_OF_OTHER_CONTEXT = (
-    "code without the holder's context variables, such as another request, is inside "
-    "this rlock, because it runs on the holder's thread; use lock() instead of rlock() "
-    "in a dependency of FastAPI, and wherever requests or tasks share a thread"
+_BLOCK_IN_ATOMIC = (
+    "the lock is acquired inside a Django transaction, so it would be released before "
+    "the commit, and the next holder could miss its writes; move atomic() inside the "
+    "lock, and with ATOMIC_REQUESTS also decorate the view with "
+    "@transaction.non_atomic_requests"
 )
-_IN_ATOMIC = (
-    "the lock is taken inside a transaction of Django, so it is released before the "
-    "commit, and the next holder can miss its writes; take the lock outside atomic(), "
-    "and with ATOMIC_REQUESTS decorate the view with @transaction.non_atomic_requests"
+_RELEASE_IN_ATOMIC = (
+    "the lock was released inside a Django transaction, before the commit, so the next "
+    "holder can miss its writes; move atomic() between acquire() and release(), and "
+    "with ATOMIC_REQUESTS also decorate the view with @transaction.non_atomic_requests"
+)
+_TEMPLATE = (
+    "the name is not a template, so all calls would take this one lock; for one lock "
+    "per {}, pass a function that builds the name from the call's arguments"
 )
 
 # Shortest wait on an event loop that is reported, in s. A first connection is shorter.
@@ -57,12 +71,12 @@ _REPORT_INTERVAL_S = 60
 _WARNED_MAX = 1000
 
 _UNWATCHED = contextlib.nullcontext()
-# Time of the next warning, by problem and lock.
-_warned: dict[tuple[str, str | None], float] = {}
+# Time of the next warning, by kind and lock.
+_warned: dict[tuple[Kind, str], float] = {}
 
 
 class UnsafeTransaction(PlumeriaError):
-    """A fence cannot protect this transaction. The message explains the fix."""
+    """A lock or fence cannot protect this transaction. The message explains the fix."""
 
     __module__ = "plumeria.sql"
 
@@ -81,32 +95,33 @@ def names_of(bits: int) -> list[str]:
     return [name for name, bit in _BITS.items() if bits & bit]
 
 
-def _is_due(problem: str, name: str | None, interval: float) -> bool:
-    if (now := time.monotonic()) < _warned.get((problem, name), now):
-        return False
+def _describe(kind: Kind, problem: str, name: str) -> str:
+    remedy = f'If that is intended, pass allow=["{kind.name}"] where you take the lock'
+    return f"'{name}': {problem}. {remedy}"
+
+
+def _error(
+    error_class: type[PlumeriaError], kind: Kind, problem: str, name: str
+) -> PlumeriaError:
+    error = error_class(_describe(kind, problem, name))
+    error.name = name
+    return error
+
+
+def _warn(kind: Kind, problem: str, name: str) -> None:
+    if (now := time.monotonic()) < _warned.get((kind, name), now):
+        return
     if len(_warned) >= _WARNED_MAX:
         _warned.clear()
-    _warned[problem, name] = now + interval
-    return True
+    _warned[kind, name] = now + _REPORT_INTERVAL_S
+    logging.getLogger("plumeria").warning("%s", _describe(kind, problem, name))
 
 
-def warn_once(problem: str, name: str | None = None) -> None:
-    """Logs each problem once for each lock."""
-    if _is_due(problem, name, math.inf):
-        start = "" if name is None else f"'{name}': "
-        logging.getLogger("plumeria").warning("%s%s", start, problem)
-
-
-def report(kind: Kind, problem: str, name: str, is_strict: bool = False) -> None:
-    """Reports a mistake that the use has not allowed."""
-    remedy = f'If that is intended, pass allow=["{kind.name}"] where you take the lock'
-    message = f"'{name}': {problem}. {remedy}"
-    if is_strict:
-        error = UnsafeTransaction(message)
-        error.name = name
-        raise error
-    if _is_due(kind.name, name, _REPORT_INTERVAL_S):
-        logging.getLogger("plumeria").warning("%s", message)
+def report_transaction(kind: Kind, problem: str, name: str, is_error: bool) -> None:
+    """Reports a transaction that its lock does not protect."""
+    if is_error:
+        raise _error(UnsafeTransaction, kind, problem, name)
+    _warn(kind, problem, name)
 
 
 def watching_loop(request: _native.Request) -> contextlib.AbstractContextManager[None]:
@@ -123,30 +138,67 @@ def _timed(name: str) -> Iterator[None]:
         yield
     finally:
         if (seconds := time.monotonic() - began) >= _BLOCKED_LOOP_MIN_S:
-            report(_EVENT_LOOP, _BLOCKED_LOOP.format(seconds), name)
+            _warn(_EVENT_LOOP, _BLOCKED_LOOP.format(seconds), name)
 
 
-def report_rlock_of_other_task(request: _native.Request) -> None:
-    """The native module calls this if a task enters the rlock of a suspended one."""
+def reject_shared_thread(request: _native.Request) -> None:
+    """The native module calls this before unrelated code reenters an rlock."""
     if not request._allowed & _EVENT_LOOP.bit:
-        report(_EVENT_LOOP, _RLOCK_OF_OTHER_TASK, request._names[0])
+        raise _error(InvalidArgument, _EVENT_LOOP, _SHARED_THREAD, request._names[0])
 
 
-def report_rlock_of_other_context(request: _native.Request) -> None:
-    """The native module calls this if a thread reenters from an unrelated context."""
-    if not request._allowed & _EVENT_LOOP.bit:
-        report(_EVENT_LOOP, _RLOCK_OF_OTHER_CONTEXT, request._names[0])
+def check_no_template(
+    request: _native.Request, function: Callable[..., object]
+) -> None:
+    """Rejects a name that has a parameter of the decorated function in braces."""
+    if request._allowed & _LITERAL_NAME.bit:
+        return
+    for name in request._names:
+        for field in re.findall(r"\{(\w+)", name):
+            if _has_parameter(function, field):
+                problem = _TEMPLATE.format(field)
+                raise _error(InvalidArgument, _LITERAL_NAME, problem, name)
+
+
+def _has_parameter(function: Callable[..., object], name: str) -> bool:
+    try:
+        return name in inspect.signature(function).parameters
+    except (TypeError, ValueError):
+        # Some built-in functions have no signature.
+        return False
 
 
 def check_block(request: _native.Request) -> None:
-    """Examines the code around a block.
+    """Rejects a block or job that would end before Django's transaction commits."""
+    _check_outside_atomic(request, _BLOCK_IN_ATOMIC)
 
-    After `acquire`, the program can release the lock in a callback of the commit.
+
+def check_release(request: _native.Request) -> None:
+    """Raises after a release inside Django's transaction, which then rolls back.
+
+    `acquire` cannot check this, because its caller may release after the commit.
     """
-    if _is_in_atomic() and request._is_exclusive:
-        if not request._allowed & _BEFORE_COMMIT.bit:
-            is_strict = request._client.is_strict
-            report(_BEFORE_COMMIT, _IN_ATOMIC, request._names[0], is_strict)
+    # An exception that is on its way rolls back too, and must not be hidden.
+    if sys.exc_info()[0] is None:
+        _check_outside_atomic(request, _RELEASE_IN_ATOMIC)
+
+
+def _check_outside_atomic(request: _native.Request, problem: str) -> None:
+    if request._allowed & _BEFORE_COMMIT.bit or not request._is_exclusive:
+        return
+    # The outermost acquisition of an rlock decides when it is released.
+    if _is_in_atomic() and not request._would_reenter(threading.get_ident()):
+        is_error = request._client.is_strict or not _is_in_eager_task()
+        report_transaction(_BEFORE_COMMIT, problem, request._names[0], is_error)
+
+
+def _is_in_eager_task() -> bool:
+    """Whether Celery's test mode is running a task inside the code that sent it.
+
+    The transaction may then be the sender's, which a real worker would not share.
+    """
+    task = getattr(sys.modules.get("celery"), "current_task", None)
+    return bool(task and task.request.is_eager and task.app.conf.task_always_eager)
 
 
 def _is_in_atomic() -> bool:

@@ -11,7 +11,6 @@ from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, T
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
 from plumeria._locks import Held
-from plumeria._mistakes import warn_once
 from plumeria.errors import InvalidArgument
 
 R = TypeVar("R")
@@ -65,12 +64,10 @@ class OnceResult(Generic[R]):
     pid: int | None = None
 
     def __bool__(self) -> bool:
-        if self.status != "ran":
-            warn_once(
-                "the result of run_once is true even if the job was skipped; "
-                'test `result.status == "ran"`'
-            )
-        return True
+        raise TypeError(
+            "the result of run_once has no truth value; to find out whether the job "
+            'ran, test `result.status == "ran"`, or else use `result is not None`'
+        )
 
 
 class Every(NamedTuple):

@@ -212,8 +212,8 @@ class BaseClient:
                 otherwise, only locks acquired in a tight loop are cached.
             on_session_lost: Called with the cause, once per lost session. All of that
                 session's locks are invalid, and the next call opens a new session.
-            strict: For tests. If True, a transaction that its lock does not protect
-                raises `plumeria.sql.UnsafeTransaction` instead of causing a warning.
+            strict: For tests. If True, warnings about unprotected transactions, such as
+                "no-table", raise `plumeria.sql.UnsafeTransaction` instead.
             listener: Receives every `UseEvent` and `StateEvent` on a dedicated thread;
                 see `plumeria.otel.Listener`. If it has a `waiting(name, kind)` method,
                 each wait runs inside the context manager that the method returns.

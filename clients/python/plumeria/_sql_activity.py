@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 from plumeria import _sql_statements as sql
-from plumeria._mistakes import NO_TABLE, report
+from plumeria._mistakes import NO_TABLE, report_transaction
 from plumeria._native import Revocation
 from plumeria._sql_fence import Claim, Dialect, Steps
 
@@ -39,7 +39,7 @@ def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
 def after_block(dialect: Dialect, claims: list[Claim], idle: int | None) -> Steps[None]:
     """Reports a block that has done nothing. `idle` is from `before_block`."""
     if idle is not None and idle == (yield from _activity(dialect)):
-        report(NO_TABLE, _UNUSED, claims[0].name, _is_strict(claims))
+        report_transaction(NO_TABLE, _UNUSED, claims[0].name, _is_strict(claims))
 
 
 def _allows_it(claim: Claim) -> bool:

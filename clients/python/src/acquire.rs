@@ -10,8 +10,6 @@
 //! - A *ticket* obtains a lock that its holder has transferred (C13). With an *outage grace*, the end of the lease only
 //!   *suspends* a use for some time, instead of ending it (C14).
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
-//! - A lock object warns at its drop if the program has only tested it, as in `if lock:`. Setting `is_used` prevents
-//!   that warning.
 //! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
 //!
 //! `Request::holds` locks a mutex, under which no Python code may run. Examining a frame can run Python code. So these
@@ -65,7 +63,6 @@ pub(crate) fn take(
     block: Option<Site>,
 ) -> PyResult<Option<Py<Held>>> {
     let (request, py) = (this.get(), this.py());
-    request.is_used.store(true, Ordering::Relaxed);
 
     match request.kind {
         // Permits are never cached, and only the cluster can accept a ticket.
@@ -85,10 +82,9 @@ pub(crate) fn take(
         }
     }
 
-    // Only the slow path refuses an acquire by the revoke hook, and sets an outage grace. A *strict* client needs that
-    // path too, because it checks the code around each block.
+    // Only the slow path refuses an acquire by the revoke hook, and sets an outage grace.
     let client = request.client.get();
-    if client.is_hook_running.load(Ordering::Relaxed) || client.is_strict || !request.grace.is_zero() {
+    if client.is_hook_running.load(Ordering::Relaxed) || !request.grace.is_zero() {
         return Ok(None);
     }
 
@@ -113,7 +109,6 @@ pub(crate) fn begin(
     block: Option<Site>,
 ) -> PyResult<Operation> {
     let request = this.get();
-    request.is_used.store(true, Ordering::Relaxed);
     // An object from `Client.claim` only presents its ticket, and does not wait for other holders.
     let is_claim = !request.waits;
     if timeout.is_none() && !is_claim {
@@ -310,7 +305,7 @@ fn add(
 /// where it would wait for its own outer use after a revoke.
 ///
 /// # Errors
-/// The outer use is lost, or it is shared and this request is exclusive.
+/// The outer use is lost, belongs to other code on this thread, or is shared while this request is exclusive.
 fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held>>> {
     let request = this.get();
     let (name, mode) = &request.request.locks[0];
@@ -323,7 +318,7 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
         let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
         return Err(about(name, Class::Deadlock.new_err(message)));
     }
-    warn_of_shared_thread(this, &outer)?;
+    check_is_nested(this, &outer)?;
 
     // The nested use shares the outage grace of the outer one, so the end of its block must confirm the lock (C14).
     if outer.lock().has_grace() {
@@ -333,7 +328,7 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
 }
 
 /// Returns a copy of the caller's newest hold of a lock, if the caller still uses that hold.
-fn outer_hold(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
+pub(crate) fn outer_hold(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
     let py = this.py();
     // A forked child inherits the holds of its parent, but does not hold their locks.
     let newest = {
@@ -346,27 +341,24 @@ fn outer_hold(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Opt
     if is_still_used { Some(newest) } else { None }
 }
 
-/// Warns if the caller shares only its thread with the code that uses `outer`. A reentrant lock belongs to a thread,
-/// so it does not exclude other asyncio tasks of that thread, or other requests that a pool runs on it.
-fn warn_of_shared_thread(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
+/// Rejects a caller that shares only its thread with the code that uses `outer`. A reentrant lock belongs to a thread,
+/// so it would not exclude other asyncio tasks of that thread, or other requests that a pool runs on it.
+fn check_is_nested(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
     let py = this.py();
+    // The outer hold has left a mark in a context variable, which the code that it calls usually sees.
+    let lacks_mark = outer.context_mark.as_ref().is_some_and(|mark| !mark.is_visible(py));
+    // A child task inherits that mark. But unlike a generator, a coroutine is on the stack whenever its task runs.
     let is_in_coroutine = match &outer.block {
-        Some(site) => site.is_coroutine(py)?,
+        Some(site) => site.is_plain_coroutine(py)? && site.ends_in_its_frame(py),
         None => false,
     };
-    let report = if is_in_coroutine {
-        "report_rlock_of_other_task"
-    } else if outer.context_mark.as_ref().is_some_and(|mark| !mark.is_visible(py)) {
-        // The outer hold has left a mark in a context variable, which the code that it calls usually sees.
-        "report_rlock_of_other_context"
-    } else {
+    if !lacks_mark && !is_in_coroutine {
         return Ok(());
-    };
+    }
 
     // If the outer block is on the stack, the call is really nested, despite these signs.
-    let is_enclosing = outer.block.as_ref().is_some_and(|site| Stack::current(py).contains(site));
-    if !is_enclosing {
-        py.import("plumeria._mistakes")?.call_method1(report, (this,))?;
+    if !encloses_call(outer, &Stack::current(py)) {
+        py.import("plumeria._mistakes")?.call_method1("reject_shared_thread", (this,))?;
     }
     Ok(())
 }

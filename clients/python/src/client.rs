@@ -27,7 +27,7 @@ pub(crate) struct Client {
     pub(crate) permits: Mutex<Holds>,
     /// While the revoke hook runs, each acquire takes the slow path, which refuses those of the hook.
     pub(crate) is_hook_running: AtomicBool,
-    /// A strict client checks the code around each block, so it takes the slow path, too.
+    /// Whether the checks of fenced transactions raise errors instead of logging warnings.
     #[pyo3(get)]
     pub(crate) is_strict: bool,
     /// The module `threading`.

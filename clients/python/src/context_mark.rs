@@ -3,8 +3,8 @@
 //! Each hold leaves a mark in a context variable. The code that the holder calls sees that mark, also in a copy of
 //! the context, or after asgiref has copied the variables back. anyio runs each call in a copy that it then discards.
 //!
-//! A missing mark is only a reason to warn. A holder can also run nested code in an older or empty context, and that
-//! code would wait forever if it could not enter.
+//! A missing mark causes an error instead of a wait. A holder can also run nested code in an older or empty context,
+//! and that code would wait forever.
 //!
 //! No function here runs Python code, so no signal handler can raise between an acquire and the record of its hold.
 

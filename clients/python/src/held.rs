@@ -20,7 +20,7 @@ pub(crate) struct Held {
     pub(crate) is_shown: AtomicBool,
     /// Whether its client is strict.
     pub(crate) is_strict: AtomicBool,
-    /// The warnings that its lock objects allow.
+    /// The checks that its lock objects disable.
     pub(crate) allowed: AtomicU8,
     /// Whether the log has the warning of a token that was read too late.
     has_warned: AtomicBool,

@@ -1,6 +1,5 @@
 //! The bases of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lock_binding::v2::{self as binding, duration};
@@ -171,9 +170,17 @@ impl Request {
         }
     }
 
-    fn __bool__(&self) -> bool {
-        self.is_tested.store(true, Ordering::Relaxed);
-        true
+    /// `if client.lock(name):` looks like a try, but would run its body without the lock.
+    fn __bool__(&self) -> PyResult<bool> {
+        Err(PyTypeError::new_err(
+            "a lock object has no truth value, and testing it acquires nothing; use `with lock:` or \
+             `if lock.acquire(blocking=False):` to acquire it, or `lock is not None` to test whether there is one",
+        ))
+    }
+
+    /// Whether this is a reentrant lock that `caller` holds.
+    fn _would_reenter(this: &Bound<'_, Self>, caller: Caller) -> bool {
+        matches!(this.get().kind, Kind::Reentrant) && acquire::outer_hold(this, this.get().name(), caller).is_some()
     }
 
     /// Acquires a single lock without waiting, if it is cached and free or its owner may reenter.

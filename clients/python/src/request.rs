@@ -25,7 +25,7 @@ pub(crate) struct Request {
     pub(crate) timeout_s: Option<f64>,
     /// The outage grace of each use.
     pub(crate) grace: Duration,
-    /// The warnings that each use allows, as the bits of `plumeria._mistakes`.
+    /// The checks that each use disables, as the bits of `plumeria._mistakes`.
     #[pyo3(get, name = "_allowed")]
     pub(crate) allowed: u8,
     /// Whether this reentrant lock has joined an outer use that has an outage grace.
@@ -36,10 +36,6 @@ pub(crate) struct Request {
     pub(crate) ticket: Option<Box<Ticket>>,
     /// Whether it also waits for the lock like an object without a ticket.
     pub(crate) waits: bool,
-    /// Whether the program has asked for the truth value of this object.
-    pub(crate) is_tested: AtomicBool,
-    /// Whether the program has tried to acquire through this object.
-    pub(crate) is_used: AtomicBool,
     /// The callers of `acquire` whose holds a transfer has ended. Each may still call `release`, which must not
     /// end the hold of another caller.
     pub(crate) transferred: Mutex<BTreeSet<Caller>>,
@@ -81,7 +77,7 @@ impl Request {
         let bits =
             |names| Python::attach(|py| py.import("plumeria._mistakes")?.call_method1("bits_of", (names,))?.extract());
         let allowed = allow.map_or(Ok(0), bits)?;
-        let (has_joined_grace, has_released_block, ticket, is_tested, is_used, transferred) = Default::default();
+        let (has_joined_grace, has_released_block, ticket, transferred) = Default::default();
         Ok(Request {
             client,
             request,
@@ -93,8 +89,6 @@ impl Request {
             has_released_block,
             ticket,
             waits: true,
-            is_tested,
-            is_used,
             transferred,
         })
     }
@@ -116,21 +110,5 @@ impl Request {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
         self.request.locks.iter().map(|(name, _)| name)
-    }
-}
-
-/// A test alone is no mistake, as in `if self.lock: self.lock.acquire()`.
-impl Drop for Request {
-    fn drop(&mut self) {
-        if *self.is_tested.get_mut() && !*self.is_used.get_mut() {
-            let problem = "a lock object is always true, and takes no lock without a with statement or acquire()";
-            Python::try_attach(|py| {
-                // Python can drop the object while an exception propagates. Calls into Python must not see it.
-                let raised = PyErr::take(py);
-                let mistakes = py.import("plumeria._mistakes");
-                drop(mistakes.and_then(|it| it.call_method1("warn_once", (problem, self.name().as_str()))));
-                raised.into_iter().for_each(|raised| raised.restore(py));
-            });
-        }
     }
 }

@@ -73,8 +73,16 @@ impl Site {
 
     /// Whether the frame belongs to an `async def`.
     pub(crate) fn is_coroutine(&self, py: Python<'_>) -> PyResult<bool> {
-        let flags: u32 = self.frame.bind(py).getattr("f_code")?.getattr("co_flags")?.extract()?;
-        Ok(flags & ASYNC_FLAGS != 0)
+        Ok(self.flags(py)? & (CO_COROUTINE | CO_ASYNC_GENERATOR) != 0)
+    }
+
+    /// Whether the frame belongs to an `async def` without `yield`.
+    pub(crate) fn is_plain_coroutine(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(self.flags(py)? & CO_COROUTINE != 0)
+    }
+
+    fn flags(&self, py: Python<'_>) -> PyResult<u32> {
+        self.frame.bind(py).getattr("f_code")?.getattr("co_flags")?.extract()
     }
 
     fn is_with_statement(&self, py: Python<'_>, offset: usize) -> PyResult<bool> {

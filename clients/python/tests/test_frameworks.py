@@ -75,11 +75,11 @@ class Shop:
         )
         self.cleanup.callback(kill_group, self.process)
 
-    def serve(self, command):
+    def serve(self, command, **options):
         """Starts a web server. `{}` stands for the descriptor of its socket."""
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.port, descriptor = listener.getsockname()[1], listener.fileno()
-            self.start(command.format(descriptor), pass_fds=[descriptor])
+            self.start(command.format(descriptor), pass_fds=[descriptor], **options)
 
     def post(self, path="orders"):
         connection = http.client.HTTPConnection("127.0.0.1", self.port, TIMEOUT)
@@ -153,7 +153,7 @@ def broker(tmp_path):
             server.kill()
 
 
-def start_celery(shop, broker, options):
+def start_celery(shop, broker, options, setup="", tasks=""):
     """Returns a function that sends a task."""
     before = f"""
         from celery import Celery
@@ -184,7 +184,8 @@ def start_celery(shop, broker, options):
             with eventlet.Timeout(2, TimeoutError):
                 ship_order(order)
     """
-    shop.write(before, "celery.task", after)
+    before = textwrap.dedent(setup) + textwrap.dedent(before)
+    shop.write(before, "celery.task", after + tasks)
     quiet = "--without-mingle --without-gossip --without-heartbeat"
     shop.start(f"celery -A shop worker {quiet} {options}")
     app = importlib.import_module("celery").Celery(broker=broker, backend=broker)
@@ -292,7 +293,8 @@ def test_a_new_greenlet_with_the_id_of_an_ended_one_does_not_reenter(script, pat
 
 
 def test_a_thread_keeps_the_rlock_of_its_ended_greenlet_without_a_patch(client, name):
-    lock = client.rlock(name)
+    # Each greenlet has its own context variables.
+    lock = client.rlock(name, allow=["event-loop"])
     assert importlib.import_module("greenlet").greenlet(lock.acquire).switch()
     assert lock.acquire(blocking=False)
 
@@ -366,17 +368,23 @@ def test_uvicorn_with_fastapi(shop):
     shop.shut_down_during(lambda: in_thread(shop.post))
 
 
-def test_an_rlock_in_a_dependency_warns_of_the_second_request(shop):
-    log = "import logging; logging.basicConfig(filename='log')"
+def test_an_rlock_in_a_dependency_rejects_the_second_request(shop):
     after = FASTAPI.replace("client.lock", "client.rlock")
-    shop.write(f"from fastapi import Depends, FastAPI; {log}", "FastAPI(", after)
-    shop.serve("uvicorn shop:app --fd={} --no-access-log")
+    # With a timeout, requests on other threads cannot use up the pool.
+    after = after.replace('{order}"):', '{order}", timeout=0):')
+    shop.write("from fastapi import Depends, FastAPI", "FastAPI(", after)
+    with (shop.directory / "log").open("w") as log:
+        shop.serve("uvicorn shop:app --fd={} --no-access-log", stderr=log)
+    statuses = []
 
-    def has_warned():
-        assert shop.post_many(20, "threads") == {200}
-        return "use lock() instead of rlock()" in (shop.directory / "log").read_text()
+    def has_rejected():
+        with concurrent.futures.ThreadPoolExecutor(12) as pool:
+            statuses.extend(pool.map(shop.post, ["threads"] * 20))
+        log = (shop.directory / "log").read_text()
+        return "InvalidArgument" in log and "use lock() instead of rlock()" in log
 
-    until(has_warned)
+    until(has_rejected)
+    assert shop.shipped == statuses.count(200)
 
 
 # The answer of chat 0 has no end. Its large parts also fill the socket.
@@ -440,27 +448,154 @@ def test_uvicorn_cancels_a_request_at_the_end_of_its_graceful_shutdown(shop):
     shop.await_free_lock()
 
 
-def test_gunicorn_with_django(shop):
-    before = """
-        from django.conf import settings
-        from django.core.wsgi import get_wsgi_application
-        from django.db import connection, transaction
-        from django.http import HttpRequest, HttpResponse
-        from django.urls import path
-        from plumeria.sql import create_table, fenced
+DJANGO = """
+    from django.conf import settings
+    from django.core.wsgi import get_wsgi_application
+    from django.db import connection, transaction
+    from django.http import HttpRequest, HttpResponse
+    from django.urls import path
+    from plumeria.sql import create_table, fenced
 
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
-        database["ATOMIC_REQUESTS"] = True
-        settings.configure(ROOT_URLCONF="shop", DATABASES={"default": database})
-        create_table(connection)
-        connection.close()
-        client.connect()
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
+    database["ATOMIC_REQUESTS"] = True
+    settings.configure(ROOT_URLCONF="shop", DATABASES={"default": database})
+    create_table(connection)
+    connection.close()
+    client.connect()
+"""
+
+
+def test_gunicorn_rejects_a_lock_in_an_atomic_request(shop):
+    after = """
+        def atomic_view(request, order, **options):
+            with client.lock(f"orders/{order}", cache=True, **options):
+                ship(order)
+            return HttpResponse()
+
+        allowed = {"allow": ["release-before-commit"]}
+        urlpatterns = [
+            path("orders/<int:order>", atomic_view),
+            path("allowed/<int:order>", atomic_view, allowed),
+            path("exempt/<int:order>", view),
+        ]
+        application = get_wsgi_application()
+        import logging
+        logging.basicConfig(filename="log")
     """
+    shop.write(DJANGO, "HttpRequest", after)
+    shop.serve("gunicorn shop --bind=fd://{} --workers=2 --threads=4 --preload")
+    assert shop.post_many(12, "exempt") == shop.post_many(12, "allowed") == {200}
+    assert (shop.post_many(40), shop.shipped) == ({500}, 24)
+    assert "@transaction.non_atomic_requests" in (shop.directory / "log").read_text()
+
+
+def test_a_celery_task_cannot_lock_inside_its_django_transaction(shop, broker):
+    atomic_task = """
+        @celery.task
+        def ship_in_atomic(order):
+            with transaction.atomic():
+                ship_order(order)
+    """
+    send = start_celery(shop, broker, "--concurrency=2", DJANGO, atomic_task)
+    assert "move atomic() inside the lock" in str(send("ship_in_atomic")())
+    assert (send()(), shop.shipped) == (None, 1)
+
+
+IN_ATOMIC = """
+    import django, pytest, unittest
+    from celery import Celery
+    from django.conf import settings
+    from django.db import connection, transaction
+    from django.test import TestCase
+    from plumeria.sql import UnsafeTransaction
+
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+    settings.configure(DATABASES={"default": database})
+    django.setup()
+    connection.cursor().execute("CREATE TABLE parts (part)")
+    client, celery = plumeria.Client(cache=True), Celery()
+    lock = client.lock(NAME)
+
+    def rejected():
+        return pytest.raises(UnsafeTransaction, match="release-before-commit")
+
+    def never(*_):
+        pytest.fail("the work has run")
+
+    def enter(lock):
+        with lock:
+            return "ran"
+
+    @celery.task
+    def task():
+        return enter(lock)
+
+    class InTestCase(TestCase):
+        def test_the_transaction_of_the_test_does_not_count(self):
+            assert enter(lock) and lock.acquire()
+            lock.release()
+
+        def test_each_kind_of_block_is_rejected_even_if_its_lock_is_cached(self):
+            enter(lock)
+            with transaction.atomic():
+                for it in (lock, client.rlock(NAME), client.lock_all([NAME])):
+                    with rejected():
+                        it(never)()
+                with rejected():
+                    client.run_once(NAME + "/job", never, period=3600)
+
+        def test_locks_that_cannot_lose_writes_are_accepted(self):
+            with client.rlock(NAME) as held, transaction.atomic():
+                assert enter(client.rlock(NAME)) and client.rlock(NAME).acquire()
+                client.rlock(NAME).release()
+                assert enter(client.lock(NAME + "/rates", shared=True))
+                assert enter(client.semaphore(NAME, 2))
+
+        def test_a_release_before_the_commit_rolls_back(self):
+            with rejected(), transaction.atomic():
+                lock.acquire()
+                connection.cursor().execute("INSERT INTO parts VALUES (1)")
+                lock.release()
+            assert not lock.locked()
+            assert not connection.cursor().execute("SELECT * FROM parts").fetchall()
+
+        def test_a_release_after_the_commit_or_an_exception_is_accepted(self):
+            with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
+                lock.acquire()
+                transaction.on_commit(lock.release)
+            with pytest.raises(KeyError), transaction.atomic():
+                lock.acquire()
+                try:
+                    raise KeyError
+                finally:
+                    lock.release()
+
+        def test_only_the_eager_mode_of_celery_turns_the_error_into_a_warning(self):
+            with transaction.atomic():
+                with rejected():
+                    task.apply().get()
+                celery.conf.task_always_eager = True
+                with self.assertLogs("plumeria", "WARNING"):
+                    assert task.delay().get() == "ran"
+                with rejected():
+                    enter(lock)
+
+    result = unittest.main(exit=False, testRunner=unittest.TextTestRunner(sys.stdout))
+    print(result.result.testsRun, result.result.wasSuccessful())
+"""
+
+
+def test_which_locks_a_django_transaction_accepts(script):
+    output = script(IN_ATOMIC).finish()
+    assert output[-1] == "6 True", "\n".join(output)
+
+
+def test_gunicorn_with_django(shop):
     after = """
         urlpatterns = [path("orders/<int:order>", view)]
         application = get_wsgi_application()
     """
-    shop.write(before, "HttpRequest", after)
+    shop.write(DJANGO, "HttpRequest", after)
     shop.serve("gunicorn shop --bind=fd://{} --preload --workers=3 --timeout=10")
     assert shop.post_many(24) == {200}
     assert shop.shipped == 24

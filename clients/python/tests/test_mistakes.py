@@ -1,15 +1,17 @@
-"""Uses that look right, and that the library reports."""
+"""Uses that look right, and that the library rejects or reports."""
 
 import asyncio
 import contextlib
 import functools
 import sqlite3
+import sys
 import time
+import types
 
 import pytest
 
 import plumeria
-from plumeria import _mistakes, sql
+from plumeria import _mistakes, _sql_versions, sql
 from plumeria.testing import FakeHeld
 
 
@@ -19,16 +21,37 @@ def warnings(caplog, monkeypatch):
     return lambda text: [line for line in caplog.messages if text in line]
 
 
-def test_the_deprecated_fence_does_not_warn_at_run_time(recwarn):
-    db = sqlite3.connect(":memory:")
-    sql.create_table(db)
-    sql.fence(db, FakeHeld("a", token=7))
-    assert db.execute("SELECT seen FROM plumeria_fences").fetchall() == [(7,)]
-    db.close()
-    assert not [it for it in recwarn if it.category is not ResourceWarning]
+def test_importing_fence_names_its_replacement():
+    with pytest.raises(ImportError, match=r"with fenced\(db, held\):"):
+        from plumeria.sql import fence  # noqa: F401
+    assert not hasattr(sql, "other")
 
 
-def test_a_blocking_block_on_an_event_loop_warns_and_does_not_hang(client, warnings):
+@pytest.mark.parametrize(
+    "package, attribute, old, supported",
+    [
+        ("django", "__version__", "4.1.13", "4.2"),
+        ("psycopg2", "__version__", "2.9.3 (dt dec pq3 ext lo64)", "2.9.10 (dt dec)"),
+        ("pymysql", "VERSION", (0, 9, 3, None), (1, 0, 2, None)),
+        ("tortoise", "__version__", "0.24.2", "0.25.0"),
+    ],
+)
+def test_a_fence_rejects_an_old_library(
+    monkeypatch, package, attribute, old, supported
+):
+    library = types.SimpleNamespace(**{attribute: old})
+    monkeypatch.setitem(sys.modules, package, library)
+    _sql_versions._check_package.cache_clear()
+    db = type("Connection", (sqlite3.Connection,), {"__module__": package})(":memory:")
+    with contextlib.closing(db):
+        with pytest.raises(sql.UnsafeTransaction, match="upgrade it to version"):
+            with sql.fenced(db, FakeHeld("a")):
+                pytest.fail("the block has run")
+        setattr(library, attribute, supported)
+        _sql_versions.check_version(db)
+
+
+def test_a_blocking_block_on_an_event_loop_fails_and_does_not_hang(client):
     async def request(lock):
         with lock("a"):
             await asyncio.sleep(0)
@@ -41,10 +64,11 @@ def test_a_blocking_block_on_an_event_loop_warns_and_does_not_hang(client, warni
     first, second = asyncio.run(overlap(client.lock))
     assert first is None and isinstance(second, plumeria.Deadlock)
     assert "AsyncClient" in str(second)
+    first, second = asyncio.run(overlap(client.rlock))
+    assert first is None and isinstance(second, plumeria.InvalidArgument)
+    assert "AsyncClient" in str(second) and 'allow=["event-loop"]' in str(second)
     allowing = functools.partial(client.rlock, allow=["event-loop"])
-    for lock, count in [(allowing, 0), (client.rlock, 1)]:
-        assert asyncio.run(overlap(lock)) == [None, None]
-        assert len(warnings("inside this rlock")) == count
+    assert asyncio.run(overlap(allowing)) == [None, None]
 
 
 def test_only_a_wait_that_blocks_an_event_loop_warns(client, other, warnings):
@@ -70,14 +94,24 @@ def test_a_wrong_name_of_a_warning_is_refused(client, allow):
         client.lock("a", allow=allow)
 
 
-def test_a_template_stays_literal_and_a_function_makes_the_name(client, warnings):
+def test_a_template_is_rejected_and_a_function_makes_the_name(client):
     def holders(id):
         return [len(client.inspect(f"orders/{it}").holders) for it in (id, "{id}")]
 
+    async def ship(id):
+        pass
+
     client.lock("orders/{other}")(holders)
-    assert not warnings("literal")
-    assert client.lock("orders/{id}", cache=False)(holders)(7) == [0, 1]
-    assert len(warnings("literal")) == 1
+    for lock, function in [
+        (client.lock("orders/{id}"), holders),
+        (client.lock_all(["a", "orders/{id}"]), holders),
+        (client.semaphore("orders/{id}", 2), holders),
+        (plumeria.AsyncClient().lock("orders/{id}"), ship),
+    ]:
+        with pytest.raises(plumeria.InvalidArgument, match="literal-name"):
+            lock(function)
+    literal = client.lock("orders/{id}", cache=False, allow=["literal-name"])
+    assert literal(holders)(7) == [0, 1]
     for lock in (client.lock, client.rlock):
         assert lock(lambda id: f"orders/{id}")(holders)(id=8)[0] == 1
     with pytest.raises(TypeError, match="must be a str"):
@@ -97,25 +131,40 @@ def test_a_function_makes_the_name_for_a_coroutine(cluster):
     assert asyncio.run(main())
 
 
-def test_a_lock_object_that_is_only_tested_is_reported(client, warnings):
-    lock = client.lock("used")
-    assert lock and lock.acquire()
-    lock.release()
-    del lock
-    client.lock("unused")
-    assert not warnings("always true")
-    with client.lock("parked") as held:
+def test_a_lock_object_has_no_truth_value(client, name):
+    with client.lock(name) as held:
+        assert held
         ticket = held.transfer(within=60)
-    for make in (lambda: client.lock("tested"), lambda: client.claim(ticket)):
-        _mistakes._warned.clear()
-        bool(make())
-    assert [line.split(":")[0] for line in warnings("always true")] == [
-        "'tested'",
-        "'parked'",
-    ]
+    for owner in (client, plumeria.AsyncClient()):
+        for lock in (
+            owner.lock(name),
+            owner.lock(name, ticket=ticket),
+            owner.lock_all([name]),
+            owner.claim(ticket),
+            owner.semaphore(name, 2),
+            client.rlock(name),
+        ):
+            with pytest.raises(TypeError, match="is not None"):
+                bool(lock)
 
 
-def test_the_truth_of_a_skipped_run_is_reported(client, warnings):
-    for count in (0, 1, 1):
-        assert client.run_once("tested job", print, period=366 * 86400 - 1)
-        assert len(warnings("even if the job was skipped")) == count
+def test_the_result_of_a_job_has_no_truth_value(client, name):
+    for status in ("ran", "done"):
+        result = client.run_once(name, print, period=366 * 86400 - 1)
+        assert result.status == status
+        with pytest.raises(TypeError, match="result.status"):
+            bool(result)
+
+
+@pytest.mark.parametrize("zero", [0, 0.0, 1e-12])
+def test_a_maximum_hold_of_zero_is_rejected(client, name, zero):
+    for call in (
+        lambda: client.lock(name, max_hold=zero),
+        lambda: client.rlock(name, max_hold=zero),
+        lambda: client.lock_all([name], max_hold=zero),
+        lambda: client.semaphore(name, 2, max_hold=zero),
+        lambda: client.run_once(name, print, period=60, max_hold=zero),
+        lambda: plumeria.AsyncClient().lock(name, max_hold=zero),
+    ):
+        with pytest.raises(plumeria.InvalidArgument, match="max_hold.*pass None"):
+            call()

@@ -11,13 +11,6 @@ import pytest
 from support import TIMEOUT, until
 
 import plumeria
-from plumeria import _mistakes
-
-
-@pytest.fixture
-def warnings(caplog, monkeypatch):
-    monkeypatch.setattr(_mistakes, "_warned", {})
-    return lambda: [line for line in caplog.messages if "inside this rlock" in line]
 
 
 def dependency(lock):
@@ -60,20 +53,38 @@ def is_released(lock):
 
 
 @pytest.mark.parametrize("take", [dependency, bare_dependency])
-@pytest.mark.parametrize("allow", [None, ["event-loop"]])
-def test_a_second_request_on_the_holders_thread_warns(name, warnings, take, allow):
-    with plumeria.Client(strict=True) as client:
-        # An earlier use in the parent context must not hide the mistake.
-        with client.rlock(name):
-            pass
-        requests = [take(client.rlock(name, allow=allow)) for _ in range(2)]
-        # anyio runs each half of a dependency like this.
-        first, second = (contextvars.copy_context().run(next, it) for it in requests)
-        assert first is second
-        assert [list(request) for request in requests] == [[], []]
-    assert ["use lock() instead" in it for it in warnings()] == (
-        [] if allow else [True]
-    )
+def test_a_second_request_on_the_holders_thread_is_rejected(client, name, take):
+    # An earlier use in the parent context must not hide the mistake.
+    with client.rlock(name):
+        pass
+    first, second = (take(client.rlock(name)) for _ in range(2))
+    # anyio runs each half of a dependency like this.
+    held = contextvars.copy_context().run(next, first)
+    with pytest.raises(plumeria.InvalidArgument, match=r"use lock\(\) instead"):
+        contextvars.copy_context().run(next, second)
+    assert held.valid
+    assert list(first) == [] and not held.valid
+
+
+def test_only_the_holding_task_reenters(client, name):
+    @contextlib.asynccontextmanager
+    async def locked():
+        with client.rlock(name) as held:
+            yield held
+
+    async def enter():
+        with client.rlock(name) as held:
+            return held
+
+    async def main():
+        async with locked() as outer:
+            assert await enter() is outer
+        with client.rlock(name) as outer:
+            assert await enter() is outer
+            with pytest.raises(plumeria.InvalidArgument, match="AsyncClient"):
+                await asyncio.create_task(enter())
+
+    asyncio.run(main())
 
 
 async def call(function):
@@ -89,7 +100,7 @@ NESTINGS = {
 
 @pytest.mark.parametrize("nesting", NESTINGS)
 @pytest.mark.parametrize("take", [dependency, bare_dependency])
-def test_nested_code_reenters_without_a_warning(client, name, warnings, take, nesting):
+def test_nested_code_reenters(client, name, take, nesting):
     locked, entered = contextlib.contextmanager(take), []
 
     def enter():
@@ -99,19 +110,19 @@ def test_nested_code_reenters_without_a_warning(client, name, warnings, take, ne
     with locked(client.rlock(name)) as outer, client.rlock(name + "/other"):
         for _ in range(2):
             NESTINGS[nesting](enter)
-    assert (entered, warnings()) == ([outer, outer], [])
+    assert entered == [outer, outer]
 
 
-def test_code_in_an_empty_context_reenters(client, name, warnings):
+def test_code_in_an_empty_context_reenters(client, name):
     """Only an enclosing `with` statement shows that such code is nested."""
 
-    def enter():
-        with client.rlock(name) as inner:
+    def enter(allow=None):
+        with client.rlock(name, allow=allow) as inner:
             return inner
 
     with client.rlock(name) as outer:
         assert contextvars.Context().run(enter) is outer
-    assert not warnings()
     with contextlib.contextmanager(dependency)(client.rlock(name)) as outer:
-        assert contextvars.Context().run(enter) is outer
-    assert len(warnings()) == 1
+        with pytest.raises(plumeria.InvalidArgument, match="event-loop"):
+            contextvars.Context().run(enter)
+        assert contextvars.Context().run(enter, ["event-loop"]) is outer
