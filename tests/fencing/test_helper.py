@@ -1,6 +1,7 @@
 """plumeria.sql with each driver and framework, and what it must refuse."""
 
 import asyncio
+import contextlib
 import pickle
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -15,6 +16,7 @@ from sqlalchemy import orm
 
 import plumeria
 from plumeria.sql import (
+    Adapter,
     StaleToken,
     TokenRegressed,
     UnsafeTransaction,
@@ -186,6 +188,21 @@ def test_a_holder_that_waited_for_a_transaction_sees_its_write(
         is_waiting = not wait([reading], 0.2).done
         store.run("UPDATE accounts SET balance = 90", db)
     assert is_waiting and reading.result() == 90
+
+
+@on("mysql")
+def test_an_adapter_whose_transaction_has_an_old_snapshot_is_refused(store, db):
+    later = store.connect()
+    cursor = later.cursor()
+
+    def run(_, statement, values):
+        changed = cursor.execute(statement, values)
+        return cursor.fetchall() if cursor.description else changed
+
+    store.balance(later)
+    assert passes(db, Paused(33))
+    with pytest.raises(UnsafeTransaction, match="snapshot"):
+        enter(Adapter("mysql", contextlib.nullcontext, run), Paused(34))
 
 
 @on("postgresql", "mysql", "mariadb")
