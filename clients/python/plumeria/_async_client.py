@@ -17,7 +17,7 @@ from plumeria._async_locks import (
     task_of_block,
 )
 from plumeria._decorators import AsyncLockDecorator, by_name
-from plumeria._functions import has_run
+from plumeria._functions import has_finished
 from plumeria._hooks import HookTask
 from plumeria._mistakes import Allow
 from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
@@ -186,7 +186,7 @@ class AsyncClient(BaseClient):
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:
-                value = has_run(job, await job(run))
+                value = has_finished(job, await job(run))
             except Exception:
                 await wait_async(run._failed())
                 raise

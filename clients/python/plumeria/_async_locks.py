@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._exit import all_sessions
-from plumeria._functions import check_is_coroutine, has_run
+from plumeria._functions import check_is_coroutine, has_finished
 from plumeria._locks import describe, means_in_use, timeout_of
 from plumeria._mistakes import check_no_template
 from plumeria._outages import confirmed_async
@@ -194,7 +194,7 @@ class Awaiting(_native.Request, Generic[H]):
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             async with self:
-                return has_run(function, await function(*args, **kwargs))
+                return has_finished(function, await function(*args, **kwargs))
 
         return locked
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, overload
 
 from plumeria._background import has_other_threads
 from plumeria._decorators import LockDecorator, by_name
-from plumeria._functions import check_runs_at_once, has_run
+from plumeria._functions import check_runs_at_once, has_finished
 from plumeria._hooks import HookThread
 from plumeria._locks import Claim, Lock, LockSet, RLock, TicketLock
 from plumeria._mistakes import Allow, check_block, watching_loop
@@ -302,7 +302,7 @@ class Client(BaseClient):
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:
-                value = has_run(job, job(run))
+                value = has_finished(job, job(run))
             except SystemExit as end_of_job:
                 is_success = end_of_job.code in (0, None)
                 wait(run._succeeded() if is_success else run._failed())

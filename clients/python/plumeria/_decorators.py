@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, ParamSpec, TypeVar
 
-from plumeria._functions import check_is_coroutine, check_runs_at_once, has_run
+from plumeria._functions import check_is_coroutine, check_runs_at_once, has_finished
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -29,7 +29,7 @@ class LockDecorator:
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self._lock(_name_of(self._name, function, args, kwargs)):
-                return has_run(function, function(*args, **kwargs))
+                return has_finished(function, function(*args, **kwargs))
 
         return locked
 
@@ -52,7 +52,7 @@ class AsyncLockDecorator:
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             async with self._lock(_name_of(self._name, function, args, kwargs)):
-                return has_run(function, await function(*args, **kwargs))
+                return has_finished(function, await function(*args, **kwargs))
 
         return locked
 

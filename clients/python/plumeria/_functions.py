@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import concurrent.futures
 import inspect
 import types
 from collections.abc import Callable, Coroutine
@@ -14,7 +16,13 @@ _UNPROTECTED = (
     "await a coroutine with AsyncClient, and consume a generator inside a with block; "
     "for a web response, see docs/clients/python.md#stream-an-answer"
 )
+_UNFINISHED = (
+    "{!r} returned a future or task that is not done, so its work would continue after "
+    "the release; wait for it before you return, or, if that work needs no lock, use a "
+    "with block and return the future after it"
+)
 _LAZY = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
+_FUTURES = (concurrent.futures.Future, asyncio.Future)
 
 
 def check_runs_at_once(function: Callable[..., object]) -> None:
@@ -41,6 +49,13 @@ def has_run(function: Callable[..., object], result: R) -> R:
             result.close()
         raise TypeError(_UNPROTECTED.format(function))
     return result
+
+
+def has_finished(function: Callable[..., object], result: R) -> R:
+    """Like `has_run`, but for a critical section, whose work must also have ended."""
+    if isinstance(result, _FUTURES) and not result.done():
+        raise TypeError(_UNFINISHED.format(function))
+    return has_run(function, result)
 
 
 def check_is_coroutine(function: Callable[..., object]) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._exit import all_sessions
-from plumeria._functions import check_runs_at_once, has_run
+from plumeria._functions import check_runs_at_once, has_finished
 from plumeria._mistakes import (
     check_block,
     check_no_template,
@@ -202,7 +202,7 @@ class Blocking(_native.Request, Generic[H]):
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
-                return has_run(function, function(*args, **kwargs))
+                return has_finished(function, function(*args, **kwargs))
 
         return locked
 

@@ -1,6 +1,7 @@
 """Uses that look right, and that the library rejects or reports."""
 
 import asyncio
+import concurrent.futures
 import contextlib
 import functools
 import sqlite3
@@ -19,6 +20,18 @@ from plumeria.testing import FakeHeld
 def warnings(caplog, monkeypatch):
     monkeypatch.setattr(_mistakes, "_warned", {})
     return lambda text: [line for line in caplog.messages if text in line]
+
+
+def test_work_that_returns_an_unfinished_future_fails(client, name):
+    future = concurrent.futures.Future()
+    with pytest.raises(TypeError, match="not done"):
+        client.lock(name)(lambda: future)()
+    with pytest.raises(TypeError, match="not done"):
+        client.run_once(name, lambda run: future, period=3600, retry=True)
+    future.set_result(7)
+    assert client.lock(name)(lambda: future)().result() == 7
+    result = client.run_once(name, lambda run: future, period=3600, retry=True)
+    assert result.status == "ran"
 
 
 def test_importing_fence_names_its_replacement():
