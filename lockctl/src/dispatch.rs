@@ -85,10 +85,8 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
             Ok(run::run(&options, &common))
         }
         // `acquire` starts `lockctl` again as a background process, which holds the lock for the calling shell.
-        Action::Acquire(options) => match holder::holds_for() {
-            None => on_main_thread(acquire::acquire(&options, &common)),
-            Some(owner) => holder::hold(&options, &owner?, &common),
-        },
+        Action::Acquire(options) if holder::is_this_process() => holder::hold(&options, &common),
+        Action::Acquire(options) => on_main_thread(acquire::acquire(&options, &common)),
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
         Action::Reserve(options) => reservations::reserve(&options, &common),
         Action::Unreserve(options) => on_main_thread(reservations::unreserve(&options, &common)),
@@ -141,7 +139,7 @@ fn warn_of_settings(action: &Action, common: &Common) {
     }
 
     // The background process of `acquire` has the settings of its parent, which has warned already.
-    if warnings.is_empty() || holder::holds_for().is_some() {
+    if warnings.is_empty() || holder::is_this_process() {
         return;
     }
     for warning in warnings {

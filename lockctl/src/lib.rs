@@ -28,8 +28,6 @@
 //! - A `lockctl` that is stopped by SIGSTOP does not end the command in time.
 //! - If another program continues a paused command, it runs until `lockctl` looks next.
 //! - A script that lost a lock of `acquire` continues. `release` reports the loss.
-//! - `acquire` decides from a script's text for which process it holds a lock. Beyond one rule, it
-//!   guesses and prints a warning.
 //! - Made for Linux. On other Unix systems, some guarantees are weaker, and nothing is tested there:
 //!   see `platform`.
 #![forbid(unsafe_code)]

@@ -66,7 +66,6 @@ const CORES: &[&str] = &[
     "lockctl/http/src/sessions",
     "crates/lock-protocol/src",
     "lock-server/src/core",
-    "lockctl/src/acquire/caller",
     "lockctl/src/cluster/status/mod.rs",
     "lockctl/src/commands/lock_json.rs",
     "lockctl/src/commands/watch_lines.rs",

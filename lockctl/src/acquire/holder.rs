@@ -1,8 +1,5 @@
 //! The background process that holds a lock for `lockctl acquire`.
 //!
-//! The *owner* is the process for which the lock is held, such as a script, with its subshells that lead to the call.
-//! The *innermost* of these processes is the one nearest to the call. With `--pid`, the owner is only that process.
-//!
 //! `lockctl acquire` ends at once, so another process has to renew the lease. A long lease without
 //! renewals is no alternative: the lock would stay held after the script died, and could be lost
 //! before a slow script has finished. So this process stays until the lock's owner has ended or
@@ -31,9 +28,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-use crate::acquire::owner::Owner;
-use crate::acquire::release_socket::{self, ReleaseSocket, Released};
-use crate::acquire::subshells::own_holder;
+use crate::acquire::owner::WatchedOwner;
+use crate::acquire::release_socket::{ReleaseSocket, Released};
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, acquire};
 use crate::cluster::session::CLOSE_TIMEOUT;
@@ -51,11 +47,6 @@ use crate::process::signals::{self, Signals};
 /// Longest wait of a release for a suspended lock. A paused owner can continue one search for the primary before this
 /// process has its renewal. Together with the close, it is shorter than the caller's wait for the answer.
 const RENEWAL_WAIT: Duration = Duration::from_secs(7);
-/// Time between two checks of a waiting subshell for a sibling that has ended without a release.
-const SIBLING_POLL: Duration = Duration::from_secs(1);
-/// Further time between these checks for each request of the lock. Each check reads the sockets of all requests, so the
-/// work would otherwise grow with the square of their number.
-const SIBLING_POLL_PER_REQUEST: Duration = Duration::from_millis(50);
 
 /// What the background process reports to `acquire`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,21 +56,23 @@ pub(crate) struct Acquired {
     pub(crate) slot: Option<u32>,
 }
 
-/// The owner, if this is the background process.
-pub(crate) fn holds_for() -> Option<Result<Owner, Failure>> {
-    let text = std::env::var(HOLDS_FOR).ok()?;
-    Some(Owner::parse(&text).ok_or_else(|| Failure::usage(format!("{HOLDS_FOR} is only for lockctl itself: unset it"))))
+/// Whether this process is the background process of an `acquire`.
+pub(crate) fn is_this_process() -> bool {
+    std::env::var_os(HOLDS_FOR).is_some()
 }
 
 /// Acquires the lock and holds it.
-pub(crate) fn hold(options: &Acquire, owner: &Owner, common: &Common) -> Result<u8, Failure> {
+pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
+    if std::env::var(HOLDS_FOR) != Ok(options.pid.to_string()) {
+        return Err(Failure::usage(format!("{HOLDS_FOR} is only for lockctl itself: unset it")));
+    }
     signals::block()?;
     let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
     descriptors::leave_caller().map_err(cannot)?;
     descriptors::check()?;
     // Signals of the terminal, such as Ctrl-C, are meant for the programs that use it.
     setsid().map_err(|error| cannot(error.into()))?;
-    on_main_thread(hold_until_released(options, owner, &Common { endpoints, ..common.clone() }))
+    on_main_thread(hold_until_released(options, &Common { endpoints, ..common.clone() }))
 }
 
 fn cannot(error: std::io::Error) -> Failure {
@@ -96,20 +89,17 @@ fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
 
 /// Waits for the lock, reports it to `acquire`, and holds it until `lockctl release`, the end of the owner, or SIGTERM.
 /// Then releases it, and tells a waiting `lockctl release` whether the lock was held all the time.
-async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) -> Result<u8, Failure> {
+async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(cannot)?;
     let mut front = Front::connect().map_err(cannot)?;
-    let watched = owner.watch()?;
-    let name = &options.name;
+    let (owner, name) = (options.pid, &options.name);
+    let watched = WatchedOwner::open(owner)?;
 
-    // An owner must not wait for a lock that it has requested itself, or that a shell around it holds. In the first
-    // case, the socket for `lockctl release` exists already, and `open` returns `None`.
+    // An owner must not wait for a lock that it has requested itself. In that case, the socket for `lockctl release`
+    // exists already.
     let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
-        return Err(acquired_already(owner.innermost(), owner, name));
+        return Err(acquired_already(owner, name));
     };
-    if let Some(holder) = own_holder(owner, name) {
-        return Err(acquired_already(holder, owner, name));
-    }
 
     let names = [name.clone()];
     let interrupted = async || {
@@ -118,7 +108,6 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
             _ = front.confirmed() => {}
             () = watched.ended() => {}
             failure = signals.interruption() => return failure,
-            holder = later_own_holder(owner, name) => return acquired_already(holder, owner, name),
             call = socket.next() => {
                 // A `lockctl release` during the wait succeeds, because it leaves the owner without the lock.
                 call.answer(Released::Confirmed).await;
@@ -132,15 +121,6 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let mut held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
     // The owner's work goes on after an outage, so the lock must stay held for as long as the session survives.
     held.keep_through_outages();
-    // `socket` exists during the wait, too. `mark` is a second socket, which shows other calls of `lockctl` that the
-    // owner has got the lock.
-    let mark = match ReleaseSocket::mark_as_held(owner, name) {
-        Ok(mark) => mark,
-        Err(error) => {
-            held.release().await;
-            return Err(cannot(error));
-        }
-    };
 
     let reported = tokio::select! {
         biased;
@@ -168,8 +148,8 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     let release_result = tokio::time::timeout(CLOSE_TIMEOUT, &mut release).await;
     let has_cluster_released = release_result == Ok(true);
     let has_timed_out = release_result.is_err();
-    // The sockets close before the answer. Otherwise the owner's next `acquire` could find them, and be refused.
-    drop((mark, socket));
+    // The socket closes before the answer. Otherwise the owner's next `acquire` could find it, and be refused.
+    drop(socket);
     if let Some(call) = call {
         let released = if !was_held {
             Released::Lost
@@ -191,27 +171,12 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
     Ok(exit::OK)
 }
 
-/// Resolves when a shell of `owner` has got the lock, usually from a subshell that has ended without a release. Returns
-/// that shell, which would keep the lock while it waits for this call.
-async fn later_own_holder(owner: &Owner, name: &LockName) -> Pid {
-    let mut pause = SIBLING_POLL;
-    loop {
-        tokio::time::sleep(pause).await;
-        if let Some(holder) = own_holder(owner, name) {
-            return holder;
-        }
-        let requests = u32::try_from(release_socket::owners(name).len()).unwrap_or(u32::MAX);
-        pause = SIBLING_POLL + SIBLING_POLL_PER_REQUEST * requests;
-    }
-}
-
-fn acquired_already(holder: Pid, owner: &Owner, name: &LockName) -> Failure {
+fn acquired_already(owner: Pid, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
-    let mut line = format!("process {holder} has acquired '{name}' already: 'lockctl release {argument}' first");
-    if holder != owner.innermost() {
-        line += "; if the subshells are meant to take turns, pass --pid $BASHPID to each acquire and release";
-    }
-    Failure::usage(line)
+    Failure::usage(format!(
+        "process {owner} has acquired '{name}' already, or is waiting for it; run 'lockctl release --pid {owner} \
+         {argument}' first; subshells share $$, so use 'lockctl run' to make them take turns"
+    ))
 }
 
 /// Reports the lock to `acquire`. Returns false if `acquire` has ended.

@@ -116,18 +116,18 @@ pub(crate) enum Action {
     /// Run a command under locks or a semaphore, or once per period
     #[command(after_help = super::run_help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
     Run(Run),
-    /// Acquire a lock for the calling script and print its fencing token
+    /// Acquire a lock for a running script and print its fencing token
     #[command(after_help = help::ACQUIRE)]
     Acquire(Acquire),
-    /// Release a lock that the same script acquired with 'acquire'
+    /// Release a lock that was acquired with 'acquire'
     #[command(after_help = help::RELEASE)]
     Release {
         /// Name of the lock or semaphore
         #[arg(value_parser = lock_name)]
         name: LockName,
-        /// Process for which the lock was acquired [default: the calling script]
+        /// Process for which the lock was acquired. In a script, pass $$
         #[arg(long, value_name = "PID", value_parser = process)]
-        pid: Option<Pid>,
+        pid: Pid,
     },
     /// Reserve a lock or permit for a person or host, without a running process
     #[command(after_help = reservations::RESERVE)]

@@ -33,45 +33,37 @@ Use 'acquire' when the work cannot be wrapped in a single command. Unlike
 is lost, so send the token with every read and write, and check the exit code of
 'lockctl release'.
 
-A background process holds the lock until you run 'lockctl release NAME' or the
-calling script exits. If 'acquire' is the script's last command, apart from an
-'||' clause, the lock belongs to the script's caller, such as make. If it is
-followed only by commands such as echo or set, lockctl has to guess, and prints
-a warning. In that case, pass --pid $$ for the script, or --pid $PPID for its
-caller.
-
-While the subshell that acquired a lock is running, other subshells count as
-separate clients: they wait for the lock and cannot release it. If the subshell
-exits without releasing the lock, the enclosing shell inherits it.
-
-To tie the lock to another process, for example across the steps of a CI job,
-pass the same --pid to 'acquire' and 'release'. You can also release the lock by
+A background process holds the lock until you run 'lockctl release' with the
+same --pid, or until that process exits. You can also release the lock by
 sending SIGTERM to the background process, which ignores all other signals.
 
+Add '|| exit' to every 'acquire', or the script continues without the lock if
+the call fails. Subshells share $$, so use 'lockctl run' for parallel jobs.
+
 With --limit, lockctl acquires a permit from the semaphore NAME, and --json
-shows its slot. A script can hold one lock or permit per name.
+shows its slot. A process can hold one lock or permit per name.
 
 Exit status:
   0   the lock was acquired
-  2   invalid command line, the caller already holds the lock, or no process is
-      left to own it
+  2   invalid command line, or the process does not exist or has already
+      requested the lock
   69  the cluster is unreachable, has no quorum, or has hit a quota or limit
   75  timed out waiting for the lock
   77  denied by the cluster's access rules
 
 Examples:
-  token=$(lockctl acquire --wait 30s deploy/web) || exit
+  token=$(lockctl acquire --pid $$ --wait 30s deploy/web) || exit
   ./build.sh && ./deploy.sh --token \"$token\"
-  lockctl release deploy/web || echo 'lock lost: check the deployment'";
+  lockctl release --pid $$ deploy/web || echo 'lock lost: check the deployment'";
 
 pub(crate) const RELEASE: &str = "\
-You can only release a lock that was acquired by the same script or by its
-caller. For other locks, use 'lockctl inspect' to find the holder, and
-'lockctl force-release' to take the lock away.
+Pass the same --pid as to 'lockctl acquire', as the same user. For other locks,
+use 'lockctl inspect' to find the holder, and 'lockctl force-release' to take
+the lock away.
 
 Exit status:
   0   the lock was still held, and has been released
-  1   the caller did not acquire the lock
+  1   the lock was not acquired for this process
   76  the lock was already lost, so another client may have held it since";
 
 pub(crate) const LOCKS: &str = "\

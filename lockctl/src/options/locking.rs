@@ -125,9 +125,9 @@ pub(crate) struct CancelTicket {
 pub(crate) struct Acquire {
     #[command(flatten)]
     pub(crate) how: LockOptions,
-    /// Hold the lock until this process exits [default: the calling script]
+    /// Hold the lock until this process exits. In a script, pass $$
     #[arg(long, value_name = "PID", value_parser = process)]
-    pub(crate) pid: Option<Pid>,
+    pub(crate) pid: Pid,
     /// Name of the lock or semaphore
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,

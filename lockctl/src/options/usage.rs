@@ -14,8 +14,8 @@ const TAKE_A_NAME: [&str; 7] = ["acquire", "release", "inspect", "force-release"
 const OTHER_NAMES: [(&str, &str); 8] = [
     ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),
     ("claim", "'lockctl run --claim FILE NAME -- COMMAND'"),
-    ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME' in a script"),
-    ("unlock", "'lockctl release NAME', or 'lockctl force-release' for the lock of another program"),
+    ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid $$ NAME' in a script"),
+    ("unlock", "'lockctl release --pid $$ NAME', or 'lockctl force-release' for the lock of another program"),
     ("version", "'lockctl --version'"),
     ("list", "'lockctl locks'"),
     ("ls", "'lockctl locks'"),
@@ -203,10 +203,21 @@ impl<'a> CommandLine<'a> {
         }
 
         let wrong_argument = self.error.get(ContextKind::InvalidArg)?.to_string();
-        if self.command == "force-release" && wrong_argument.contains("--token") {
-            return Some("'lockctl inspect NAME' shows the token of the holder".to_owned());
-        }
-        None
+        let remedy = match self.command {
+            "force-release" if wrong_argument.contains("--token") => {
+                "'lockctl inspect NAME' shows the token of the holder"
+            }
+            "acquire" if lacks_argument && wrong_argument.contains("--pid") => {
+                "to hold the lock until this shell exits, write 'lockctl acquire --pid $$ NAME || exit'; to hold it \
+                 for one command, write 'lockctl run NAME -- COMMAND'"
+            }
+            "release" if lacks_argument && wrong_argument.contains("--pid") => {
+                "pass the same process as to 'acquire', as in 'lockctl release --pid $$ NAME', or use 'lockctl run' \
+                 instead of both"
+            }
+            _ => return None,
+        };
+        Some(remedy.to_owned())
     }
 }
 
@@ -237,7 +248,11 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     }
     if TAKE_A_NAME.contains(&command) {
         // No option can follow `--`, so the required one comes first.
-        let options = if command == "force-release" { " --token TOKEN" } else { "" };
+        let options = match command {
+            "force-release" => " --token TOKEN",
+            "acquire" | "release" => " --pid $$",
+            _ => "",
+        };
         return Some(format!("for a lock of that name write: lockctl {command}{options} {name}"));
     }
     None
@@ -317,8 +332,8 @@ mod tests {
             (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
             (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
             (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
-            (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME'"),
-            (&["--json", "unlock", "a"], "write 'lockctl release NAME'"),
+            (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid"),
+            (&["--json", "unlock", "a"], "write 'lockctl release --pid $$ NAME'"),
             (&["run", "-n", "a", "--", "true"], "for this option of flock, write --try"),
             (&["acquire", "a", "--", "./job"], "lockctl run NAME... -- COMMAND"),
             (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),

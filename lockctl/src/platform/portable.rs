@@ -1,6 +1,5 @@
 //! The fallback, which needs only what macOS and the BSDs have in common.
 
-use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{self, CommandProcesses, Descendant, Found, Kind};
-use crate::platform::processes::{Process, Processes, Sender, Unread, pid};
+use crate::platform::processes::{Sender, pid};
 
 /// The program that lists processes.
 const PS: &str = "/bin/ps";
@@ -174,20 +173,6 @@ pub(crate) fn program_name(pid: Pid) -> Option<String> {
     Some(Path::new(String::from_utf8_lossy(&output.stdout).trim()).file_name()?.to_str()?.to_owned())
 }
 
-/// Processes of which nothing is known. The parent of `lockctl` could be a shell that exits at once, so the caller of
-/// `acquire` has to name a process.
-pub(crate) struct RunningProcesses;
-
-impl Processes for RunningProcesses {
-    fn process(&self, _: Pid) -> Process {
-        Process::default()
-    }
-
-    fn file(&self, _: Pid, _: &str) -> Result<String, Unread> {
-        Err(Unread::default())
-    }
-}
-
 /// A process whose end can be waited for.
 #[derive(Debug)]
 pub(crate) struct WatchedProcess(Pid);
@@ -240,21 +225,9 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     })
 }
 
-/// The names of all sockets that begin with `prefix`.
-pub(crate) fn socket_names(prefix: &str) -> Vec<String> {
-    let files = fs::read_dir(SOCKETS).into_iter().flatten().flatten();
-    let names = files.filter_map(|file| Some(file.file_name().to_str()?.replace('-', "/")));
-    names.filter(|name| name.starts_with(prefix) && !is_abandoned(&socket_file(name))).collect()
-}
-
 /// `None`, because only Linux has PID namespaces.
 pub(crate) fn pid_namespace() -> Option<u64> {
     None
-}
-
-/// Empty. See [`pid_namespace`].
-pub(crate) fn namespaces_of_sockets(_: &str) -> HashMap<String, u64> {
-    HashMap::new()
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Linux: `/proc`, descriptors of processes and signals, and sockets without files.
 
-mod callers;
 mod command_processes;
 mod descendants;
 mod hidden;
@@ -9,21 +8,23 @@ mod pause;
 mod process;
 mod signals;
 mod sockets;
+mod watched;
 
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::callers::{RunningProcesses, WatchedProcess, program_name};
 pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
 pub(crate) use self::descendants::{find, find_quickly};
-pub(crate) use self::namespaces::{namespaces_of_sockets, pid_namespace};
+pub(crate) use self::namespaces::pid_namespace;
 pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause};
+pub(crate) use self::process::program_name;
 pub(crate) use self::signals::{HAS_SENDERS, SignalSource, is_ignored};
-pub(crate) use self::sockets::{bind, connect, socket_names};
+pub(crate) use self::sockets::{bind, connect};
+pub(crate) use self::watched::WatchedProcess;
 
 /// The directory that lists the open files of this process.
 pub(crate) const OPEN_FILES: &str = "/proc/self/fd";
 
-/// Reads a file in `/proc`. The names of processes, sockets and mounts can contain any bytes, so invalid UTF-8 is
+/// Reads a file in `/proc`. The names of processes and mounts can contain any bytes, so invalid UTF-8 is
 /// replaced instead of making the whole file unreadable.
 fn read_lossy(path: impl AsRef<Path>) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())

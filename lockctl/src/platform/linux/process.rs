@@ -98,6 +98,11 @@ impl Process {
     }
 }
 
+/// The name of the program that a process executes, at most 15 bytes.
+pub(crate) fn program_name(pid: Pid) -> Option<String> {
+    Some(read_lossy(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
+}
+
 /// The children of a process at present. There are none unless the kernel [`lists_children`].
 pub(super) fn children(parent: Pid) -> Vec<Pid> {
     let lists = threads(parent).filter_map(|it| read_lossy(format!("/proc/{parent}/task/{it}/children")).ok());

@@ -1,0 +1,29 @@
+//! Waits for the end of a process that is not a child.
+
+use std::io;
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fd::OwnedFd;
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+
+/// A process whose end can be waited for.
+#[derive(Debug)]
+pub(crate) struct WatchedProcess(OwnedFd);
+
+impl WatchedProcess {
+    /// Returns `None` if there is no such process.
+    pub(crate) fn open(pid: Pid) -> io::Result<Option<Self>> {
+        match pidfd_open(pid, PidfdFlags::empty()) {
+            Ok(process) => Ok(Some(WatchedProcess(process))),
+            // The last two mean that the number is that of a thread.
+            Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits until the process has ended.
+    pub(crate) fn wait(&self) {
+        while poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None).is_err() {}
+    }
+}
