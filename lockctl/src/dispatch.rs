@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use lock_client::credentials::Credentials;
 use lock_client::input::variable;
 use tracing_subscriber::EnvFilter;
 
@@ -27,9 +26,6 @@ use crate::process::on_main_thread;
 use crate::run::launch;
 use crate::run::watchdog;
 use crate::{acquire, run};
-
-const LINE_IN_FLAG: &str =
-    "other users of this host can see the private key in --credentials: give it a file, or set LOCK_CREDENTIALS";
 
 /// Runs the command line. Returns the exit status of the process.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -67,6 +63,7 @@ fn may_name_a_command(arguments: &[OsString]) -> bool {
 /// Sets up logging, completes the settings, and runs the command. Returns its exit status.
 fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     let mut common = arguments.common;
+    variables::check_credentials_flag(&common).map_err(Failure::usage)?;
     log_to_stderr(log_filter(&arguments.action, common.verbose));
 
     // `lock-server dev` starts the service for a cluster of its own, to which the configuration files do not apply.
@@ -76,7 +73,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     if arguments.action.asks_the_cluster() {
         variables::complete(&mut common).map_err(Failure::usage)?;
     }
-    warn_of_settings(&arguments.action, &common);
+    warn_of_expiry(&arguments.action, &common);
 
     // `on_main_thread` runs an asynchronous command to its end.
     match arguments.action {
@@ -127,22 +124,13 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
 }
 
 /// Writes without a thread, because some commands must block their signals before the first thread exists.
-fn warn_of_settings(action: &Action, common: &Common) {
-    let has_line = common.tls_options.credentials.as_deref().is_some_and(Credentials::is_line);
+fn warn_of_expiry(action: &Action, common: &Common) {
     let holds = matches!(action, Action::Run(_) | Action::Acquire(_) | Action::Reserve(_) | Action::Serve(_));
-    let mut warnings = Vec::new();
-    if has_line {
-        warnings.push(LINE_IN_FLAG.to_owned());
-    }
-    if holds && let Some(tls) = &common.tls {
-        warnings.extend(expiry::own_warning(tls));
-    }
-
     // The background process of `acquire` has the settings of its parent, which has warned already.
-    if warnings.is_empty() || holder::is_this_process() {
+    if !holds || holder::is_this_process() {
         return;
     }
-    for warning in warnings {
+    if let Some(warning) = common.tls.as_ref().and_then(expiry::own_warning) {
         drop(writeln!(stderr(), "lockctl: {warning}"));
     }
 }

@@ -22,7 +22,12 @@ def test_calls_one_variable_gives_the_address_and_tls(stage: Stage) -> None:
         if member == cluster.witness:
             flags.append(f"--forward-listen={cluster.address}")
         cluster.launch(member, "lock-server", environment(), *flags)
-    probe = ["lockctl", "locks", "--config=/dev/null", f"--credentials={line}"]
+    probe = [
+        "lockctl",
+        "locks",
+        "--config=/dev/null",
+        f"--credentials={directory}/me/credentials",
+    ]
     wait_until(
         "it serves",
         lambda: subprocess.run(probe, capture_output=True, check=False).returncode == 0,

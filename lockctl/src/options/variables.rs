@@ -68,7 +68,7 @@ fn options_and_variables(common: &Common, from_files: &Settings) -> Result<Clien
         cluster: options.tls_cluster,
     };
     if let Some(credentials) = options.credentials {
-        return given.complete(Some(&line(credentials)?));
+        return given.complete(Some(&read_credentials(&credentials)?));
     }
 
     // If `--config` names a cluster, `LOCK_CREDENTIALS` is ignored, because it could lead to another one.
@@ -90,11 +90,18 @@ fn hint_at_sources(common: &Common, config_files: &[PathBuf]) -> String {
     format!(" (see the variables LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA{in_files})")
 }
 
-/// Returns the line of credentials. The value of `--credentials` is that line, or a file with it.
-fn line(value: String) -> Result<String, String> {
-    if Credentials::is_line(&value) {
-        return Ok(value);
+/// Rejects a `--credentials` that is not a path, even for commands that would not read it. The error never repeats the
+/// value.
+pub(crate) fn check_credentials_flag(common: &Common) -> Result<(), &'static str> {
+    let Some(value) = &common.tls_options.credentials else { return Ok(()) };
+    if Credentials::is_line(value) {
+        return Err("--credentials takes a path, because other users can see a private key on the command line; pass \
+                    the path of the file, or put its contents in LOCK_CREDENTIALS");
     }
-    check_file(value.as_ref()).map_err(|_| "--credentials: this is no file, and does not begin with plc1_")?;
-    input::read_text(value.as_ref(), CREDENTIALS_MAX_BYTES).map_err(|problem| format!("{value}: {problem}"))
+    Ok(())
+}
+
+fn read_credentials(file: &str) -> Result<String, String> {
+    check_file(file.as_ref()).map_err(|problem| format!("--credentials: {problem}"))?;
+    input::read_text(file.as_ref(), CREDENTIALS_MAX_BYTES).map_err(|problem| format!("{file}: {problem}"))
 }

@@ -225,7 +225,7 @@ fn a_run_warns_if_its_certificate_expires_soon() {
 }
 
 #[test]
-fn any_certificate_is_packed_into_a_line_and_a_flag_with_that_line_warns() {
+fn any_certificate_is_packed_into_a_line_and_no_flag_accepts_a_private_key() {
     let cluster = start("");
     let dir = cluster.dir.path();
     let read = |name| fs::read_to_string(dir.join(name)).expect("read");
@@ -235,8 +235,16 @@ fn any_certificate_is_packed_into_a_line_and_a_flag_with_that_line_warns() {
     assert_eq!(line.parse::<wire::credentials::Credentials>().expect("a line").authority, read("ca.pem"));
     let run = ["run", "a", "--", "true"];
     assert_eq!(said(lockctl("", &run).env("LOCK_CREDENTIALS", &line)), (Some(0), String::new()));
-    let (exit, text) = said(&mut lockctl("", &[&["--credentials", &line][..], &run].concat()));
-    assert!(exit == Some(0) && text.contains("can see the private key") && !text.contains("plc1_"), "{text}");
+    for command in [&run[..], &["release", "--pid", "1", "a"]] {
+        let (exit, text) = said(&mut lockctl("", &[&["--credentials", &line], command].concat()));
+        assert!(exit == Some(2) && text.contains("LOCK_CREDENTIALS") && !text.contains(&line[10..30]), "{text}");
+    }
+    let key = read("member.key");
+    let secret = key.lines().nth(1).expect("a line of base64");
+    for flag in ["--credentials", "--tls-key", "--tls-cert", "--tls-ca", "--config"] {
+        let (exit, text) = said(&mut configured(dir, &[&[format!("{flag}={key}").as_str()], &run[..]].concat()));
+        assert!(exit == Some(2) && !text.contains(secret), "{flag}: {text}");
+    }
     let (exit, text) = pack("--tls-key=member.key");
     assert!(exit == Some(2) && text.contains("this is not the private key"), "{text}");
     assert_eq!(output(NO_SERVER, &["credentials"]).0, 2);
