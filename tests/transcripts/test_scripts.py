@@ -51,9 +51,8 @@ def run(script: str, directory: Path, *shell: str) -> tuple[int, list[str]]:
     return done.returncode, done.stdout.splitlines()
 
 
-def test_a_shebang_line_locks_the_script_and_keeps_its_arguments_and_status(tmp_path: Path) -> None:
-    for script in (sample("env -S"), f"{translation('env -S')}\n{WORK}"):
-        assert run(script, tmp_path) == (3, ARGUMENTS)
+def test_the_manual_shows_no_shebang_line_with_lockctl_because_a_shell_would_ignore_it() -> None:
+    assert [page.name for page in DOCS.rglob("*.md") if re.search(r"#!.*lockctl run", page.read_text())] == []
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash", "busybox"])
@@ -61,6 +60,7 @@ def test_a_script_re_executes_itself_once_under_the_lock(shell: str, tmp_path: P
     (tmp_path / "sh").symlink_to(shutil.which(shell) or pytest.skip(f"no {shell}"))
     for script in (sample("exec lockctl"), f"{translation('exec lockctl')}\n{WORK}"):
         assert run(script, tmp_path, "sh", "-eu") == (3, ARGUMENTS)
+    assert run(sample("exec lockctl"), tmp_path) == (3, ARGUMENTS)
 
 
 def test_parallel_calls_of_an_exported_function_take_turns(tmp_path: Path) -> None:
