@@ -17,6 +17,7 @@ use crate::commands::{
 };
 use crate::options::arguments::{Action, Arguments, Common, SnapshotAction};
 use crate::options::deployment::MembersCommand;
+use crate::options::several_names;
 use crate::options::usage;
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
@@ -32,7 +33,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
         Ok(arguments) => dispatch(arguments),
-        Err(error) if is_help(error.kind()) && may_name_a_command(&arguments) => {
+        // After a second name, `-h` may belong to a command, as in `lockctl run job df -h`.
+        Err(error) if is_help(error.kind()) && several_names::second_name(&arguments).is_some() => {
             Err(Failure::usage("write '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"))
         }
         Err(error) if is_help(error.kind()) => {
@@ -49,15 +51,6 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn is_help(kind: ErrorKind) -> bool {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     matches!(kind, DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand)
-}
-
-/// Whether `run` has a second name. A later `-h` may then belong to a command, as in `lockctl run job df -h`.
-fn may_name_a_command(arguments: &[OsString]) -> bool {
-    (1..arguments.len()).any(|end| {
-        let completed = arguments[..end].iter().cloned().chain(["--".into(), "true".into()]);
-        let action = Arguments::try_parse_from(completed).map(|parsed| parsed.action);
-        matches!(action, Ok(Action::Run(run)) if run.names.len() > 1)
-    })
 }
 
 /// Sets up logging, completes the settings, and runs the command. Returns its exit status.

@@ -122,8 +122,9 @@ class Upgrade:
     def replace_disk(self, member: int, version: Version) -> None:
         self.cluster.stop([member])
         shutil.rmtree(self.cluster.data(member))
+        flags = ["--all"] if self.old.has("--all") else []
         for _ in range(SETS_TO_FILL_LOG):
-            self.cluster.ask("run", *(f"{number:0255}" for number in range(64)), "--", "true", version=self.old)
+            self.cluster.ask("run", *flags, *(f"{number:0255}" for number in range(64)), "--", "true", version=self.old)
         self.cluster.start([member], version)
         log = self.cluster.log(member)
         until(lambda: re.search("installed_op=[1-9]", log.read_text()), f"a snapshot on member {member}")

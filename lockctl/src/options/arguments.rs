@@ -114,7 +114,7 @@ impl std::fmt::Debug for TlsOptions {
 #[allow(clippy::large_enum_variant, reason = "the program has one value of this type")]
 pub(crate) enum Action {
     /// Run a command under locks or a semaphore, or once per period
-    #[command(after_help = super::run_help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
+    #[command(after_help = super::run_help::RUN, override_usage = super::run_help::USAGE)]
     Run(Run),
     /// Acquire a lock for a running script and print its fencing token
     #[command(after_help = help::ACQUIRE)]

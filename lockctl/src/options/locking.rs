@@ -134,7 +134,8 @@ pub(crate) struct Acquire {
 }
 
 /// Arguments that need the name of the lock before the run.
-const NOT_ANY: [&str; 12] = [
+const NOT_ANY: [&str; 13] = [
+    "all",
     "holder",
     "names",
     "limit",
@@ -180,13 +181,15 @@ pub(crate) struct Run {
     /// Terminate the command after this time, as if the lock were lost [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// Do not report that the lock is busy, or that a lock name matches an executable. For scheduled jobs, do
-    /// not report a skip if this period already has a run
+    /// Do not report that the lock is busy. For scheduled jobs, do not report a skip if this period already has a run
     #[arg(long)]
     pub(crate) quiet: bool,
-    /// Lock names, or a single name with --limit, --schedule or --once-per
+    /// Name of the lock, semaphore or job. Several lock names require --all
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,
+    /// Take all of the named locks, atomically
+    #[arg(long)]
+    pub(crate) all: bool,
     /// Take the first free lock out of several. Repeat the flag for each lock
     #[arg(long, value_name = "NAME", value_parser = one_name, conflicts_with_all = NOT_ANY)]
     pub(crate) any: Vec<LockName>,
@@ -243,7 +246,7 @@ mod tests {
 
     #[test]
     fn what_follows_the_two_dashes_is_the_command_with_all_its_flags() {
-        let line = ["lockctl", "run", "--shared", "a", "b", "--wait", "2s", "--", "cmd", "--json", "--", "x"];
+        let line = ["lockctl", "run", "--shared", "--all", "a", "b", "--wait", "2s", "--", "cmd", "--json", "--", "x"];
         let Action::Run(mut run) = parsed(&line).action else { panic!("run") };
         assert_eq!(run.complete(), Ok(()));
         assert_eq!(run.names.iter().map(LockName::as_str).collect::<Vec<_>>(), ["a", "b"]);

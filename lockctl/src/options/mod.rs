@@ -10,6 +10,7 @@ pub(crate) mod operating;
 pub(crate) mod reservations;
 mod run_help;
 pub(crate) mod serve;
+pub(crate) mod several_names;
 pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod variables;

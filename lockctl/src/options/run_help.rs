@@ -1,9 +1,12 @@
 //! Text below the options in the help of `lockctl run`. Lines have at most 80 columns.
 
+pub(crate) const USAGE: &str = "lockctl run [OPTIONS] NAME -- COMMAND [ARGUMENT]...
+       lockctl run [OPTIONS] --all NAME... -- COMMAND [ARGUMENT]...";
+
 pub(crate) const RUN: &str = "\
-lockctl waits until it holds all the locks, runs the command, and releases them
-when the command exits. Multiple locks are acquired atomically, so two runs
-cannot deadlock over them.
+lockctl waits until it holds the lock, runs the command, and releases the lock
+when the command exits. With --all, it acquires several locks atomically, so two
+runs cannot deadlock over them.
 
 lockctl sets these environment variables for the command:
   LOCK_NAME, LOCK_TOKEN    the first lock's name and fencing token
@@ -54,10 +57,10 @@ lockctl cannot stop the command while it is itself stopped or its host is
 suspended. If concurrent writers could do damage, send LOCK_TOKEN with every
 read and write, and have your storage reject tokens lower than one it has seen.
 
-List all the locks that the command needs in a single run. A nested run exits
-immediately with code 75 if an enclosing run holds what it needs, unless su or
-sudo separates them. Other nested runs can deadlock, which you can detect with
-'lockctl deadlocks'.
+Take all the locks that the command needs in a single run, with --all. A nested
+run exits immediately with code 75 if an enclosing run holds what it needs,
+unless su or sudo separates them. Other nested runs can deadlock, which you can
+detect with 'lockctl deadlocks'.
 
 With --any, lockctl takes the first lock that has no holder, or joins every
 queue if they are all busy. LOCK_NAME tells the command which lock it got.
@@ -140,4 +143,4 @@ Examples:
   lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh
   lockctl run --transfer ticket --within 10m deploy/web -- ./build.sh
   lockctl run --ticket ticket deploy/web -- ./deploy.sh
-  lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";
+  lockctl run --all a b -- sh -c 'echo \"$LOCK_NAMES\"'";

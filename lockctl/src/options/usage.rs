@@ -231,7 +231,9 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     // A word without a dash is one argument too many.
     if !word.starts_with('-') {
         return match command {
-            "acquire" => Some("for a command or several locks, write: lockctl run NAME... -- COMMAND".to_owned()),
+            "acquire" => {
+                Some("for a command, write: lockctl run NAME -- COMMAND; for several locks, add --all".to_owned())
+            }
             "release" => Some(
                 "'release' takes one name and no token; for the lock of another program, write: \
                  lockctl force-release NAME --token TOKEN"
@@ -335,7 +337,7 @@ mod tests {
             (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid"),
             (&["--json", "unlock", "a"], "write 'lockctl release --pid $$ NAME'"),
             (&["run", "-n", "a", "--", "true"], "for this option of flock, write --try"),
-            (&["acquire", "a", "--", "./job"], "lockctl run NAME... -- COMMAND"),
+            (&["acquire", "a", "--", "./job"], "lockctl run NAME -- COMMAND"),
             (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),
             (&["release", "a", "17"], "takes one name and no token"),
             (&["force-release", "a"], "'lockctl inspect NAME' shows the token"),

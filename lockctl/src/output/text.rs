@@ -41,9 +41,14 @@ pub(crate) fn lock_name(name: &str) -> String {
 /// A lock name as one word of a command line to paste into a shell, with `--` before it if it looks
 /// like an option.
 pub(crate) fn shell_argument(name: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "/_.:@%+=,-".contains(character);
-    let word = if !name.is_empty() && name.chars().all(is_plain) { name.to_owned() } else { quoted(name) };
+    let word = shell_word(name);
     if name.starts_with('-') { format!("-- {word}") } else { word }
+}
+
+/// Returns `text` as one word of a command line, in quotes if a shell needs them.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "/_.:@%+=,-".contains(character);
+    if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { quoted(text) }
 }
 
 /// Whether a reader could not see the character, or could not distinguish it from a plain space.

@@ -29,6 +29,7 @@ use crate::cluster::period_request::{self, Skip};
 use crate::commands::marks::MarkJson;
 use crate::options::arguments::Common;
 use crate::options::locking::Run;
+use crate::options::several_names;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
 use crate::output::text::utc;
@@ -58,6 +59,10 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
     check_options(options)?;
 
     let mut request = LockRequest::new(&options.names, &options.how)?;
+    // This comes after the checks of the options that allow only one name, for which `--all` is no remedy.
+    if options.names.len() > 1 && !options.all && options.any.is_empty() {
+        return Err(Failure::usage(several_names::explain(&std::env::args_os().collect::<Vec<_>>())));
+    }
     // Without `--wait`, a scheduled job is skipped if its lock is in use.
     if once.is_some() && request.limit == WaitLimit::None {
         request.limit = WaitLimit::Try;
@@ -91,12 +96,6 @@ fn check_options(options: &Run) -> Result<(), Failure> {
     }
     if let Some(warning) = options.warning() {
         say(&warning);
-    }
-    if let Some(name) = program_among_names(options) {
-        say(&format!(
-            "'{name}' is a program, but is taken as a lock because it stands before '--': to run it, write '--' before \
-             it; to confirm the lock, pass --quiet"
-        ));
     }
     Schedule::new(options.how.lease, options.grace).map_err(Failure::usage)?;
     Ok(())
@@ -293,15 +292,6 @@ fn schedule(options: &Run, request: &LockRequest<'_>, held: &HeldLocks) -> Resul
         say(&warning);
     }
     Ok(schedule)
-}
-
-/// Finds a name that may be meant as the command. `flock` needs no `--`, so in a line such as
-/// `lockctl run a kubectl exec db -- rm -r cache`, the dashes can belong to the command.
-fn program_among_names(options: &Run) -> Option<&LockName> {
-    if options.quiet || !options.any.is_empty() {
-        return None;
-    }
-    options.names.iter().skip(1).find(|name| program::exists(name.as_str()))
 }
 
 fn duplicate(names: &[LockName]) -> Option<&LockName> {

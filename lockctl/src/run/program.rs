@@ -23,15 +23,6 @@ pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
     check_in(command, path.as_deref())
 }
 
-/// Whether a shell would execute this word as a program.
-pub(crate) fn exists(word: &str) -> bool {
-    if word.contains('/') {
-        return state(Path::new(word)) == FileState::Executable;
-    }
-    let Some(path) = std::env::var_os("PATH") else { return false };
-    candidates(word.as_ref(), &path).any(|file| state(&file) == FileState::Executable)
-}
-
 /// Searches the command as `execvp` does, with `path` as the value of PATH. Fails with the status that a shell reports
 /// for a command that is missing or not executable.
 fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {

@@ -53,7 +53,7 @@ fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_ca
 #[test]
 fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together() {
     let (server, client) = Server::serving();
-    let both = Job::spawn(&server, "a b");
+    let both = Job::spawn(&server, "--all a b");
     both.started();
     let any = Job::spawn(&server, "--any a --any b");
     until("it waits in both queues", || parties(&client) == [(1, 1); 2] && parties(&client) == [(1, 1); 2]);
@@ -70,7 +70,7 @@ fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together
 #[test]
 fn an_inner_run_with_a_way_out_is_no_deadlock_and_one_without_fails_at_once() {
     let (server, client) = Server::serving();
-    let (exit, _, stderr) = output(&server.endpoint, &words("run a b -- lockctl run --any a --any b -- true"));
+    let (exit, _, stderr) = output(&server.endpoint, &words("run --all a b -- lockctl run --any a --any b -- true"));
     assert!(exit == 75 && stderr.contains("can never get"), "{stderr}");
 
     let b = client.acquire("b", Mode::Exclusive).expect("the lock");

@@ -17,7 +17,7 @@ fn an_inner_run_fails_at_once_only_if_it_could_never_get_its_lock_or_permit() {
     let elsewhere = format!("--endpoints {} a", other.endpoint);
     for (runs, status, has_run) in [
         (&["a", "a"][..], 75, false),
-        (&["b a", "c", "d a"], 75, false),
+        (&["--all b a", "c", "--all d a"], 75, false),
         (&["--shared a", "a"], 75, false),
         (&["a", "--shared a"], 75, false),
         (&["--limit 3 a", "--limit 3 a", "--limit 3 --weight 2 a"], 75, false),
@@ -76,7 +76,7 @@ fn two_jobs_that_nest_locks_in_opposite_order_are_listed_as_a_deadlock() {
 #[test]
 fn an_inner_run_hides_the_lists_of_the_outer_run_but_not_its_slot() {
     let (server, _client) = Server::serving();
-    let mut line = words("run --limit 1 pool -- lockctl run a b -- lockctl run c -- sh -c");
+    let mut line = words("run --limit 1 pool -- lockctl run --all a b -- lockctl run c -- sh -c");
     line.push("echo $LOCK_NAME ${LOCK_NAMES-unset} ${LOCK_TOKENS-unset} $LOCK_SLOT");
     assert_eq!(server.text(&line), "c unset unset 0\n");
 }

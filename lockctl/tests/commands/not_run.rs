@@ -24,7 +24,7 @@ fn each_full_quota_has_the_status_69() {
     let with_value = format!("--try --value {} a", "v".repeat(1000));
     let cases = [
         ("sessions = 0", &["--try a"][..]),
-        ("lock-entries = 0", &["--try a", "--try a b", "--wait 1m a", "--try --limit 2 a", "--once-per 1h a"]),
+        ("lock-entries = 0", &["--try a", "--try --all a b", "--wait 1m a", "--try --limit 2 a", "--once-per 1h a"]),
         ("lock-entries = 2", &[with_value.as_str()]),
         ("marks = 0", &["--once-per 1h a", "--once-per 1h --retry-failed a"]),
     ];

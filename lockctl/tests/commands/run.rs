@@ -677,21 +677,19 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
 }
 
 #[test]
-fn a_program_among_the_further_names_causes_a_warning() {
+fn a_command_with_its_own_dashes_is_not_mistaken_for_lock_names() {
     let cluster = Cluster::start(1);
-    for (names, warning) in [
-        ("a env db", Some("'env' is a program, but is taken as a lock")),
-        ("a /bin/sh", Some("'/bin/sh' is a program")),
-        ("--quiet a env", None),
-        ("env a", None),
-        ("a /bin", None),
-        ("--any a --any env", None),
-    ] {
-        let line = format!("run {names} -- echo ran");
-        let (exit, stdout, stderr) = output(&endpoints(&cluster), &line.split(' ').collect::<Vec<_>>());
-        assert_eq!((exit, stdout.as_str()), (0, "ran\n"), "{names}: {stderr}");
-        assert!(warning.map_or(stderr.is_empty(), |warning| stderr.contains(warning)), "{names}: {stderr}");
+    let run = |line: &str| output(&endpoints(&cluster), &line.split(' ').collect::<Vec<_>>());
+    for start in ["run", "run --quiet", "run --"] {
+        let (exit, stdout, stderr) = run(&format!("{start} migrate kubectl exec db -- echo ran"));
+        assert_eq!((exit, stdout.as_str()), (2, ""), "{start}: {stderr}");
+        assert!(stderr.contains(&format!("lockctl {start} migrate -- kubectl exec db -- echo ran;")), "{stderr}");
+
+        let (_, corrected) = stderr.trim_end().rsplit_once("write: lockctl ").expect("a line with --all");
+        assert_eq!(run(corrected), (0, "ran\n".to_owned(), String::new()), "{corrected}");
     }
+    assert_eq!(run("run --all a -- true").0, 0);
+    assert_eq!(run("run --all --any a --any b -- true").0, 2);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_othe
     let server = Server::start();
     let (client, other) = (server.connect(), server.connect());
     let first = client.acquire("a", Mode::Exclusive).expect("it is free");
-    let mut run = lockctl(&server.endpoint, &["run", "a", "b", "--", "true"]).spawn().expect("it starts");
+    let mut run = lockctl(&server.endpoint, &["run", "--all", "a", "b", "--", "true"]).spawn().expect("it starts");
     until("the run waits", || waiters(&client, "a") == 1);
     let both = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
@@ -55,7 +55,8 @@ fn a_command_gets_names_and_tokens_in_the_order_typed() {
     let server = Server::start();
     drop(server.connect());
     let script = "echo \"$LOCK_NAME\"; echo \"$LOCK_NAMES\"; echo \"$LOCK_TOKEN\"; echo \"$LOCK_TOKENS\"";
-    let (exit, stdout, stderr) = output(&server.endpoint, &["run", "--json", "b", "a", "--", "sh", "-c", script]);
+    let (exit, stdout, stderr) =
+        output(&server.endpoint, &["run", "--json", "--all", "b", "a", "--", "sh", "-c", script]);
     let lines: Vec<&str> = stdout.lines().collect();
     assert_eq!((exit, &lines[..3]), (0, &["b", "b", "a"][..]), "{stderr}");
     assert!(lines[3] == lines[4] && lines[3] == lines[5], "one op grants all: {lines:?}");
@@ -73,11 +74,11 @@ fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_ca
     let (used, cached) = (client.acquire("b", Mode::Exclusive), client.acquire("a", Mode::Exclusive));
     let (used, cached) = (used.expect("it is free"), cached.expect("it is free"));
     drop(cached);
-    let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "a", "b", "--", "true"]);
+    let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
     assert_eq!(exit, 75, "{stderr}");
     assert!(stderr.contains("a and b were not acquired within") && stderr.contains("b: held by "), "{stderr}");
     drop(used);
-    let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "a", "b", "--", "true"]);
+    let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
     assert_eq!((exit, stderr.as_str()), (0, ""));
 }
 

@@ -112,7 +112,7 @@ fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
     let patient = [
         format!("--wait 30m {JOB} --"),
         "--outage-grace 1m --once-per 366d other --".to_owned(),
-        "--outage-grace 1m --try a b --".to_owned(),
+        "--outage-grace 1m --try --all a b --".to_owned(),
         "--outage-grace 1m --limit 2 a --".to_owned(),
         format!("--claim {ticket} parked --"),
     ];

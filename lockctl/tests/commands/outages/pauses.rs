@@ -59,7 +59,7 @@ fn is_anchored(pid: i32) -> bool {
 fn c14_commands_survive_the_loss_of_the_majority_with_their_tokens() {
     let mut server = Server::start_members(3);
     drop(server.connect());
-    let lines = [format!("{JOB} --"), format!("a b -- {IN_OTHER_GROUP}"), "--limit 2 a --".to_owned()];
+    let lines = [format!("{JOB} --"), format!("--all a b -- {IN_OTHER_GROUP}"), "--limit 2 a --".to_owned()];
     let mut all = lines.map(|line| Run::spawn(&server, &format!("--lease 5s --outage-grace 1m {line}")));
     let work = all.each_ref().map(Run::started);
     (0..2).for_each(|member| server.kill(member));
