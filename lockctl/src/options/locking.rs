@@ -170,9 +170,12 @@ pub(crate) struct Run {
     /// How long the command's remaining processes may run after the first one exits, before they receive SIGTERM
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) linger: Duration,
-    /// Forward signals only to the command's first process, rather than its process group. Use this for servers
-    /// that stop or reload their own workers
+    /// Forward all signals to the command's process group, so that SIGTERM also interrupts the current step of a
+    /// script
     #[arg(long)]
+    pub(crate) signal_group: bool,
+    /// Forward all signals only to the command's first process, even SIGINT, SIGQUIT and a terminal's hangup
+    #[arg(long, conflicts_with = "signal_group")]
     pub(crate) single_child: bool,
     /// Pause the command instead of terminating it if an outage outlasts the lease by up to this long. Either
     /// 0, or 1s to 24h [default: from the configuration file, or 0]

@@ -23,9 +23,9 @@ If the lease cannot be renewed, lockctl terminates the command before another
 client can acquire the lock, sending SIGTERM and then, after --grace, SIGKILL.
 It does the same when --max-hold expires.
 
-lockctl forwards signals to the command's process group, or only to its first
-process if you pass --single-child. Ctrl-Z does not suspend the command, because
-that would lose the lock.
+lockctl forwards signals to the command's first process. SIGINT, SIGQUIT and a
+terminal's hangup go to its whole process group. Ctrl-Z does not suspend the
+command, because that would lose the lock.
 
 Once the command's first process exits, any others have the --linger period to
 finish under the lock. lockctl then terminates and reports them, but never sends
@@ -132,7 +132,7 @@ Examples:
   lockctl run backup -- ./backup.sh
   lockctl run --try nightly -- make report || [ $? -eq 75 ]
   lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
-  lockctl run --single-child --value \"$(hostname):8080\" leader -- ./serve
+  lockctl run --value \"$(hostname):8080\" leader -- ./serve
   lockctl run --shared data -- ./read.sh
   lockctl run --any gpu/0 --any gpu/1 -- sh -c './train --gpu ${LOCK_NAME#*/}'
   lockctl run --limit 3 --weight 2 encode -- ./encode.sh

@@ -27,7 +27,7 @@ const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
     (&["-w"], "write --wait with a unit, such as --wait 30s"),
     (&["-c", "--command"], "write: -- sh -c 'LINE'"),
     (&["-s"], "write --shared"),
-    (&["-F", "--no-fork"], "write --single-child"),
+    (&["-F", "--no-fork"], "write nothing, because lockctl forwards signals to the command"),
     (&["-x", "-e", "--exclusive"], "write nothing, because a lock is exclusive by default"),
     (&["-E", "--conflict-exit-code"], "test for the status 75"),
 ];

@@ -19,6 +19,7 @@ use crate::process::signals::{Children, Request, Signals, stop_without_terminal}
 use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
+use crate::run::core::forwarding::Forwarding;
 use crate::run::core::interruptions::{Interruptions, Origin, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::core::sigterms::{Recipients, Sigterms};
@@ -72,7 +73,7 @@ pub(super) async fn supervise(
         command,
         terminal,
         schedule,
-        is_single_child: options.single_child,
+        forwarding: forwarding(options),
         countdown: Countdown::new(schedule),
         daemons: Daemons::default(),
         interruptions: Interruptions::default(),
@@ -112,6 +113,16 @@ pub(super) async fn supervise(
     Ok(Outcome::Lost)
 }
 
+fn forwarding(options: &Run) -> Forwarding {
+    if options.single_child {
+        Forwarding::FirstProcess
+    } else if options.signal_group {
+        Forwarding::Group
+    } else {
+        Forwarding::Default
+    }
+}
+
 /// Starts the command, which stays stopped. Lends it the terminal at once if no other program can need that.
 fn start_command(
     options: &Run,
@@ -149,8 +160,7 @@ struct Supervisor<'a> {
     command: RunningCommand,
     terminal: Option<Terminal>,
     schedule: Schedule,
-    /// Only the first process gets forwarded signals (P5).
-    is_single_child: bool,
+    forwarding: Forwarding,
     countdown: Countdown,
     daemons: Daemons,
     interruptions: Interruptions,
@@ -473,7 +483,7 @@ impl Supervisor<'_> {
         if origin == Origin::LentTerminal {
             return;
         }
-        let recipients = self.recipients();
+        let recipients = self.recipients(signal);
         self.command.forward(signal, recipients);
         if signal == Signal::TERM {
             self.countdown.on_sigterm(now);
@@ -484,11 +494,13 @@ impl Supervisor<'_> {
     }
 
     /// The processes that get a forwarded signal (P5).
-    fn recipients(&self) -> Recipients {
+    fn recipients(&self, signal: Signal) -> Recipients {
         let first = self.command.group();
         // After the end of the first process, no process could pass the signal on to those that linger.
         let first_runs = self.interruptions.status().is_none();
-        if self.is_single_child && first_runs { Recipients::Process(first) } else { Recipients::Group(first) }
+        let has_lost_terminal = self.terminal.as_ref().is_some_and(Terminal::is_lost);
+        let is_for_group = !first_runs || self.forwarding.reaches_group(signal, has_lost_terminal);
+        if is_for_group { Recipients::Group(first) } else { Recipients::Process(first) }
     }
 
     fn on_request(&mut self, request: Request) {
@@ -496,7 +508,7 @@ impl Supervisor<'_> {
             Request::End(signal) => self.on_signal(signal, Origin::Process),
             Request::TerminalSignal(signal) => self.on_signal(signal, Origin::Terminal),
             Request::Continue => self.resume_soon(Resume::All),
-            Request::Resize => self.command.forward(Signal::WINCH, self.recipients()),
+            Request::Resize => self.command.forward(Signal::WINCH, self.recipients(Signal::WINCH)),
             Request::Suspend => {
                 // Waits, because the same signal may still be on its way to the other programs of
                 // the pipeline.

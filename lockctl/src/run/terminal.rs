@@ -11,6 +11,7 @@
 use std::fs::File;
 use std::io::{stdin, stdout};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_current_process_group, kill_process_group};
 use rustix::termios::{isatty, tcgetpgrp, tcgetsid, tcsetpgrp};
 
@@ -56,6 +57,11 @@ impl Terminal {
     /// Whether `group` is the terminal's foreground group.
     pub(crate) fn has(&self, group: Pid) -> bool {
         tcgetpgrp(&self.device) == Ok(group)
+    }
+
+    /// Whether the terminal has hung up, or the leader of its session has exited.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(tcgetpgrp(&self.device), Err(Errno::IO | Errno::NOTTY))
     }
 
     /// Whether this is a terminal of `sudo` that `sudo` has kept for itself, as in a pipeline or a background job. It

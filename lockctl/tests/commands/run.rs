@@ -480,7 +480,7 @@ fn orphans_that_come_to_lockctl_are_reaped() {
 }
 
 /// Runs a job in a terminal that no interactive shell controls.
-fn in_terminal(cluster: &Cluster, directory: &Path, job: &str) -> (Child, ChildStdin) {
+pub(crate) fn in_terminal(cluster: &Cluster, directory: &Path, job: &str) -> (Child, ChildStdin) {
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--command", job, "/dev/null"]).env("LOCK_ENDPOINTS", endpoints(cluster));
     terminal.current_dir(directory).env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(Stdio::null());

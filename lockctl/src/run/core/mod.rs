@@ -48,14 +48,16 @@
 //!   parent at the time of a signal never counts as a daemon. ([`daemons`])
 //! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such
 //!   an *abort*, no process counts as a daemon. ([`interruptions`])
-//! - **P5.** `lockctl` forwards signals to the group of the first process, or with `--single-child` only to that
-//!   process. After the end of that process, it passes SIGTERM on to those that it has missed. It adds no second
+//! - **P5.** A command gets signals as it would without `lockctl`. So `lockctl` forwards them only to the first
+//!   process, except for SIGINT, SIGQUIT and a hangup, which go to its group ([`forwarding`]). After the end of that
+//!   process, the group gets all signals, and `lockctl` passes SIGTERM on to those that it has missed. It adds no second
 //!   SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
 //! - **P6.** A terminal signal that makes the command fail also reaches the caller of `lockctl`. If the command dies by
 //!   Ctrl-C, so does `lockctl`, because bash stops a script only then. ([`interruptions`])
 
 pub(super) mod countdown;
 pub(super) mod daemons;
+pub(super) mod forwarding;
 pub(super) mod interruptions;
 pub(super) mod schedule;
 pub(super) mod sigterms;
