@@ -167,9 +167,10 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL when lockctl terminates the command [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// How long the command's remaining processes may run after the first one exits, before they receive SIGTERM
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
-    pub(crate) linger: Duration,
+    /// How long the command's remaining processes may run after the first one exits. lockctl then terminates them,
+    /// and with this flag keeps the exit code [default: 1h after a success, otherwise 5s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) linger: Option<Duration>,
     /// Forward all signals to the command's process group, so that SIGTERM also interrupts the current step of a
     /// script
     #[arg(long)]

@@ -27,9 +27,9 @@ lockctl forwards signals to the command's first process. SIGINT, SIGQUIT and a
 terminal's hangup go to its whole process group. Ctrl-Z does not suspend the
 command, because that would lose the lock.
 
-Once the command's first process exits, any others have the --linger period to
-finish under the lock. lockctl then terminates and reports them, but never sends
-a process a second SIGTERM.
+If the command's first process succeeds, lockctl waits up to 1h for any others
+to finish under the lock, and the run fails if it has to terminate one. After a
+failure, SIGTERM, SIGINT or SIGQUIT, it waits only 5 s. See also --linger.
 
 With --outage-grace, lockctl pauses the command with SIGSTOP, and resumes it
 once the cluster confirms that the lock is still held. It kills the command if
@@ -119,6 +119,7 @@ If a lock name starts with '-', put '--' before it:
 Exit status: the command's own, 128 + N if it was killed by signal N, or
   2    invalid command line, environment variable or configuration file
   69   the cluster is unreachable, has no quorum, or has hit a quota or limit
+  70   the command succeeded, but processes it left running were terminated
   71   a local operation failed
   75   timed out waiting for the lock, or an enclosing run holds it
   76   the command was terminated because its lock was lost or about to be lost,

@@ -21,6 +21,8 @@ pub mod exit {
     pub const USAGE: u8 = 2;
     /// The cluster does not answer or does not serve, or a limit or quota is reached (EX_UNAVAILABLE of sysexits).
     pub const UNAVAILABLE: u8 = 69;
+    /// The first process of a command succeeded, but `run` had to terminate others (EX_SOFTWARE).
+    pub const UNFINISHED: u8 = 70;
     /// An operation of this host failed (EX_OSERR).
     pub const SYSTEM: u8 = 71;
     /// Another client had the lock for too long (EX_TEMPFAIL).

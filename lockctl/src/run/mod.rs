@@ -156,8 +156,8 @@ async fn run_locked(
         Ok(schedule) => supervise(options, environment, schedule, &held, signals, &mut ending, &mut reports).await,
         Err(failure) => Err(failure),
     };
-    // The command has succeeded, but has left processes that `lockctl` had to end.
-    let left_running = ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty();
+    // The first process has succeeded, but has left processes that `lockctl` had to end.
+    let left_running = reports.is_unfinished || (ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty());
     // Both `--max-hold` and an expired lease give `Outcome::Lost`. That outcome is recorded only while the lease is
     // valid, because the request would otherwise wait for a cluster that does not answer.
     let is_max_hold_over = options.max_hold.is_some_and(|max_hold| begun.elapsed() >= max_hold);
@@ -306,7 +306,7 @@ struct Report<'a> {
     tokens: Vec<u64>,
     exit: u8,
     lost: bool,
-    /// The command has succeeded, but `lockctl` had to end processes of it.
+    /// The first process has succeeded, but `lockctl` had to end others.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     left_running: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -51,6 +51,8 @@ pub(super) struct Reports {
     tls: Option<Tls>,
     said: BTreeSet<&'static str>,
     pub(super) sent: Vec<SentSignal>,
+    /// Whether the run has failed by P7.
+    pub(super) is_unfinished: bool,
 }
 
 impl Reports {
@@ -68,6 +70,23 @@ impl Reports {
         match self.tls.as_ref().and_then(own_expiry) {
             Some(expiry) => say(&format!("{PAUSED}; {expiry}")),
             None => say(PAUSED),
+        }
+    }
+
+    pub(super) fn lingering(&self, processes: &[Descendant]) {
+        if !processes.is_empty() {
+            say(&format!(
+                "the command has exited, but left {} running: waiting up to 1h, with the lock held; start a server or \
+                 helper with 'setsid -f', or pass --linger 0 to terminate it",
+                names(processes)
+            ));
+        }
+    }
+
+    pub(super) fn unfinished(&mut self) {
+        self.is_unfinished = true;
+        if !self.is_json {
+            say("the run has failed, because processes of the command were terminated before they had finished");
         }
     }
 

@@ -1,6 +1,6 @@
 //! The loop around [the core](super::core). It observes the command and its locks, and sends the signals.
 //!
-//! The core also defines which processes belong to the command, and states the rules P1 to P6. The *first process* is
+//! The core also defines which processes belong to the command, and states the rules P1 to P7. The *first process* is
 //! the one that `lockctl` starts. A *daemon* is a descendant that has detached itself, and may outlive the locks.
 //!
 //! The loop returns only when all processes but the daemons have ended. The caller releases the locks after that.
@@ -20,7 +20,7 @@ use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
 use crate::run::core::forwarding::Forwarding;
-use crate::run::core::interruptions::{Interruptions, Origin, is_ctrl_c};
+use crate::run::core::interruptions::{Exit, Interruptions, Origin, asks_to_end, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::core::sigterms::{Recipients, Sigterms};
 use crate::run::ending::Ending;
@@ -106,6 +106,9 @@ pub(super) async fn supervise(
         // If an outage has suspended the locks, only the cluster knows whether they were held until the command ended.
         let confirmed = ending.wait(held.confirm(), signals).await;
         if confirmed == Ok(true) {
+            if countdown.has_cut_work_short() {
+                reports.unfinished();
+            }
             return Ok(Outcome::Exited(interruptions.status().unwrap_or(exit::SYSTEM)));
         }
     }
@@ -295,14 +298,18 @@ impl Supervisor<'_> {
             return Ok(false);
         }
 
-        let is_abort = self.interruptions.on_exit(exit);
-        self.countdown.on_exit(self.now(), is_abort);
+        let verdict = self.interruptions.on_exit(exit);
+        self.countdown.on_exit(self.now(), verdict);
         self.changed_at = Instant::now();
         Ok(true)
     }
 
     /// Passes a forwarded SIGTERM on to the lingering processes that it has missed (P5).
     fn complete_sigterm(&mut self, rest: &[Descendant]) {
+        // The run can still succeed if they finish by themselves (P7).
+        if self.countdown.awaits_work() && self.interruptions.status() == Some(exit::OK) {
+            return;
+        }
         let missed = self.sigterms.select_missed(rest);
         if !missed.is_empty() && self.countdown.may_run(self.held.valid_for()) {
             self.reports.missed_sigterm(&missed);
@@ -381,6 +388,9 @@ impl Supervisor<'_> {
         if matches!(step, Step::Pause | Step::Terminate(Cause::Lease)) {
             self.unrenewed_at = Some(Instant::now());
         }
+        if self.countdown.has_cut_work_short() {
+            self.interruptions.on_work_cut_short(Exit::UNFINISHED);
+        }
         match step {
             Step::Pause => {
                 let timeout = self.held.valid_for().saturating_sub(KILL_MARGIN).max(PAUSING_MIN);
@@ -402,6 +412,11 @@ impl Supervisor<'_> {
                 let killed = self.kill();
                 self.changed_at = Instant::now();
                 self.reports.sigkill(cause, self.held, &killed.iter().collect::<Vec<_>>());
+            }
+            Step::ReportLingering => {
+                let all = self.command.search().descendants;
+                let (_, lingering) = self.on_search(all);
+                self.reports.lingering(&lingering);
             }
             Step::ReportSurvivors => say(reports::SURVIVORS),
             Step::GiveUp => say(reports::SURVIVORS_LEFT),
@@ -465,6 +480,12 @@ impl Supervisor<'_> {
     fn on_signal(&mut self, signal: Signal, origin: Origin) {
         let (now, all) = (self.now(), self.command.search().descendants);
         self.interruptions.on_signal(signal, origin);
+        if self.countdown.awaits_work() {
+            self.interruptions.on_work_cut_short(Exit::by_signal(signal.as_raw()));
+        }
+        if asks_to_end(signal) {
+            self.countdown.on_stop_signal(now);
+        }
         if is_ctrl_c(signal, origin) {
             self.countdown.on_ctrl_c(now);
         }

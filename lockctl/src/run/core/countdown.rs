@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use super::linger::Linger;
 use super::schedule::{KILL_MARGIN, RENEWALS_PER_LEASE, Schedule};
 
 /// Longest pause after `lockctl` has got SIGTERM. It covers a failover.
@@ -38,7 +39,7 @@ pub(crate) enum Cause {
     /// `lockctl` has got SIGTERM, and the pause has not ended in time.
     Sigterm,
     MaxHold,
-    /// They have outlasted the first process for too long. Only this cause keeps the command's exit status.
+    /// They have outlasted the first process for too long. Only this cause does not count as a loss.
     Leftovers,
 }
 
@@ -53,10 +54,21 @@ pub(crate) enum Step {
     Pause,
     /// Send SIGCONT.
     Continue,
+    /// Report that the run waits for lingering processes.
+    ReportLingering,
     /// Report that processes live on after SIGKILL. They keep the lock, because they may still use what it protects.
     ReportSurvivors,
     /// Stop waiting for those processes, because the lock is lost.
     GiveUp,
+}
+
+/// How the first process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Success,
+    Failure,
+    /// See P4.
+    Abort,
 }
 
 /// The last step that was taken. Only a pause is ever taken back.
@@ -73,8 +85,7 @@ enum Stage {
 pub(crate) struct Countdown {
     schedule: Schedule,
     stage: Stage,
-    /// Time at which the leftovers get SIGTERM. `None` while the first process runs.
-    linger_end: Option<Duration>,
+    linger: Linger,
     /// Whether the end of the first process was an abort (P4).
     is_aborted: bool,
     /// Time of the first SIGTERM to `lockctl`.
@@ -85,8 +96,8 @@ pub(crate) struct Countdown {
 
 impl Countdown {
     pub(crate) fn new(schedule: Schedule) -> Self {
-        let stage = Stage::Running;
-        Countdown { schedule, stage, linger_end: None, is_aborted: false, sigterm_at: None, survivor_step: None }
+        let (stage, linger) = (Stage::Running, Linger::new(schedule.linger));
+        Countdown { schedule, stage, linger, is_aborted: false, sigterm_at: None, survivor_step: None }
     }
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
@@ -136,8 +147,11 @@ impl Countdown {
             return Some(self.end(now, valid_for, Cause::Lease));
         }
 
-        if self.linger_end.is_some_and(|end| now >= end) {
+        if self.linger.end().is_some_and(|end| now >= end) {
             return Some(self.end(now, valid_for, Cause::Leftovers));
+        }
+        if self.linger.take_report(now) {
+            return Some(Step::ReportLingering);
         }
         None
     }
@@ -153,12 +167,7 @@ impl Countdown {
         let renewal_interval = self.schedule.lease / RENEWALS_PER_LEASE;
         if self.until_pause(valid_for) > renewal_interval {
             self.enter(Stage::Running);
-            // The pause does not count as linger time. If the first process has ended during the pause, the linger time
-            // begins at this point.
-            if let Some(end) = self.linger_end {
-                let postponed = end + (now - since);
-                self.linger_end = Some(postponed.min(now + self.schedule.linger));
-            }
+            self.linger.after_pause(since, now);
             return Some(Step::Continue);
         }
 
@@ -217,7 +226,7 @@ impl Countdown {
         }
         if let Stage::Terminated { cause: Cause::Leftovers, .. } | Stage::Killed { cause: Cause::Leftovers, .. } = next
         {
-            debug_assert!(self.linger_end.is_some(), "P2: there are no leftovers while the first process runs");
+            debug_assert!(self.linger.end().is_some(), "P2: there are no leftovers while the first process runs");
             debug_assert!(self.loss().is_none(), "P1: a loss is never taken back");
         }
         self.stage = next;
@@ -255,15 +264,20 @@ impl Countdown {
     }
 
     /// The first process has ended.
-    pub(crate) fn on_exit(&mut self, now: Duration, is_abort: bool) {
-        self.linger_end = Some(now + self.schedule.linger);
-        self.is_aborted = is_abort;
-        debug_assert!(!is_abort || !self.spares_daemons(), "P4: an abort spares no daemon");
+    pub(crate) fn on_exit(&mut self, now: Duration, verdict: Verdict) {
+        self.linger.begin(now, verdict == Verdict::Success);
+        self.is_aborted = verdict == Verdict::Abort;
+        debug_assert!(!self.is_aborted || !self.spares_daemons(), "P4: an abort spares no daemon");
+    }
+
+    /// A signal has asked the command to stop, which shortens the default wait for lingering processes.
+    pub(crate) fn on_stop_signal(&mut self, now: Duration) {
+        self.linger.on_stop_signal(now);
     }
 
     /// Ends the wait for lingering processes. The background jobs of a script ignore Ctrl-C itself.
     pub(crate) fn on_ctrl_c(&mut self, now: Duration) {
-        self.linger_end = self.linger_end.map(|end| end.min(now));
+        self.linger.end_by(now);
     }
 
     /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a grace period.
@@ -291,7 +305,7 @@ impl Countdown {
                     // At the time for SIGTERM, `while_running` asks whether the command can be paused.
                     until_term.min(self.until_pause(valid_for))
                 };
-                let end = self.linger_end.unwrap_or(Duration::MAX).min(self.schedule.max_hold);
+                let end = self.linger.end().unwrap_or(Duration::MAX).min(self.schedule.max_hold);
                 by_lease.min(end.saturating_sub(now))
             }
             Stage::Paused { .. } => CHECK_INTERVAL_PAUSED,
@@ -307,6 +321,16 @@ impl Countdown {
             Stage::Terminated { cause, .. } | Stage::Killed { cause, .. } if cause != Cause::Leftovers => Some(cause),
             _ => None,
         }
+    }
+
+    /// Whether the lingering processes finish the work of a successful first process (P7).
+    pub(crate) fn awaits_work(&self) -> bool {
+        self.linger.awaits_work()
+    }
+
+    /// Whether a step was taken to end such processes, so that the run has failed (P7).
+    pub(crate) fn has_cut_work_short(&self) -> bool {
+        self.awaits_work() && matches!(self.stage, Stage::Terminated { .. } | Stage::Killed { .. })
     }
 
     /// Whether the daemons may be left alone. A paused one would never continue.
@@ -406,7 +430,7 @@ mod tests {
         Countdown::new(
             Schedule::new(ms(15_000), None)
                 .expect("long enough")
-                .with_linger(ms(5000))
+                .with_linger(Some(ms(5000)))
                 .with_pause(true)
                 .with_max_hold(max_hold),
         )
@@ -456,7 +480,7 @@ mod tests {
             for (second, (left, dice)) in (0..).zip(looks) {
                 let (now, is_lost) = (ms(second * 1000), dice == 0);
                 if dice >= 18 {
-                    countdown.on_exit(now, dice == 19);
+                    countdown.on_exit(now, if dice == 19 { Verdict::Abort } else { Verdict::Success });
                 }
                 let step = if is_lost { countdown.on_lost(now) } else { countdown.on_time(now, ms(left), || dice > 1) };
                 prop_assert!(!is_dead || !matches!(step, Some(Step::Terminate(_) | Step::Pause | Step::Continue)));
@@ -484,12 +508,43 @@ mod tests {
     #[test]
     fn p2_leftovers_end_after_the_linger_time_in_which_a_pause_does_not_count() {
         let mut countdown = pausing(None);
-        countdown.on_exit(ms(0), false);
+        countdown.on_exit(ms(0), Verdict::Success);
         assert_eq!(countdown.on_time(ms(1000), ms(1250), || true), Some(Step::Pause));
         assert!(!countdown.spares_daemons());
         let steps = [61_000, 64_999, 65_000, 68_000].map(|now| countdown.on_time(ms(now), ms(13_000), || true));
         let ends = [Step::Terminate, Step::Kill].map(|step| Some(step(Cause::Leftovers)));
         assert_eq!(steps, [Some(Step::Continue), None, ends[0], ends[1]]);
-        assert!(countdown.spares_daemons() && countdown.loss().is_none());
+        assert!(countdown.spares_daemons() && countdown.loss().is_none() && !countdown.has_cut_work_short());
+    }
+
+    #[test]
+    fn p7_the_work_of_a_successful_command_is_reported_after_5_s_and_cut_short_after_an_hour() {
+        let mut countdown = countdown(ms(15_000));
+        countdown.on_exit(ms(0), Verdict::Success);
+        let steps = [4999, 5000, 3_599_999].map(|now| countdown.on_time(ms(now), ms(13_000), || true));
+        assert_eq!((steps, countdown.has_cut_work_short()), ([None, Some(Step::ReportLingering), None], false));
+        assert_eq!(countdown.on_time(ms(3_600_000), ms(13_000), || true), Some(Step::Terminate(Cause::Leftovers)));
+        assert!(countdown.has_cut_work_short() && countdown.spares_daemons());
+    }
+
+    #[test]
+    fn p2_the_default_wait_is_5_s_after_a_failure_or_a_stop_signal() {
+        let ends_at = |mut countdown: Countdown, end: u64| {
+            let steps = [end - 1, end].map(|now| countdown.on_time(ms(now), ms(13_000), || true));
+            assert_eq!(steps, [None, Some(Step::Terminate(Cause::Leftovers))]);
+            countdown.has_cut_work_short()
+        };
+        let [mut failed, mut stopped_before, mut stopped_after] = [ms(15_000); 3].map(countdown);
+        failed.on_exit(ms(1000), Verdict::Failure);
+        assert!(!ends_at(failed, 6000));
+
+        stopped_before.on_stop_signal(ms(0));
+        stopped_before.on_exit(ms(60_000), Verdict::Success);
+        assert!(ends_at(stopped_before, 65_000));
+
+        stopped_after.on_exit(ms(0), Verdict::Success);
+        stopped_after.on_stop_signal(ms(2000));
+        stopped_after.on_stop_signal(ms(3000));
+        assert!(ends_at(stopped_after, 7000));
     }
 }

@@ -1,9 +1,10 @@
-//! Relates the end of the first process to the signals that `lockctl` has seen (P4, P6).
+//! Relates the end of the first process to the signals that `lockctl` has seen (P4, P6, P7).
 
 use std::ops::RangeInclusive;
 
 use rustix::process::Signal;
 
+use super::countdown::Verdict;
 use crate::output::failure::exit;
 
 /// Status of `timeout` after it has signalled its child.
@@ -20,6 +21,8 @@ pub(crate) struct Exit {
 }
 
 impl Exit {
+    pub(crate) const UNFINISHED: Exit = Exit { status: exit::UNFINISHED, is_by_signal: false };
+
     pub(crate) fn by_signal(number: i32) -> Self {
         Exit { status: exit::SIGNAL.saturating_add(number.try_into().unwrap_or(u8::MAX)), is_by_signal: true }
     }
@@ -61,15 +64,23 @@ impl Interruptions {
         }
     }
 
-    /// Returns whether this end of the first process is an abort (P4). Call this only once.
-    pub(crate) fn on_exit(&mut self, exit: Exit) -> bool {
+    /// Records that work which the run had to await was cut short, so that a success becomes this failure (P7).
+    pub(crate) fn on_work_cut_short(&mut self, failure: Exit) {
+        if self.status() == Some(exit::OK) {
+            self.exit = Some(failure);
+        }
+    }
+
+    /// Judges the end of the first process. Call this only once.
+    pub(crate) fn on_exit(&mut self, exit: Exit) -> Verdict {
         debug_assert!(self.exit.is_none(), "P4: the end of the first process is judged only once");
         self.exit = Some(exit);
-        if exit.status == TIMED_OUT {
-            return true;
+        if exit.status == exit::OK {
+            return Verdict::Success;
         }
         let has_seen_the_signal = self.seen.iter().any(|(signal, _)| explains(*signal, exit.status));
-        SIGNALLED.contains(&exit.status) && !has_seen_the_signal
+        let is_abort = exit.status == TIMED_OUT || (SIGNALLED.contains(&exit.status) && !has_seen_the_signal);
+        if is_abort { Verdict::Abort } else { Verdict::Failure }
     }
 
     /// The exit status of the command. `None` while the first process runs.
@@ -104,7 +115,7 @@ fn explains(signal: Signal, status: u8) -> bool {
 }
 
 /// Whether the signal always asks a program to end. Other signals can also ask for a reload or a report.
-fn asks_to_end(signal: Signal) -> bool {
+pub(crate) fn asks_to_end(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }
 
@@ -124,10 +135,11 @@ mod tests {
 
     #[test]
     fn p4_only_the_status_of_a_signal_that_lockctl_has_not_seen_is_an_abort() {
-        let aborts = |signal| (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(with(*it)));
+        let aborts =
+            |signal| (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(with(*it)) == Verdict::Abort);
         assert!(aborts(Signal::HUP).eq([124].into_iter().chain(130..=192)));
         assert!(aborts(Signal::TERM).eq([124, 129].into_iter().chain(132..=142).chain(144..=192)));
-        assert!(Interruptions::default().on_exit(Exit::by_signal(1)));
+        assert_eq!(Interruptions::default().on_exit(Exit::by_signal(1)), Verdict::Abort);
     }
 
     #[test]

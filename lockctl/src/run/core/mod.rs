@@ -43,21 +43,26 @@
 //!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends them, too.
 //!   ([`countdown`])
 //! - **P2.** Only daemons run after the release. After the first process has ended, the others *linger* under the lock
-//!   for a limited time. The *leftovers* then get SIGTERM, and SIGKILL after the grace period. ([`countdown`])
+//!   for a limited time: by default an hour after a success, and 5 s after a failure or a stop signal. The *leftovers*
+//!   then get SIGTERM, and SIGKILL after the grace period. ([`linger`], [`countdown`])
 //! - **P3.** A signal turns no worker into a daemon. It can end a wrapper such as `su`, so a session that has its
 //!   parent at the time of a signal never counts as a daemon. ([`daemons`])
 //! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such
 //!   an *abort*, no process counts as a daemon. ([`interruptions`])
 //! - **P5.** A command gets signals as it would without `lockctl`. So `lockctl` forwards them only to the first
 //!   process, except for SIGINT, SIGQUIT and a hangup, which go to its group ([`forwarding`]). After the end of that
-//!   process, the group gets all signals, and `lockctl` passes SIGTERM on to those that it has missed. It adds no second
-//!   SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
+//!   process, the group gets all signals, and `lockctl` passes SIGTERM on to those that it has missed. It adds no
+//!   second SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
 //! - **P6.** A terminal signal that makes the command fail also reaches the caller of `lockctl`. If the command dies by
 //!   Ctrl-C, so does `lockctl`, because bash stops a script only then. ([`interruptions`])
+//! - **P7.** A run whose work was cut short is no success. The processes that linger after a successful first process
+//!   count as its work, unless `--linger` is given. So the run fails if they get any signal from `lockctl`, and a
+//!   SIGTERM that has missed them is held back until the linger time is over. ([`linger`], [`interruptions`])
 
 pub(super) mod countdown;
 pub(super) mod daemons;
 pub(super) mod forwarding;
 pub(super) mod interruptions;
+mod linger;
 pub(super) mod schedule;
 pub(super) mod sigterms;

@@ -34,7 +34,7 @@ pub(crate) struct Schedule {
     pub(super) lease: Duration,
     /// Time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
-    pub(super) linger: Duration,
+    pub(super) linger: Option<Duration>,
     pub(super) max_hold: Duration,
     /// Whether an outage pauses the command instead of ending it.
     pub(super) pauses: bool,
@@ -62,7 +62,7 @@ impl Schedule {
     /// The default `grace` is a fifth of the lease.
     pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
         let grace = grace.unwrap_or(lease / 5);
-        let schedule = Schedule { lease, grace, linger: Duration::ZERO, max_hold: Duration::MAX, pauses: false };
+        let schedule = Schedule { lease, grace, linger: None, max_hold: Duration::MAX, pauses: false };
         match schedule.spare() {
             Some(_) => Ok(schedule),
             None => Err(TooShort { lease, grace }),
@@ -74,8 +74,8 @@ impl Schedule {
         Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
     }
 
-    /// Sets the time from the end of the first process to SIGTERM for the others.
-    pub(crate) fn with_linger(self, linger: Duration) -> Self {
+    /// Sets the time from the end of the first process to SIGTERM for the others. `None` is the default of P2.
+    pub(crate) fn with_linger(self, linger: Option<Duration>) -> Self {
         Schedule { linger, ..self }
     }
 

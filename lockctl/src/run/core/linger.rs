@@ -1,0 +1,77 @@
+//! Decides how long the other processes of a command may run after its first process has ended (P2, P7). Times count
+//! from the start of the command.
+
+use std::time::Duration;
+
+/// Default wait for the processes that finish the work of a successful command, such as a compressor behind `tee`. It
+/// has a limit because a forgotten server would keep the lock for ever.
+const FOR_WORK: Duration = Duration::from_secs(3600);
+/// Default wait after a failure or a stop signal. With the default grace period, it fits into the 10 s that containers
+/// get to stop. A wait for work is reported after the same time.
+const SHORT: Duration = Duration::from_secs(5);
+
+/// The wait for the processes that outlive the first one.
+#[derive(Debug)]
+pub(super) struct Linger {
+    /// `--linger`, which replaces both default waits.
+    explicit: Option<Duration>,
+    has_stop_signal: bool,
+    has_succeeded: bool,
+    /// Time at which the leftovers get SIGTERM. `None` while the first process runs.
+    end: Option<Duration>,
+    /// Time at which the user learns of the wait, unless that has happened or is not needed.
+    report_at: Option<Duration>,
+}
+
+impl Linger {
+    pub(super) fn new(explicit: Option<Duration>) -> Self {
+        Linger { explicit, has_stop_signal: false, has_succeeded: false, end: None, report_at: None }
+    }
+
+    pub(super) fn end(&self) -> Option<Duration> {
+        self.end
+    }
+
+    /// Whether the run succeeds only if the lingering processes finish undisturbed (P7).
+    pub(super) fn awaits_work(&self) -> bool {
+        self.has_succeeded && self.explicit.is_none()
+    }
+
+    fn length(&self) -> Duration {
+        let default = if self.has_succeeded && !self.has_stop_signal { FOR_WORK } else { SHORT };
+        self.explicit.unwrap_or(default)
+    }
+
+    /// The first process has ended.
+    pub(super) fn begin(&mut self, now: Duration, has_succeeded: bool) {
+        self.has_succeeded = has_succeeded;
+        self.end = Some(now + self.length());
+        if self.awaits_work() && !self.has_stop_signal {
+            self.report_at = Some(now + SHORT);
+        }
+    }
+
+    /// A signal has asked the command to stop, so its sender does not wait for long.
+    pub(super) fn on_stop_signal(&mut self, now: Duration) {
+        self.has_stop_signal = true;
+        self.end_by(now + self.length());
+    }
+
+    /// A pause does not count as linger time. If the first process has ended during the pause, the linger time begins
+    /// at this point.
+    pub(super) fn after_pause(&mut self, paused_at: Duration, now: Duration) {
+        let latest = now + self.length();
+        self.end = self.end.map(|end| (end + (now - paused_at)).min(latest));
+    }
+
+    /// Shortens a wait that has begun.
+    pub(super) fn end_by(&mut self, latest: Duration) {
+        self.end = self.end.map(|end| end.min(latest));
+        self.report_at = None;
+    }
+
+    /// Returns true once, when the user must learn of the wait.
+    pub(super) fn take_report(&mut self, now: Duration) -> bool {
+        self.report_at.take_if(|at| now >= *at).is_some()
+    }
+}

@@ -1,0 +1,127 @@
+//! `lockctl run` with processes that outlive a successful command.
+
+use std::fs;
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::http::caller::Process;
+use crate::program::{Lines, exit_of, in_parallel, lockctl, output, pid_in, runs, signal, until};
+use crate::server::Server;
+
+/// Leaves a worker, which ignores SIGTERM and completes a copy once the file `end` exists.
+const BACKUP: &str = "echo $$ > first; echo data | \
+    tee >(trap '' TERM; echo $BASHPID > worker; until [ -e end ]; do sleep 0.05; done; cat > copy) > /dev/null";
+
+struct Backup {
+    lockctl: Process,
+    stderr: Lines,
+    dir: TempDir,
+}
+
+impl Backup {
+    /// Runs `script` under the lock `a`, and waits until its worker has started.
+    fn start(server: &Server, options: &str, script: &str) -> Backup {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut command = lockctl(&server.endpoint, &["run"]);
+        command.args(options.split_whitespace()).args(["a", "--", "bash", "-c", script]).current_dir(&dir);
+        let mut lockctl = Process(command.stderr(Stdio::piped()).spawn().expect("it starts"));
+        let backup = Backup { stderr: Lines::of(lockctl.0.stderr.take()), lockctl, dir };
+        backup.pid("worker");
+        backup
+    }
+
+    fn pid(&self, file: &str) -> i32 {
+        pid_in(&self.dir.path().join(file))
+    }
+
+    /// Waits for the line that lists the worker.
+    fn await_report(&self) {
+        let line = self.stderr.next().expect("a line");
+        assert!(line.contains("waiting up to 1h") && line.contains(&self.pid("worker").to_string()), "{line}");
+    }
+
+    /// Lets the worker finish, and checks that the run succeeds with a complete copy.
+    fn finish(mut self) {
+        fs::write(self.dir.path().join("end"), "").expect("written");
+        assert_eq!(exit_of(&mut self.lockctl.0), Some(0));
+        assert_eq!(fs::read_to_string(self.dir.path().join("copy")).expect("a copy"), "data\n");
+    }
+
+    /// Checks that the worker does not survive the run, and returns the exit status.
+    fn exit(&mut self) -> Option<i32> {
+        let exit = exit_of(&mut self.lockctl.0);
+        assert!(!runs(self.pid("worker")));
+        exit
+    }
+}
+
+/// A script that answers SIGTERM with a success, while its worker still runs.
+fn graceful() -> String {
+    format!("trap 'exit 0' TERM; {BACKUP}; while :; do sleep 0.05; done")
+}
+
+#[test]
+fn p7_a_slow_compressor_is_listed_and_finishes_under_the_lock() {
+    let (server, _client) = Server::serving();
+    let backup = Backup::start(&server, "--once-per 1d", BACKUP);
+    backup.await_report();
+    assert_eq!(output(&server.endpoint, &["run", "--try", "a", "--", "true"]).0, 75);
+    backup.finish();
+    assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], "succeeded");
+}
+
+#[test]
+fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
+    in_parallel(&["--once-per 1d", "--transfer ticket --within 10m", "--json"], |options| {
+        let (server, _client) = Server::serving();
+        let mut backup = Backup::start(&server, &format!("--grace 100ms {options}"), &graceful());
+        signal(&backup.lockctl.0, Signal::TERM);
+        assert_eq!(backup.exit(), Some(70), "{options}");
+        assert_eq!(output(&server.endpoint, &["run", "--try", "a", "--", "true"]).0, 0, "{options}");
+
+        let last = std::iter::from_fn(|| backup.stderr.next()).last().expect("a line");
+        let expected = if options == "--json" { r#""exit":70,"lost":false,"left_running":true"# } else { "has failed" };
+        assert!(last.contains(expected), "{last}");
+        if options.starts_with("--once-per") {
+            assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], "failed");
+            until("the history has the failure", || server.text(&["history"]).contains("failed"));
+        }
+    });
+}
+
+#[test]
+fn p7_a_worker_that_finishes_soon_after_a_graceful_stop_keeps_the_success() {
+    let (server, _client) = Server::serving();
+    let backup = Backup::start(&server, "", &graceful().replace("trap '' TERM; ", ""));
+    signal(&backup.lockctl.0, Signal::TERM);
+    let first = backup.pid("first");
+    until("the script has exited", || !runs(first));
+    backup.finish();
+}
+
+#[test]
+fn p7_no_interruption_of_the_wait_leaves_a_success() {
+    let cases = [("", Some(Signal::TERM), 143), ("", Some(Signal::USR1), 138), ("--max-hold 8s", None, 76)];
+    in_parallel(&cases, |(options, with, status)| {
+        let (server, _client) = Server::serving();
+        let mut backup = Backup::start(&server, &format!("--grace 100ms --once-per 1d {options}"), BACKUP);
+        backup.await_report();
+        if let Some(with) = with {
+            signal(&backup.lockctl.0, with);
+        }
+        assert_eq!(backup.exit(), Some(status));
+        assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], if with.is_some() { "failed" } else { "lost" });
+    });
+}
+
+#[test]
+fn p1_a_forced_release_during_the_wait_ends_the_worker() {
+    let (server, _client) = Server::serving();
+    let mut backup = Backup::start(&server, "", BACKUP);
+    backup.await_report();
+    let token = server.json(&["inspect", "a"])["holders"][0]["token"].to_string();
+    server.text(&["force-release", "a", "--token", &token]);
+    assert_eq!(backup.exit(), Some(76));
+}
