@@ -13,6 +13,17 @@ def references(case: Case) -> list[Case]:
     return [case]
 
 
+def flags(case: Case) -> str:
+    """The flags of `lockctl run` without which the script would wait."""
+    # SIGTERM reaches only the script, whose trap would wait for the current step.
+    if case.script.handles_signals_with is not None and case.ending.startswith("SIGTERM"):
+        return "--signal-group"
+    # After a success, lockctl would wait an hour for the leftovers.
+    if case.script.leftovers and case.ending == "success":
+        return "--linger 1s"
+    return ""
+
+
 def expected(case: Case, under_flock: Callable[[Case], Observed]) -> Observed:
     """What the script must do under lockctl."""
     script, it = case.script, under_flock(case)

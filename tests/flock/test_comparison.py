@@ -8,7 +8,7 @@ import pytest
 
 import setting
 import trial
-from differences import expected, references
+from differences import expected, flags, references
 from scripts import SCRIPTS, Script
 from trial import Case
 
@@ -63,7 +63,7 @@ def trials(request):
             needed = [(it, "flock") for it in references(case)] + [(case, "lockctl")]
             for arguments in needed:
                 if (round_number, *arguments) not in started:
-                    started[(round_number, *arguments)] = pool.apply_async(trial.run, arguments)
+                    started[(round_number, *arguments)] = pool.apply_async(trial.run, (*arguments, flags(case)))
         yield started
 
 

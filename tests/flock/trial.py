@@ -69,8 +69,8 @@ def contents(directory: str) -> dict[str, str]:
 
 
 class Trial:
-    def __init__(self, case: Case, program: str) -> None:
-        self.case, self.program, self.output = case, program, b""
+    def __init__(self, case: Case, program: str, flags: str) -> None:
+        self.case, self.program, self.flags, self.output = case, program, flags, b""
         self.screen, self.device = os.pipe() if case.terminal == "none" else os.openpty()
         os.set_blocking(self.screen, False)
         if case.terminal != "none":
@@ -78,7 +78,9 @@ class Trial:
             os.write(self.screen, b"yes\n")
 
     def lock(self, name: str) -> str:
-        return f"flock {name}" if self.program == "flock" else f"lockctl run {Path.cwd().name}/{name} --"
+        if self.program == "flock":
+            return f"flock {name}"
+        return f"lockctl run {self.flags} {Path.cwd().name}/{name} --"
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         def holds() -> object:
@@ -169,7 +171,8 @@ class Trial:
             time.sleep(0.02)
 
 
-def run(case: Case, program: str) -> Observed:
+def run(case: Case, program: str, flags: str) -> Observed:
+    """Only lockctl gets the flags."""
     os.setsid()
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -178,7 +181,7 @@ def run(case: Case, program: str) -> Observed:
         os.chmod(".", 0o777)
         os.mkdir("out")
         os.mkdir("signals")
-        trial = Trial(case, program)
+        trial = Trial(case, program, flags)
         try:
             return trial.observe()
         except AssertionError as error:
