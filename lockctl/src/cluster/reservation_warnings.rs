@@ -7,10 +7,10 @@ use crate::cluster::users;
 use crate::output::reservation::sentence;
 use crate::output::text::{lock_name, process, quoted};
 
-/// A warning if the name looks like a pattern.
+/// A warning if the name may be meant as a pattern. Names that come from URLs contain `?` too, so it is no error.
 pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
     let name = reservation.name.as_str();
-    if !name.contains(['*', '?']) {
+    if !name.contains('?') {
         return None;
     }
     Some(format!("names have no wildcards, so this blocks only the name {}; reserve each name by itself", quoted(name)))

@@ -14,7 +14,7 @@ use crate::options::values::{duration, holder, lock_name, term, units};
 #[command(group(ArgGroup::new("length").args(["term", "forever"]).required(true)))]
 pub(crate) struct Reserve {
     /// Name of the lock or semaphore
-    #[arg(value_parser = lock_name, required_unless_present = "any")]
+    #[arg(value_parser = literal_name, required_unless_present = "any")]
     pub(crate) name: Option<LockName>,
     /// Holder name, such as a person or host. This is only a label, and is not authenticated
     #[arg(long = "as", value_name = "HOLDER", value_parser = holder)]
@@ -49,6 +49,14 @@ pub(crate) struct Reserve {
     /// With --take-over, do not wait for the validity that the HTTP service guaranteed the old holder (valid_ms)
     #[arg(long, requires = "take_over", conflicts_with_all = ["any", "limit", "weight"])]
     pub(crate) now: bool,
+}
+
+/// A reservation of `deploy/*` would look like a freeze of many locks, but block none of them.
+fn literal_name(text: &str) -> Result<LockName, String> {
+    if text.contains('*') {
+        return Err("names have no wildcards, so reserve each name separately".into());
+    }
+    lock_name(text)
 }
 
 /// `lockctl unreserve`.

@@ -211,10 +211,10 @@ fn unreserve_needs_no_right_to_list_and_says_what_it_cannot_see() {
 }
 
 #[test]
-fn reserve_warns_of_a_wildcard() {
+fn reserve_rejects_a_star_and_warns_of_a_question_mark() {
     let (server, _client) = Server::serving();
-    for name in ["'deploy/*'", "'web-?'"] {
-        let text = shell(&server, &format!("lockctl reserve {name} --as freeze --forever"), 0);
+    for (name, status) in [("'deploy/*'", 2), ("'web-?'", 0)] {
+        let text = shell(&server, &format!("lockctl reserve {name} --as freeze --forever"), status);
         assert!(text.contains("names have no wildcards"), "{text}");
     }
 }
