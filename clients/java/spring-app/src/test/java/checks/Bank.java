@@ -33,5 +33,10 @@ class Bank {
         public void inTransaction(Runnable work) {
             work.run();
         }
+
+        @Transactional(readOnly = true)
+        public void inReadOnlyTransaction(Runnable work) {
+            work.run();
+        }
     }
 }

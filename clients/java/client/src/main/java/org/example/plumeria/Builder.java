@@ -216,9 +216,8 @@ public final class Builder {
     }
 
     /**
-     * Turns two warnings into a {@link FenceException}, for use in tests. The first is raised by fenced work that did
-     * not use its transaction. The second is raised by releasing a lock before a Spring transaction commits, which then
-     * rolls back.
+     * Turns {@link Warning#NO_TABLE} into a {@link FenceException}, and checks every fenced transaction for it. Use it
+     * in tests.
      *
      * @param strict false by default
      * @return this builder

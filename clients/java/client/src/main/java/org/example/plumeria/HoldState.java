@@ -125,7 +125,7 @@ final class HoldState {
     }
 
     boolean allows(Warning warning) {
-        return (allowed & Warning.bits(warning)) != 0;
+        return warning.isIn(allowed);
     }
 
     Mode mode(LocalLock lock) {

@@ -18,7 +18,7 @@ import org.jspecify.annotations.Nullable;
 public final class Job {
     private static final Duration PERIOD_MAX = Duration.ofDays(366);
     private static final String REUSED =
-            "the job is used again after the end of its period, so it does not run for the current one; use client.recurringJob; to repeat a past period, use client.job(name, start, end)";
+            "this job belongs to a period that has ended, so it would never run for the current one; create it with client.recurringJob instead of client.job; to retry the past period, add .allow(Warning.PAST_PERIOD) to the job";
 
     /**
      * The work that a job performs.
@@ -179,6 +179,7 @@ public final class Job {
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
+        lock.checkTransaction();
         return run(begin(Use.BLOCK), work);
     }
 
@@ -254,8 +255,9 @@ public final class Job {
             return current().begin(use);
         } else if (periods == Periods.REGULAR
                 && wasUsed.getAndSet(true)
-                && client.clerk.settings.timeOfDayMs().getAsLong() >= end.toEpochMilli()) {
-            client.clerk.mistakes.warn(name, REUSED);
+                && client.clerk.settings.timeOfDayMs().getAsLong() >= end.toEpochMilli()
+                && !Warning.PAST_PERIOD.isIn(lock.allowed)) {
+            throw new IllegalStateException("'" + name + "': " + REUSED);
         }
         Duration left = Duration.between(Instant.now(), end);
         // A program can choose a past period on purpose.

@@ -120,7 +120,7 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /**
-     * Disables the given warnings for this acquisition. The client then skips those checks, even if it is strict.
+     * Disables the checks for the given mistakes in this acquisition, even if the client is strict.
      *
      * @param warnings the warnings to disable
      * @return a new request
@@ -157,6 +157,13 @@ public final class LockRequest extends Request<Guard> {
         request.outageWait = outageWait;
         request.kind = reported;
         return request;
+    }
+
+    @Override
+    void checkTransaction() {
+        if (!Warning.RELEASE_BEFORE_COMMIT.isIn(allowed) && locks.containsValue(Mode.EXCLUSIVE)) {
+            Mistakes.beforeCriticalSection(locks.firstKey());
+        }
     }
 
     @Override

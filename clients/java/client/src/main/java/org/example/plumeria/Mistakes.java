@@ -9,7 +9,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.example.plumeria.FenceConnection.Dialect;
 import org.jspecify.annotations.Nullable;
 
-/** Reports transactions that their lock does not protect. A strict client throws, and any other one warns. */
+/** Detects transactions that their lock does not protect. */
 final class Mistakes {
     /** Any other client than a strict one examines its first blocks, and then one in each interval (spec/fence.sql). */
     private static final int EXAMINED_FIRST = 100;
@@ -23,7 +23,7 @@ final class Mistakes {
     private static final String UNUSED =
             "the fenced block has used no table in its transaction, so the fence has protected nothing; run its statements on the connection that it gets, or with Spring use FencedTransactions; if this is intended, add .allow(Warning.NO_TABLE) to the request";
     private static final String EARLY_RELEASE =
-            "the lock was released before the commit of its thread's transaction, so the next holder can miss its writes; take the lock outside the @Transactional method, or use FencedTransactions; if this is intended, add .allow(Warning.RELEASE_BEFORE_COMMIT) to the request";
+            "the lock is released before the surrounding transaction commits, so the next holder can miss its writes; acquire the lock outside the @Transactional method, or use FencedTransactions; if the lock does not protect this transaction, add .allow(Warning.RELEASE_BEFORE_COMMIT) to the request, Lock or job, or call it on a ShedLock task's guard";
 
     private static final @Nullable TransactionProbe PROBE = ServiceLoader.load(
                     TransactionProbe.class, TransactionProbe.class.getClassLoader())
@@ -40,14 +40,23 @@ final class Mistakes {
         this.clerk = clerk;
     }
 
-    /** The program has released a hold on this thread. */
+    /** Throws if an exclusive critical section on this thread would certainly end before its transaction commits. */
+    static void beforeCriticalSection(String name) {
+        if (PROBE != null && PROBE.commitsAfterCaller()) {
+            throw new FenceException(name, EARLY_RELEASE);
+        }
+    }
+
+    /** The program has released a hold on this thread. Its open transaction, if any, must now roll back. */
     void onReleased(HoldState hold) {
         if (PROBE != null
                 && PROBE.isOpen()
                 && !hold.allows(Warning.RELEASE_BEFORE_COMMIT)
                 && hold.grants.stream().anyMatch(grant -> grant.mode == Mode.EXCLUSIVE)) {
             String name = hold.name;
-            PROBE.beforeCommit(() -> report(name, EARLY_RELEASE));
+            PROBE.beforeCommit(() -> {
+                throw new FenceException(name, EARLY_RELEASE);
+            });
         }
     }
 
@@ -68,20 +77,18 @@ final class Mistakes {
 
     /** Takes the result of {@link #beforeBlock}. */
     void afterBlock(FenceConnection db, String name, long idle) throws SQLException {
-        if (idle >= 0 && db.activity() == idle) {
-            report(name, UNUSED);
+        if (idle < 0 || db.activity() != idle) {
+            return;
         }
-    }
-
-    private void report(String name, String problem) {
+        // The check has false alarms, and examines only some blocks, so it must not fail an application in production.
         if (clerk.settings.isStrict()) {
-            throw new FenceException(name, problem);
+            throw new FenceException(name, UNUSED);
         }
-        warn(name, problem);
+        warnOfUnusedTransaction(name);
     }
 
-    synchronized void warn(String name, String problem) {
-        String line = "'" + name + "': " + problem;
+    private synchronized void warnOfUnusedTransaction(String name) {
+        String line = "'" + name + "': " + UNUSED;
         if (Clerk.mono() >= nextWarning.getOrDefault(line, 0L)) {
             nextWarning.remove(line);
             nextWarning.put(line, Clerk.mono() + WARNING_INTERVAL);

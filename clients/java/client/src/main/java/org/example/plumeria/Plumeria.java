@@ -201,7 +201,8 @@ public final class Plumeria implements AutoCloseable {
     }
 
     /**
-     * Like {@link #recurringJob}, but for a single period. The job logs a warning if it is reused after that period.
+     * Like {@link #recurringJob}, but for a single period. Reusing the job after that period throws an
+     * {@link IllegalStateException}.
      *
      * @param name the name of the job and its lock
      * @param period from 1 ms to 366 days

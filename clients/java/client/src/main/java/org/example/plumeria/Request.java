@@ -6,7 +6,6 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Future;
 import java.util.function.BiConsumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -75,6 +74,9 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     abstract Waiter<T> waiter();
+
+    /** Throws if a critical section on this thread would release an exclusive lock before its transaction commits. */
+    void checkTransaction() {}
 
     /** Returns null if the request needs a waiter. */
     @Nullable
@@ -152,6 +154,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws E if the work fails
      * @throws InUseException if the lock or semaphore is still in use after the timeout
      * @throws LockLostException if the hold was lost during the work
+     * @throws FenceException if a {@code @Transactional} method would commit after the release of an exclusive lock
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <E extends Exception> void use(Duration timeout, Work<? super T, E> work) throws E, InterruptedException {
@@ -166,12 +169,13 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @param <E> the exception type that the work throws
      * @param work the work to run
      * @return the work's result, unless the hold was lost
+     * @throws IllegalArgumentException if the result is an incomplete future or a reactive stream
      * @throws E if the work fails
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <R extends @Nullable Object, E extends Exception> R call(Computation<? super T, R, E> work)
             throws E, InterruptedException {
-        return run(null, warningOfFuture(work));
+        return run(null, work);
     }
 
     /**
@@ -182,27 +186,13 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @param timeout the maximum time to wait; zero means a try-acquire
      * @param work the work to run
      * @return the work's result, unless the hold was lost
+     * @throws IllegalArgumentException if the result is an incomplete future or a reactive stream
      * @throws E if the work fails
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <R extends @Nullable Object, E extends Exception> R call(Duration timeout, Computation<? super T, R, E> work)
             throws E, InterruptedException {
-        return run(Builder.bounded("the timeout", timeout), warningOfFuture(work));
-    }
-
-    private <R extends @Nullable Object, E extends Exception> Computation<T, R, E> warningOfFuture(
-            Computation<? super T, R, E> work) {
-        Objects.requireNonNull(work, "work");
-        return hold -> {
-            R result = work.call(hold);
-            // A minimal stage refuses isDone().
-            Object value = result instanceof CompletableFuture<?> stage ? stage.toCompletableFuture() : result;
-            if (value instanceof Future<?> future && !future.isDone()) {
-                clerk.mistakes.warn(
-                        hold.name(), "call returns a future that is not done, and releases the lock now; use useAsync");
-            }
-            return result;
-        };
+        return run(Builder.bounded("the timeout", timeout), work);
     }
 
     private <E extends Exception> Computation<T, Boolean, E> withoutResult(Work<? super T, E> work) {
@@ -216,10 +206,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     private <R extends @Nullable Object, E extends Exception> R run(
             @Nullable Duration timeout, Computation<? super T, R, E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
+        checkTransaction();
         T hold = await(timeout, Use.BLOCK);
         R result;
         try {
             result = work.call(hold);
+            UnfinishedWork.check(hold, result);
             hold.state.finish();
         } catch (Throwable failure) {
             releaseAfter(hold, failure);

@@ -1,12 +1,22 @@
 package org.example.plumeria;
 
 /**
- * Exposes a framework's transactions to the client, so that it can report locks released before a commit. The client
+ * Exposes a framework's transactions to the client, so that it can detect locks released before a commit. The client
  * uses the first implementation that {@link java.util.ServiceLoader} finds. The Spring Boot starter provides one.
  */
 public interface TransactionProbe {
     /** {@return whether the calling thread has a writable transaction} */
     boolean isOpen();
+
+    /**
+     * Returns whether the open transaction is certain to commit only after the calling code has returned. The client
+     * then rejects a critical section before it starts, instead of failing the commit.
+     *
+     * @return false if in doubt, for example in a test that may roll back
+     */
+    default boolean commitsAfterCaller() {
+        return false;
+    }
 
     /**
      * Registers an action to run just before the calling thread's open transaction commits.

@@ -11,15 +11,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.time.Instant;
-import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Function;
-import java.util.logging.Logger;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -41,15 +38,12 @@ class FormsTest {
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
     @Test
-    void aRecurringJobRunsInEachPeriodAndAReusedSingleOneWarns() throws Exception {
+    void aRecurringJobRunsInEachPeriodAndAReusedSingleOneFails() throws Exception {
         Duration period = Duration.ofMinutes(1);
         AtomicLong nowMs =
                 new AtomicLong(System.currentTimeMillis() - Duration.ofHours(1).toMillis());
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
         builder.timeOfDayMs = nowMs::get;
-        Logger logger = Logger.getLogger("org.example.plumeria");
-        Queue<String> lines = new ConcurrentLinkedQueue<>();
-        logger.setFilter(line -> lines.add(line.getMessage()));
         try (Plumeria client = builder.connect()) {
             Job recurring = client.recurringJob("recurring", period, Duration.ofSeconds(7))
                     .retryAfterFailure();
@@ -73,14 +67,13 @@ class FormsTest {
                         get(recurring.runOnceAsync(guard -> {})).status());
             }
             assertEquals("Turn[RUNS]", late.runOnce(guard -> {}).toString());
-            assertEquals(Turn.Status.DONE, single.runOnce(guard -> {}).status());
-            assertEquals(start, single.start());
-            waitUntil(() -> lines.stream().anyMatch(line -> line.startsWith("'single': the job is used again")));
+            String message = assertThrows(IllegalStateException.class, () -> single.runOnce(guard -> {}))
+                    .getMessage();
+            assertTrue(message.contains("recurringJob") && message.contains("Warning.PAST_PERIOD"), message);
             assertEquals(
-                    1,
-                    lines.stream().filter(line -> line.contains("used again")).count());
-        } finally {
-            logger.setFilter(null);
+                    Turn.Status.DONE,
+                    single.allow(Warning.PAST_PERIOD).runOnce(guard -> {}).status());
+            assertEquals(start, single.start());
         }
     }
 

@@ -1,17 +1,12 @@
 package org.example.plumeria;
 
-import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
-import java.util.List;
-import java.util.Queue;
-import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.locks.Lock;
-import java.util.logging.Logger;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -30,7 +25,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 @ExtendWith(LongTimeouts.class)
 class TransactionsTest {
     @RegisterExtension
-    static final PlumeriaCluster cluster = new PlumeriaCluster().strict();
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
 
     private JdbcTemplate jdbc;
     private TransactionTemplate transactions;
@@ -57,7 +52,7 @@ class TransactionsTest {
     }
 
     @Test
-    void aReleaseBeforeTheCommitRollsBackUnderAStrictClient(Plumeria client) {
+    void aReleaseBeforeTheCommitRollsBack(Plumeria client) {
         FenceException refusal = assertThrows(
                 FenceException.class, () -> transactions.executeWithoutResult(status -> increment(client.lock("a"))));
         assertTrue(refusal.getMessage().contains("@Transactional"), refusal.getMessage());
@@ -80,27 +75,6 @@ class TransactionsTest {
                 assertThrows(FenceException.class, () -> transactions.executeWithoutResult(status -> increment(other)))
                         .getMessage()
                         .contains(".allow(Warning.RELEASE_BEFORE_COMMIT)"));
-    }
-
-    @Test
-    void anyOtherClientWarnsAndCommits() throws Exception {
-        Logger logger = Logger.getLogger("org.example.plumeria");
-        Queue<String> lines = new ConcurrentLinkedQueue<>();
-        logger.setFilter(line -> lines.add(line.getMessage()));
-        try (Plumeria client = cluster.builder().build()) {
-            for (String name : List.of("b", "b", "other")) {
-                transactions.executeWithoutResult(status -> increment(client.lock(name)));
-            }
-            waitUntil(() -> lines.stream().anyMatch(line -> line.startsWith("'other': the lock was released before")));
-            assertEquals(
-                    1,
-                    lines.stream()
-                            .filter(line -> line.startsWith("'b': the lock was released before"))
-                            .count());
-            assertEquals(3, counter());
-        } finally {
-            logger.setFilter(null);
-        }
     }
 
     @Test

@@ -58,14 +58,6 @@ class WarningsTest {
     }
 
     @Test
-    void aCallReturnsAFutureThatIsNotDone(Plumeria client) throws Exception {
-        client.request("done").call(guard -> CompletableFuture.completedStage(1));
-        client.request("pending").call(DEADLINE, guard -> new CompletableFuture<>().minimalCompletionStage());
-        awaitLine("pending", "useAsync");
-        assertEquals(0, count("done", "useAsync"));
-    }
-
-    @Test
     void anotherScheduleBlocksAJob(Plumeria client) throws Exception {
         Instant now = Instant.now();
         Duration day = Duration.ofDays(1);

@@ -1,6 +1,9 @@
 package org.example.plumeria.spring;
 
 import org.example.plumeria.TransactionProbe;
+import org.springframework.transaction.NoTransactionException;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -23,6 +26,11 @@ public final class SpringTransactionProbe implements TransactionProbe {
     }
 
     @Override
+    public boolean commitsAfterCaller() {
+        return isOpen() && TransactionalMethod.willCommit();
+    }
+
+    @Override
     public void beforeCommit(Runnable action) {
         new Commit(action).register();
     }
@@ -32,7 +40,22 @@ public final class SpringTransactionProbe implements TransactionProbe {
         return HAS_TRANSACTIONS && Commit.isRuledOut();
     }
 
-    /** Only this class needs the optional dependency. */
+    /** Only this class and {@link Commit} need the optional dependency. */
+    private static final class TransactionalMethod {
+        /**
+         * Whether the innermost {@code @Transactional} method has begun a transaction, which it commits on return. One
+         * that has only joined may be part of a test that rolls back. A method's callbacks run outside of it.
+         */
+        static boolean willCommit() {
+            try {
+                TransactionStatus status = TransactionAspectSupport.currentTransactionStatus();
+                return status.isNewTransaction() && !status.isReadOnly() && !status.isRollbackOnly();
+            } catch (NoTransactionException e) {
+                return false;
+            }
+        }
+    }
+
     private record Commit(Runnable action) implements TransactionSynchronization {
         static boolean isExpected() {
             return TransactionSynchronizationManager.isActualTransactionActive()
