@@ -45,22 +45,22 @@ func (e *FenceError) Error() string {
 	return fmt.Sprintf("the fence has token %d, and this holder has token %d", e.Greatest, e.Token)
 }
 
-// Fence keeps earlier holders out of a transaction that you manage yourself. Call it before any read, and commit before
-// releasing the lock, even if the transaction only reads. A lock set's guard is checked against the fence of each of
-// its locks.
+// Fence adds this lock or permit to a transaction that [Database.Fenced] has begun for another one. Call it at the
+// start of the work, before any read. A lock set's guard is checked against the fence of each of its locks.
 //
 // On error, Fence rolls the transaction back. The error comes from the database, or from Err if the guard was invalid,
 // or it matches one of the following:
 //
 //   - [ErrStaleToken] and [ErrLost]: the fence has already seen a later holder.
 //   - [ErrTokenRegressed]: the fence has seen a higher token, although the guard is valid.
-//   - [ErrUnsafeTransaction]: the transaction read data before the call, or the fence table is set up incorrectly.
+//   - [ErrUnsafeTransaction]: tx is not running the work of Fenced, its snapshot is too old, or the fence table is set
+//     up incorrectly.
 //   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
-//
-// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release. Use
-// [Database.Fenced], and call Fence only inside its work, to fence an additional guard or permit.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	claims, err := h.claims()
+	if _, isFenced := fencedTransactions.Load(tx); err == nil && !isFenced {
+		err = &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: transactionUnfenced}
+	}
 	if err == nil {
 		_, err = h.passFences(ctx, SQLTransaction(tx), dialect, claims)
 	}
@@ -72,9 +72,6 @@ func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 }
 
 // Fence is like [Guard.Fence], but protects a revoke hook's writes.
-//
-// Deprecated: Fence can lose updates inside an enclosing transaction, which may commit after the release.
-// Pass the revocation to [Database.Fenced] instead.
 func (r *Revocation) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 	return r.hold.Fence(ctx, tx, dialect)
 }
@@ -192,7 +189,8 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 // reads the latest row, so the two then disagree about the number of uses.
 func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
-		Reason: "it has read before the fence, and does not see the writes of the last holder; use Database.Fenced"}
+		Reason: "the transaction's snapshot lacks the writes of this lock's last holder; " +
+			"acquire all locks before calling Fenced, or acquire them as one set"}
 	var uses int64
 	var isInnoDB bool
 	err = tx.Query(ctx, mysqlRead, []any{claim.name, claim.slot},

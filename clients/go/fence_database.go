@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"strings"
+	"sync"
 
 	"example.org/plumeria/clients/go/internal/testhook"
 )
@@ -33,7 +34,16 @@ type Transaction struct {
 	Close func()
 	// ErrDone is the driver's error for a statement after a commit or rollback.
 	ErrDone error
+
+	// Nil unless this comes from SQLTransaction.
+	sql *sql.Tx
 }
+
+// fencedTransactions has each *sql.Tx in which Fenced is running work as a key. Only these accept a further fence,
+// because any other transaction could commit after the release.
+var fencedTransactions sync.Map
+
+func init() { testhook.CountAsFenced = func(tx *sql.Tx) { fencedTransactions.Store(tx, nil) } }
 
 // Fenceable is a [*Guard], a [*Permit] or a [*Revocation].
 type Fenceable interface{ fencedHold() *hold }
@@ -97,6 +107,14 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		}
 		if err != nil {
 			return withTableRemedy(err)
+		}
+		plain, isPlain := any(handle).(*sql.Tx)
+		if !isPlain {
+			plain = tx.sql
+		}
+		if plain != nil {
+			fencedTransactions.Store(plain, nil)
+			defer fencedTransactions.Delete(plain)
 		}
 		run := func() error {
 			if err := work(ctx, handle); err != nil {
@@ -233,6 +251,8 @@ const (
 
 	transactionEnclosed = "a transaction is already open, so the lock could be released before its commit; " +
 		"the fenced transaction must be the outermost one: end the other one first, or in a test use plumeriatest.RolledBack"
+	transactionUnfenced = "Fence only adds a second lock to a fenced transaction, and this transaction is not one; " +
+		"run it with plumeria.SQL(db, dialect, nil).Fenced(ctx, guard, work) instead of Begin, Fence and Commit"
 	transactionEnded = "the fenced transaction ended inside its block, so the statements after that point had no " +
 		"fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, " +
 		"and let database errors leave it"

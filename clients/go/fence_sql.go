@@ -35,6 +35,7 @@ func SQLTransaction(tx *sql.Tx) Transaction {
 		Commit:  func(context.Context) error { return tx.Commit() },
 		Close:   func() { _ = tx.Rollback() },
 		ErrDone: sql.ErrTxDone,
+		sql:     tx,
 	}
 }
 

@@ -44,6 +44,33 @@ func nestedCall(s stage) {
 	check(s.T, database.Fenced(kept, guard, nothing))
 }
 
+func secondLock(s stage) {
+	first := s.acquire(s.one)
+	second, err := s.one.Acquire(s.ctx, "second")
+	check(s.T, err)
+	expectRejection := func(ctx context.Context) {
+		plain, err := s.db.BeginTx(s.ctx, nil)
+		check(s.T, err)
+		defer plain.Rollback()
+		if err = second.Fence(ctx, plain, s.dialect); !strings.Contains(fmt.Sprint(err), ".Fenced(") {
+			s.Fatal("the error does not name the fix: ", err)
+		}
+		s.expect(err, plumeria.ErrUnsafeTransaction)
+		s.expect(plain.Commit(), sql.ErrTxDone)
+	}
+	expectRejection(s.ctx)
+	check(s.T, plumeria.SQL(s.db, s.dialect, nil).Fenced(s.ctx, first, func(ctx context.Context, tx *sql.Tx) error {
+		// Only the transaction decides, and not the context.
+		expectRejection(ctx)
+		return second.Fence(s.ctx, tx, s.dialect)
+	}))
+	var written uint64
+	check(s.T, s.db.QueryRow("SELECT written FROM plumeria_fences WHERE name = 'second'").Scan(&written))
+	if written != second.Token() {
+		s.Fatal(written)
+	}
+}
+
 func claimedGuard(s stage) {
 	database, first := plumeria.SQL(s.db, s.dialect, nil), s.acquire(s.one)
 	check(s.T, database.Fenced(s.ctx, first, nothing))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/internal/testhook"
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
@@ -40,6 +41,7 @@ var scenarios = []struct {
 	{"a wrong table or dialect is an error", wrongSetup},
 	{"a paused holder is refused although the next one rolled back", laterHolderRollsBack},
 	{"a nested call is refused, but a later one with its context passes", nestedCall},
+	{"a second lock passes its fence only in a fenced transaction", secondLock},
 	{"a claimed guard passes, and the transferred one is refused", claimedGuard},
 	{"a panic rolls back and leaves the connection as it was", panicInTheWork},
 	{"a second table needs the name of its schema", oneTable},
@@ -105,10 +107,12 @@ func (s stage) acquire(client *plumeria.Client, options ...plumeria.Option) *plu
 	return guard
 }
 
+// begin returns a transaction that accepts Fence, although the test commits it.
 func (s stage) begin() *sql.Tx {
 	s.Helper()
 	tx, err := s.db.BeginTx(s.ctx, nil)
 	check(s.T, err)
+	testhook.CountAsFenced(tx)
 	return tx
 }
 
@@ -297,14 +301,9 @@ func setsAndSlots(s stage) {
 
 func revokeHook(s stage) {
 	hook := func(ctx context.Context, r *plumeria.Revocation) error {
-		tx, err := s.db.BeginTx(ctx, nil)
-		if err == nil {
-			err = r.Fence(ctx, tx, s.dialect)
-		}
-		if err == nil {
-			err = tx.Commit()
-		}
-		return err
+		return plumeria.SQL(s.db, s.dialect, nil).Fenced(ctx, r, func(ctx context.Context, tx *sql.Tx) error {
+			return r.Fence(ctx, tx, s.dialect)
+		})
 	}
 	guard := s.acquire(s.cluster.Connect(s, plumeria.Config{OnRevoke: hook, Logf: s.Logf}))
 	check(s.T, guard.Release())

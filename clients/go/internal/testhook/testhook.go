@@ -1,13 +1,19 @@
 // Package testhook gives plumeriatest and the tests of other modules access to a client, without a public function for it.
 package testhook
 
-import "context"
+import (
+	"context"
+	"database/sql"
+)
 
 // LoseSession makes a *plumeria.Client lose its session. The package plumeria sets it.
 var LoseSession func(ctx context.Context, client any) error
 
 // EndLease makes the lease of a *plumeria.Client run out on its side. The client must have a session.
 var EndLease func(client any)
+
+// CountAsFenced makes Fence accept a plain transaction, so that a test can interleave the steps of several holders.
+var CountAsFenced func(*sql.Tx)
 
 // Credentials replace all variables for a client of a test cluster, which has no TLS.
 const Credentials = "test-cluster"

@@ -110,7 +110,6 @@ final class Driver {
         };
     }
 
-    @SuppressWarnings("deprecation") // It tests Fence.enter.
     private String obey(String line) throws SQLException, InterruptedException {
         String verb = line.split(" ", 2)[0];
         String argument = line.substring(verb.length()).strip();

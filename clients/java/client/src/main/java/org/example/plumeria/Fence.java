@@ -5,6 +5,8 @@ import java.sql.SQLException;
 import java.sql.SQLRecoverableException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.example.plumeria.FenceConnection.Dialect;
@@ -32,10 +34,15 @@ public final class Fence {
 
     private static final String ENCLOSED =
             "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: end the other one first, and in SQLite turn auto-commit on";
+    private static final String UNFENCED =
+            "Fence.enter only adds a second lock to a fenced transaction, and this connection is not in one; run the transaction with Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
     static final String ENDED =
             "the fenced transaction ended inside its block, so the statements after that point had no fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors leave it";
     private static final String ABORTED =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error leave the block, or put the statement into a savepoint";
+
+    /** The marks of all transactions whose work is running. Two databases can use the same one. */
+    private static final Queue<String> OPEN_MARKS = new ConcurrentLinkedQueue<>();
 
     /** Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked. */
     private static final ThreadLocal<List<DataSource>> OPEN_POOLS = ThreadLocal.withInitial(ArrayList::new);
@@ -236,6 +243,7 @@ public final class Fence {
         db.mark();
         Mistakes mistakes = hold.state.clerk.mistakes;
         long activityIfUnused = mistakes.beforeBlock(db, hold.state);
+        OPEN_MARKS.add(mark);
         FenceAttempts.onWorkBegins();
         try {
             T result = new FenceGate(connection, hold.name()).run(work);
@@ -263,6 +271,7 @@ public final class Fence {
             throw e;
         } finally {
             FenceAttempts.onWorkEnds();
+            OPEN_MARKS.remove(mark);
         }
     }
 
@@ -328,25 +337,25 @@ public final class Fence {
     }
 
     /**
-     * Protects the rest of a transaction that you manage yourself. Call this method before any read, and commit before
-     * releasing the lock, even if the transaction only reads. Roll back if it throws. Call {@link Hold#confirm} only
-     * outside the transaction, because waiting inside it would block the next holder.
+     * Adds further locks or permits to a fenced transaction. Call this method at the start of the work, before any
+     * read, and let its exceptions end the work.
      *
-     * @param connection a connection without auto-commit, in a writable transaction
+     * @param connection the connection of a transaction that {@link #run(Connection, Hold, Action)}, a similar method
+     *     or Spring's {@code FencedTransactions} has begun
      * @param hold a guard, a permit, or a revoke hook's argument
      * @param others additional holds; passing them in one call orders them, which avoids database deadlocks
      * @throws LockLostException if a lock is lost, or the fence has already seen a later holder
      * @throws UnavailableException if a lock is suspended
-     * @throws FenceException if a fence would not protect this transaction, or has seen a higher token than a valid
-     *     lock's
+     * @throws FenceException if the connection is not in a fenced transaction, or a fence has seen a higher token than
+     *     a valid lock's
      * @throws SQLException if the database fails
-     * @deprecated This method can lose updates inside an enclosing transaction, which may commit after the release. Use
-     *     {@link #run(Connection, Hold, Action)}, and call this method only inside its work, to fence an additional
-     *     hold.
      */
-    @Deprecated
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {
-        FenceConnection db = inTransaction(connection, hold);
+        FenceConnection db = new FenceConnection(connection);
+        // Pools and frameworks wrap a connection in many proxies, so only the database can identify its transaction.
+        if (connection.getAutoCommit() || !db.hasAnyMark(OPEN_MARKS)) {
+            throw new FenceException(hold.name(), UNFENCED);
+        }
         new FenceRows(hold, others).present(db);
     }
 

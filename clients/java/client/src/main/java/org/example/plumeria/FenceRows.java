@@ -21,7 +21,7 @@ final class FenceRows {
     private static final int WRITTEN_COLUMN = 3;
 
     private static final String OLD_SNAPSHOT =
-            "this transaction has read before the fence, and its snapshot lacks a later transaction under the lock; roll back, and use Fence.run";
+            "the transaction's snapshot lacks the writes of this lock's last holder; acquire all locks before the fenced transaction begins, or acquire them as one set";
     private static final String WRONG_TABLE =
             "the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use InnoDB; Fence.createTable has the right definition";
 

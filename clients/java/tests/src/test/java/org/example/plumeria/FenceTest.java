@@ -64,14 +64,17 @@ class FenceTest {
         }
     }
 
-    @SuppressWarnings("deprecation") // It tests Fence.enter.
+    /** Passes the fence in a plain transaction, so that a test can interleave the steps of several holders. */
+    private static void present(Connection db, Hold hold) throws SQLException {
+        new FenceRows(hold).present(new FenceConnection(db));
+    }
+
     private static void increment(Connection db, Hold hold) throws SQLException {
-        Fence.enter(db, hold);
+        present(db, hold);
         execute(db, "UPDATE counter SET n = " + (read(db) + 1));
         db.commit();
     }
 
-    @SuppressWarnings("deprecation") // It tests Fence.enter.
     private static String refusalAfterAPause(
             Connection first, Connection second, Plumeria old, Plumeria next, boolean commits) throws Exception {
         Guard late = old.acquire("late");
@@ -79,7 +82,7 @@ class FenceTest {
             if (method.getName().equals("prepareStatement") && late.isValid()) {
                 cluster.loseLocks(old);
                 try (Guard guard = next.acquire("late")) {
-                    Fence.enter(second, guard);
+                    present(second, guard);
                     if (commits) {
                         second.commit();
                     } else {
@@ -91,7 +94,7 @@ class FenceTest {
         };
         Connection slow = (Connection)
                 Proxy.newProxyInstance(FenceTest.class.getClassLoader(), new Class<?>[] {Connection.class}, pausing);
-        LockLostException refusal = assertThrows(LockLostException.class, () -> Fence.enter(slow, late));
+        LockLostException refusal = assertThrows(LockLostException.class, () -> present(slow, late));
         first.rollback();
         return refusal.getMessage();
     }
@@ -122,7 +125,6 @@ class FenceTest {
 
     @ParameterizedTest
     @MethodSource("databases")
-    @SuppressWarnings("deprecation") // It tests Fence.enter.
     void aFenceKeepsEachUpdateAndNamesWhatItCannotProtect(String url, Plumeria old, Plumeria next) throws Exception {
         try (Connection first = open(url);
                 Connection second = open(url)) {
@@ -145,7 +147,7 @@ class FenceTest {
 
             // A holder loses its lock inside its transaction. The next one waits for that transaction.
             Guard paused = old.acquire("counter");
-            Fence.enter(first, paused);
+            present(first, paused);
             int seen = read(first);
             cluster.loseLocks(old);
             try (Guard guard = next.request("counter").and("other", Mode.SHARED).acquire()) {
@@ -184,18 +186,42 @@ class FenceTest {
 
             try (Guard reader = old.request("counter", Mode.SHARED).acquire();
                     Guard laterReader = next.request("counter", Mode.SHARED).acquire()) {
-                Fence.enter(first, laterReader);
-                Fence.enter(first, reader);
+                present(first, laterReader);
+                present(first, reader);
                 execute(first, "UPDATE plumeria_fences SET seen = seen + 1000000, written = seen + 1000000");
-                assertTrue(assertThrows(FenceException.class, () -> Fence.enter(first, reader))
+                assertTrue(assertThrows(FenceException.class, () -> present(first, reader))
                         .getMessage()
                         .contains("lock-server restore"));
                 first.rollback();
-                first.setAutoCommit(true);
-                assertTrue(assertThrows(FenceException.class, () -> Fence.enter(first, reader))
-                        .getMessage()
-                        .contains("setAutoCommit"));
             }
+        }
+    }
+
+    @ParameterizedTest
+    @MethodSource("databases")
+    void aSecondLockEntersOnlyAFencedTransaction(String url, Plumeria client) throws Exception {
+        try (Connection fenced = DriverManager.getConnection(url);
+                Connection plain = open(url);
+                Guard first = client.acquire("first");
+                Guard second = client.acquire("second")) {
+            Fence.createTable(fenced);
+            Fence.Action<SQLException> assertRejected = db -> {
+                String message = assertThrows(FenceException.class, () -> Fence.enter(db, second))
+                        .getMessage();
+                assertTrue(message.contains("Fence.run"), message);
+            };
+            assertRejected.run(plain);
+            plain.rollback();
+            Fence.run(fenced, first, tx -> {
+                assertRejected.run(plain);
+                plain.rollback();
+                Fence.enter(tx, second);
+                // A framework can pass another object for the same transaction.
+                Fence.enter(fenced, second);
+            });
+            assertRejected.run(fenced);
+            String query = "SELECT written FROM plumeria_fences WHERE name = 'second'";
+            assertEquals(String.valueOf(second.token()), new FenceConnection(fenced).value(query));
         }
     }
 }
