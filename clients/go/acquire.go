@@ -126,8 +126,9 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 // only if ctx was cancelled. If work succeeds while the guard is suspended, Do waits like [Guard.Confirm].
 //
 // If work keeps running after its lease has expired, the client does not give the lock back, and Do calls on other
-// goroutines wait for this stale critical section. A call made after the loss waits at most one lease. [Client.Acquire]
-// does not wait for it: the client releases its grant and requests a new one.
+// goroutines wait for this stale critical section. A call that is made after the loss and has no deadline fails with
+// [ErrInUse] after one lease, because the stale work may be waiting for it. [Client.Acquire] does not wait for stale
+// work: the client releases its grant and requests a new one.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {

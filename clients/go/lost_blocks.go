@@ -17,8 +17,9 @@ import (
 type gate struct {
 	// Whether the call has met a stale critical section.
 	isMet bool
-	// Monotonic time from which the call may pass. Go cannot tell whether work waits for another goroutine.
-	opens time.Duration
+	// Monotonic time at which a call without a deadline fails. Go cannot tell whether the stale work is waiting for
+	// the caller's goroutine, which would be a deadlock.
+	givesUp time.Duration
 	// Whether the call already conflicted with the block before the loss. Then the block does not wait for it.
 	isUnrelated bool
 	mayPass     bool
@@ -31,6 +32,10 @@ var (
 )
 
 const lostBlockReason = "in use by a block of this client that has lost the lock and still runs"
+
+const stuckReason = "gave up waiting for a critical section of this client that has lost the lock and still runs, " +
+	"because it may be waiting for this call; make it stop when its context is cancelled and retry outside it, " +
+	"or set MaxWait to wait longer"
 
 // loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
 // can rely on the grants until the monotonic time promised.
@@ -154,21 +159,21 @@ func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, 
 	return blocker, name
 }
 
-// awaitLostBlock waits until the stale critical section h or the session ends, or the caller may pass.
+// awaitLostBlock waits until the stale critical section h or the session ends, or the caller gives up.
 // It unlocks the session while it waits. If it returns nil, the caller must check everything again.
 func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
-		g.isMet, g.opens = true, s.now.mono+s.lease.length
+		g.isMet, g.givesUp = true, s.now.mono+s.lease.length
 		s.client.warn("plumeria: %q is %s", name, lostBlockReason)
 	}
 	if o.isTry {
 		return &Error{Name: name, Kind: ErrInUse, Reason: "it is " + lostBlockReason}
 	}
-	var opened <-chan time.Time
-	if !g.isUnrelated {
-		timer := time.NewTimer(g.opens - s.now.mono)
+	var stuck <-chan time.Time
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !g.isUnrelated {
+		timer := time.NewTimer(g.givesUp - s.now.mono)
 		defer timer.Stop()
-		opened = timer.C
+		stuck = timer.C
 	}
 	var closing <-chan struct{}
 	if !o.isOfHook {
@@ -180,9 +185,8 @@ func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o op
 	select {
 	case <-stopped:
 	case <-s.context.Done():
-	case <-opened:
-		g.mayPass = true
-		s.client.warn("plumeria: a call has waited a lease for the lost block of %q, and takes the lock beside it", name)
+	case <-stuck:
+		return &Error{Name: name, Kind: ErrInUse, Reason: stuckReason}
 	case <-closing:
 		return errClosed
 	case <-ctx.Done():

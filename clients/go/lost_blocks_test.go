@@ -62,10 +62,10 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	equal(t, one.lines.count("makes the lock go back"), 2)
 }
 
-func TestC11OnlyABlockThatBeganAfterTheLossPassesAfterALease(t *testing.T) {
+func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{Lease: time.Hour}), t.Name(), limited(t)
 	_, stop := blocked(t, client, name)
-	earlier := doing(ctx, client, name)
+	earlier := doing(context.Background(), client, name)
 	untilLocalWaiters(t, client, name, 1)
 	// The lease ends now, and the client counts a shorter one from here on.
 	const lease = 3 * time.Second
@@ -74,14 +74,19 @@ func TestC11OnlyABlockThatBeganAfterTheLossPassesAfterALease(t *testing.T) {
 	s.lease.length, s.lease.start.mono = lease, s.now.mono-lease
 	s.mu.Unlock()
 	began := time.Now()
-	// On a busy machine, the short lease can end again during a block.
-	token, _ := doing(ctx, client, name).get()
-	rises(t, 0, token)
+	patient := doing(ctx, client, name)
+	token, err := doing(context.Background(), client, name).get()
+	equal(t, token, 0)
+	expect(t, err, ErrInUse, "retry outside it")
 	equal(t, time.Since(began) >= lease, true)
 	earlier.isPendingFor(t, quietTime)
+	patient.isPendingFor(t, quietTime)
 	expect(t, stop(), ErrLost, "")
-	token, _ = earlier.get()
-	rises(t, 0, token)
+	for _, waiting := range []*future[uint64]{earlier, patient} {
+		// On a busy machine, the short lease can end again during a block.
+		token, _ = waiting.get()
+		rises(t, 0, token)
+	}
 }
 
 func TestC11CloseWaitsForALostBlockWhoseLockIsStillTaken(t *testing.T) {

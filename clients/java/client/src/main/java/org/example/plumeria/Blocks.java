@@ -70,7 +70,7 @@ final class Blocks {
         clerk.onProgress();
     }
 
-    void admitIfAllowed(LockWaiter waiter) {
+    private void admitIfAllowed(LockWaiter waiter) {
         if (!waiter.meetsLostBlock() && excluded.remove(waiter)) {
             waiter.enqueue();
         }

@@ -17,6 +17,9 @@ import org.jspecify.annotations.Nullable;
  * When it is first in all of them and the session holds none of the locks, one request asks for all (L19).
  */
 sealed class LockWaiter extends Waiter<Guard> permits Claim {
+    private static final String STUCK =
+            "gave up waiting for a critical section of this client that has lost the lock and still runs, because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a timeout to wait longer";
+
     final Caching caching;
     private final SortedMap<String, Mode> modes;
     final List<LocalLock> locks = new ArrayList<>(1);
@@ -70,12 +73,12 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (blocksCaller) {
             locks.forEach(this::warnOfOwnBlock);
         }
-        if (lost.isEmpty() || result.isDone() || use == Use.TASK || passesLostBlocks()) {
+        if (lost.isEmpty() || result.isDone() || hasTimeout || passesLostBlocks()) {
             return;
         }
         // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
         if (lost.stream().allMatch(block -> block.use == Use.ASYNC_BLOCK)) {
-            clerk.after(clerk.settings.lease().toNanos(), this::assumeNested);
+            clerk.after(clerk.settings.lease().toNanos(), this::failIfStuck);
         }
     }
 
@@ -101,15 +104,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return hold != null && hold.loss == null && hold.runner == Thread.currentThread();
     }
 
-    private void assumeNested() {
-        if (!result.isDone() && locks.stream().anyMatch(lock -> !lock.lostBlocks.isEmpty())) {
-            clerk.log(
-                    Level.WARNING,
-                    "'" + name + "' has waited a lease for lost asynchronous work, and goes on beside it",
-                    null);
-            isNested = true;
-            locks.forEach(clerk::touch);
-            clerk.blocks.admitIfAllowed(this);
+    private void failIfStuck() {
+        if (locks.stream().anyMatch(lock -> !lock.lostBlocks.isEmpty())) {
+            fail(new InUseException(name, STUCK));
         }
     }
 

@@ -137,7 +137,7 @@ class ViewsTest {
     }
 
     @Test
-    void lostWorkCanAcquireAgainAndAFailedTryDoesNotEndAnOuterLock() throws Exception {
+    void lostWorkThatWaitsForItsOwnLockFailsAndAFailedTryDoesNotEndAnOuterLock() throws Exception {
         try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(4)).connect()) {
             ThreadLock outer = client.lock("outer");
             outer.lockInterruptibly();
@@ -156,8 +156,10 @@ class ViewsTest {
             assertFalse(outer.tryLock());
             lost.complete(true);
             // This takes a lease, after which a leader's hold would have ended.
-            assertTrue(get(second) > get(first));
-            assertThrows(ExecutionException.class, () -> get(work));
+            Throwable failure =
+                    assertThrows(ExecutionException.class, () -> get(work)).getCause();
+            assertFalse(second.isDone());
+            assertTrue(failure instanceof InUseException && failure.getMessage().contains("retry outside it"));
             assertFalse(get(inThread(() -> outer.tryLock())));
             get(client.request("outer").useAsync(guard -> CompletableFuture.completedFuture(1)));
             assertThrows(LockLostException.class, outer::unlock);
