@@ -25,8 +25,9 @@ func TestEachSampleOfTheGuideIsPartOfATest(t *testing.T) {
 		}
 		return strings.ReplaceAll(string(text), "\t", "")
 	}
-	tests := read("guide_test.go") + read("guard_test.go") + read("../sqltest/fence_test.go") +
-		read("../sqltest/rolled_back_test.go") + read("../plumeriaotel/plumeriaotel_test.go")
+	tests := read("guide_test.go") + read("guard_test.go") + read("adapter_test.go") +
+		read("../sqltest/fence_test.go") + read("../sqltest/rolled_back_test.go") +
+		read("../plumeriaotel/plumeriaotel_test.go")
 	samples := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read("../../../docs/clients/go.md"), -1)
 	for _, sample := range samples {
 		// Another test runs the whole programs.
