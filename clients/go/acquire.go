@@ -94,7 +94,7 @@ func (o options) check() error {
 	if err := checkOutageGrace(o.grace); err != nil {
 		return err
 	}
-	return checkMaxHold(o.maxHold)
+	return o.checkMaxHold()
 }
 
 // Guard represents one acquisition of a lock or lock set. Its methods are safe for concurrent use.

@@ -251,10 +251,11 @@ func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 	})), ErrLost, "maximum hold")
 
 	check(t, one.Do(ctx, name, func(context.Context, *Guard) error { return nil }, MaxHold(1<<63-1)))
-	expect(t, must(one.Acquire(ctx, name, MaxHold(0)))(t).Release(), ErrLost, "maximum hold")
-	expect(t, must(one.Semaphore(name+"/zero", 1).WithMaxHold(0).Acquire(ctx))(t).Release(), ErrLost, "maximum hold")
-	expect(t, errorOf(one.Acquire(ctx, name, MaxHold(-1))), ErrInvalid, "negative")
-	expect(t, errorOf(one.Semaphore(name, 1).WithMaxHold(-1).Acquire(ctx)), ErrInvalid, "negative")
+	for _, wrong := range []time.Duration{0, -1} {
+		expect(t, errorOf(one.Acquire(ctx, name, MaxHold(wrong))), ErrInvalid, "omit it")
+		expect(t, errorOf(one.Semaphore(name, 1).WithMaxHold(wrong).Acquire(ctx)), ErrInvalid, "omit it")
+		expect(t, errorOf(one.RunJobWith(ctx, job, nil, MaxHold(wrong))), ErrInvalid, "omit it")
+	}
 }
 
 func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {

@@ -80,7 +80,7 @@ func TestC15EachUseIsReportedOnceWithItsOutcome(t *testing.T) {
 	must(client.RunOnce(ctx, p+"f", schedule, idle))(t)
 	events.expect(t, "run f skipped", "run f released", "run f skipped")
 
-	guard = must(client.Acquire(ctx, p+"g", MaxHold(0)))(t)
+	guard = must(client.Acquire(ctx, p+"g", MaxHold(time.Nanosecond)))(t)
 	expect(t, guard.Release(), ErrLost, "")
 	check(t, client.Close())
 	equal(t, events.text, "lock g lost\nclosed\n")

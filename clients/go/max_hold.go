@@ -3,8 +3,8 @@ package plumeria
 import "time"
 
 // MaxHold is an [Option] that limits how long an acquisition may keep its lock, even if the application hangs. When the
-// time expires, the guard is lost, and the client releases the lock a tenth of the lease later (at least 50 ms). As
-// with a context timeout, zero expires immediately.
+// time expires, the guard is lost, and the client releases the lock a tenth of the lease later (at least 50 ms). The
+// value must be positive; omit the option to hold without a limit.
 type MaxHold time.Duration
 
 func (m MaxHold) apply(o options) options {
@@ -15,9 +15,9 @@ func (m MaxHold) apply(o options) options {
 // A longer maximum hold counts as this one, so that sums of times do not overflow.
 const maxHoldMax = 100 * 365 * 24 * time.Hour
 
-func checkMaxHold(maxHold time.Duration) error {
-	if maxHold < 0 {
-		return invalid("MaxHold must not be negative, as %v is", maxHold)
+func (o options) checkMaxHold() error {
+	if o.hasMaxHold && o.maxHold <= 0 {
+		return invalid("MaxHold must be more than 0, not %v; omit it to hold without a limit", o.maxHold)
 	}
 	return nil
 }

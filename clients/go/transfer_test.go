@@ -105,7 +105,8 @@ func TestAJobCannotTransferAndAClaimCannotShare(t *testing.T) {
 	expect(t, err, ErrInvalid, "run-once")
 	ticket := park(t, client)
 	expect(t, errorOf(client.Claim(limited(t), ticket, Shared)), ErrInvalid, "exclusive")
-	expect(t, must(client.Claim(limited(t), ticket, MaxHold(0)))(t).Release(), ErrLost, "maximum hold")
+	expect(t, errorOf(client.Claim(limited(t), ticket, MaxHold(0))), ErrInvalid, "omit it")
+	expect(t, must(client.Claim(limited(t), ticket, MaxHold(time.Nanosecond)))(t).Release(), ErrLost, "maximum hold")
 }
 
 func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {

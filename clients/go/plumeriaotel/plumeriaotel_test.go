@@ -100,7 +100,8 @@ func TestAnExportHasTheCurrentUsesAndAllThatHaveEnded(t *testing.T) {
 		cancel()
 		return nil
 	})
-	_ = client.Do(context.Background(), "short", func(context.Context, *plumeria.Guard) error { return nil }, plumeria.MaxHold(0))
+	_ = client.Do(context.Background(), "short", func(context.Context, *plumeria.Guard) error { return nil },
+		plumeria.MaxHold(time.Nanosecond))
 	if !exports("hold.duration s kind=lock,outcome=lost,prefix=other 1") || exports(waiters) {
 		t.Fatal(series(t, reader))
 	}

@@ -382,4 +382,13 @@ public final class Builder {
         }
         return time.compareTo(LONGEST) > 0 ? LONGEST : time;
     }
+
+    /** Like {@link #bounded}, but rejects zero, with which the caller would get a lock that is already lost. */
+    static Duration maxHold(Duration time) {
+        if (time.isZero()) {
+            throw new IllegalArgumentException(
+                    "the maximum hold time (maxHold, or ShedLock's lockAtMostFor) must be more than 0; omit maxHold to hold without a limit");
+        }
+        return bounded("the maximum hold", time);
+    }
 }

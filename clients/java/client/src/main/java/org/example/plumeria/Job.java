@@ -137,7 +137,7 @@ public final class Job {
     /**
      * Limits how long a run may keep its lock, like {@link LockRequest#maxHold}.
      *
-     * @param maxHold the maximum hold time
+     * @param maxHold the maximum hold time, which must be positive
      * @return a new job
      */
     public Job maxHold(Duration maxHold) {

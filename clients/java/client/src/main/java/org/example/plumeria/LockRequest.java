@@ -97,11 +97,11 @@ public final class LockRequest extends Request<Guard> {
      * Limits how long the acquisition may keep its locks. When the time expires, the guard becomes invalid, and the
      * locks are released a tenth of the lease later.
      *
-     * @param maxHold the maximum hold time
+     * @param maxHold the maximum hold time, which must be positive
      * @return a new request
      */
     public LockRequest maxHold(Duration maxHold) {
-        return copy(locks, caching, Builder.bounded("the maximum hold", maxHold), outageGrace, ticket);
+        return copy(locks, caching, Builder.maxHold(maxHold), outageGrace, ticket);
     }
 
     /**

@@ -35,11 +35,11 @@ public final class Semaphore extends Request<Permit> {
     /**
      * Limits how long the permit may be held, like {@link LockRequest#maxHold}.
      *
-     * @param maxHold the maximum hold time
+     * @param maxHold the maximum hold time, which must be positive
      * @return a new request
      */
     public Semaphore maxHold(Duration maxHold) {
-        return copy(weight, Builder.bounded("the maximum hold", maxHold), outageGrace);
+        return copy(weight, Builder.maxHold(maxHold), outageGrace);
     }
 
     /**

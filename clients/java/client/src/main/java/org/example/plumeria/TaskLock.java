@@ -163,7 +163,7 @@ public final class TaskLock implements AutoCloseable {
 
     private static Duration checked(Instant start, Duration atLeast, Duration atMost) {
         Job.checkPeriod(start, atLeast.toMillis() == 0 ? Duration.ofMillis(1) : atLeast);
-        return Builder.bounded("the longest time", atMost);
+        return Builder.maxHold(atMost);
     }
 
     private void limit(Duration atMost) {

@@ -6,14 +6,19 @@ import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.stream.Stream;
+import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.function.Executable;
 import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 
@@ -49,5 +54,19 @@ class MistakesTest {
             assertSame(result, client.request("done").call(guard -> result));
         }
         assertEquals("done", client.request("done").call(Hold::name));
+    }
+
+    @Test
+    void aMaximumHoldOfZeroIsRejected(Plumeria client) {
+        Duration zero = Duration.ZERO;
+        List<Executable> calls = List.of(
+                () -> client.request("zero").maxHold(zero),
+                () -> client.semaphore("zero", 1).maxHold(zero),
+                () -> client.recurringJob("zero", Duration.ofHours(1), zero).maxHold(zero),
+                () -> new PlumeriaLockProvider(client, "").lock(new LockConfiguration(Instant.now(), "zero", zero, zero)));
+        for (Executable call : calls) {
+            String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+            assertTrue(message.contains("more than 0"), message);
+        }
     }
 }

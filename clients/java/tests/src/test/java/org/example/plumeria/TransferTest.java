@@ -119,7 +119,7 @@ class TransferTest {
         assertThrows(IllegalArgumentException.class, () -> claim.and("other", Mode.EXCLUSIVE));
         assertEquals(
                 Loss.MAX_HOLD,
-                lossOf(get(claim.cache(true).maxHold(Duration.ZERO).acquireAsync())));
+                lossOf(get(claim.cache(true).maxHold(Duration.ofMillis(1)).acquireAsync())));
         assertThrows(TicketSpentException.class, claim::tryAcquire);
     }
 
