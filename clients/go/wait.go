@@ -63,13 +63,14 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 		}
 		s.settle()
 	}()
-	ended := s.block(ctx, w, triesUntil)
-	// A try with a grace period repeats its last wait until a primary has answered throughout.
-	for wasServed := true; ended == nil && !w.isOver && s.now.mono < triesUntil && !(wasServed && s.isServed()); {
+	// Only a try has a deadline. Until then, it repeats its last wait unless a primary has answered throughout.
+	deadline := longer(s.now.mono+s.timeout(answerWait), triesUntil)
+	ended := s.block(ctx, w, deadline)
+	for wasServed := true; ended == nil && !w.isOver && s.now.mono < deadline && !(wasServed && s.isServed()); {
 		if wasServed = s.isServed(); hasSeenUse() {
 			w.onInUse()
 		}
-		ended = s.block(ctx, w, triesUntil)
+		ended = s.block(ctx, w, deadline)
 	}
 	reason = s.reasonToGiveUp(name, w, hasSeenUse, ended)
 }
@@ -100,9 +101,9 @@ func endedInUse(name string, ended error, reason string) error {
 	return err
 }
 
-// block returns the error of ctx, or nil.
-func (s *session) block(ctx context.Context, w *wait, triesUntil time.Duration) error {
-	began, inUse, limit := s.now.mono, w.inUse, longer(s.timeout(answerWait), triesUntil-s.now.mono)
+// block returns the error of ctx, or nil. The monotonic deadline applies only to a try.
+func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) error {
+	began, inUse, limit := s.now.mono, w.inUse, deadline-s.now.mono
 	roundTripMax := s.timeout(time.Second)
 	s.mu.Unlock()
 	defer s.enter()

@@ -53,6 +53,8 @@ abstract class Waiter<T extends Hold> {
     long arrival;
 
     long began;
+    /** Monotonic time at which the timeout passes. A try waits until then only while no primary answers. */
+    private long deadline;
 
     private final @Nullable Duration maxHold;
     /** Whether a member or a local user has said during this wait that the lock is in use. */
@@ -110,7 +112,9 @@ abstract class Waiter<T extends Hold> {
         hasTimeout = timeout != null;
         isTry = timeout != null && timeout.isZero();
         if (timeout != null) {
-            expireAfter(isTry ? clerk.answerTimeout() : timeout.toNanos());
+            long limit = isTry ? Math.max(clerk.answerTimeout(), outageWait) : timeout.toNanos();
+            deadline = began + limit;
+            expireAfter(limit);
         }
         join();
     }
@@ -147,8 +151,8 @@ abstract class Waiter<T extends Hold> {
         }
         if ((isKnownInUse && clerk.isServed()) || clerk.blocks.excludes(this)) {
             fail(inUse());
-        } else if (isTry && clerk.now - began < outageWait) {
-            expireAfter(Math.min(TRY_WAIT, began + outageWait - clerk.now));
+        } else if (isTry && clerk.now < deadline) {
+            expireAfter(Math.min(TRY_WAIT, deadline - clerk.now));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
             expireAfter(Math.min(OUTAGE_CHECK, began + FIRST_ANSWER_WAIT - clerk.now));
