@@ -46,7 +46,7 @@ type Run struct {
 type Once struct {
 	// Ran reports whether this call started the job.
 	Ran bool
-	// Period is the period in which the call was made.
+	// Period is the period that the call counts towards.
 	Period Period
 	// Done describes the run that marked this period or a later one. If the job was skipped and Done is nil, another
 	// run is still active.
@@ -74,16 +74,29 @@ type Mark struct {
 // RunOnce runs job unless another caller has already started it in the current period, or is still running it. At most
 // one caller starts the job in each period. Skipping the job is not an error.
 //
+// Schedulers can tick slightly early, so a call in the last second of a period (or its last tenth, if that is shorter)
+// waits for the next period and counts towards it.
+//
 // The job runs under an exclusive lock of the same name. Its context and the returned error behave as in [Client.Do].
 // Operators see the run as failed if job returns an error or panics, and as lost if it loses its lock before finishing.
 // During an outage, RunOnce keeps trying to report a success until the guard is lost.
 func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	job func(context.Context, Run) error) (Once, error) {
-	period, err := schedule.PeriodAt(time.Unix(0, int64(c.config.clock().wall)))
+	return c.RunOnceWith(ctx, name, schedule, job)
+}
+
+// RunOnceWith is like [Client.RunOnce], but also accepts the options of [Client.RunJobWith].
+func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule,
+	job func(context.Context, Run) error, given ...Option) (Once, error) {
+	now := time.Unix(0, int64(c.config.clock().wall))
+	period, err := schedule.PeriodAt(now.Add(shorter(schedule.Period/10, earlyCallMax)))
 	if err != nil {
 		return Once{}, err
 	}
-	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job, nil)
+	if err := c.awaitPeriod(ctx, name, period.Start.Sub(now)); err != nil {
+		return Once{Period: period}, markNotStarted(err)
+	}
+	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job, given)
 	// Two periods of one schedule are equal or do not overlap.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
@@ -91,6 +104,26 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 			"give each job its own name, or use 'lockctl delete-mark' after a change", name)
 	}
 	return once, err
+}
+
+// Longest time by which a call can precede the period that it counts towards.
+const earlyCallMax = time.Second
+
+// awaitPeriod delays a call that has come this long before its period.
+func (c *Client) awaitPeriod(ctx context.Context, name string, early time.Duration) error {
+	if early <= 0 {
+		return nil
+	}
+	timer := time.NewTimer(early)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return &Error{Name: name, Kind: ctx.Err(), Reason: "the call was waiting for the job's period to start"}
+	case <-c.context.Done():
+		return errClosed
+	}
 }
 
 // RunJob is like [Client.RunOnce], but takes a period with an arbitrary start and end, such as a month or a local day.

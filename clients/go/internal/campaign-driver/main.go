@@ -273,17 +273,7 @@ func (d *driver) acquirePermit(id string, semaphore plumeria.Semaphore, timeout 
 }
 
 func (d *driver) run(name string, schedule plumeria.Schedule, work func(context.Context, plumeria.Run) error) (plumeria.Once, error) {
-	grace := d.grace()
-	if grace == 0 {
-		return d.client.RunOnce(context.Background(), name, schedule, work)
-	}
-	period, err := schedule.PeriodAt(time.Now())
-	if err != nil {
-		return plumeria.Once{}, err
-	}
-	job := plumeria.Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}
-	result, err := d.client.RunJobWith(context.Background(), job, work, plumeria.OutageGrace(grace))
-	return result.Once, err
+	return d.client.RunOnceWith(context.Background(), name, schedule, work, plumeria.OutageGrace(d.grace()))
 }
 
 func (d *driver) runOnce(name string, period time.Duration) (string, error) {

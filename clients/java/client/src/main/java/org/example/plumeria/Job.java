@@ -6,6 +6,7 @@ import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import org.example.plumeria.wire.Answers;
@@ -14,9 +15,18 @@ import org.jspecify.annotations.Nullable;
 /**
  * A job for a single period, or a {@linkplain Plumeria#recurringJob recurring} job. At most one caller starts it in
  * each period, and runs never overlap. A job is immutable.
+ *
+ * <p>Schedulers can tick slightly early, so the last second of a period (or its last tenth, if that is shorter) counts
+ * towards the next period, and a run waits for that period to start. This does not apply to a job with an explicit
+ * start and end.
  */
 public final class Job {
     private static final Duration PERIOD_MAX = Duration.ofDays(366);
+    /** Longest time by which a call can precede the period that it counts towards. */
+    private static final long EARLY_CALL_MAX_MS = 1000;
+    /** Interval at which a call that waits for its period checks whether the client is closed. */
+    private static final long CLOSE_CHECK_MS = 20;
+
     private static final String REUSED =
             "this job belongs to a period that has ended, so it would never run for the current one; create it with client.recurringJob instead of client.job; to retry the past period, add .allow(Warning.PAST_PERIOD) to the job";
 
@@ -79,15 +89,15 @@ public final class Job {
         this.lock = lock;
     }
 
-    /** Returns the job of the period that contains this moment. */
+    /** Returns the job of the period that a call at this moment counts towards. */
     static Job regular(Plumeria client, String name, Duration period, Duration offset, Periods periods) {
         checkLength(period);
         if (offset.isNegative() || offset.compareTo(period) >= 0) {
             throw new IllegalArgumentException(
                     "the offset must be at least 0 and shorter than the period, not " + offset);
         }
-        long nowMs = client.clerk.settings.timeOfDayMs().getAsLong();
-        Instant start = Instant.ofEpochMilli(nowMs - Math.floorMod(nowMs - offset.toMillis(), period.toMillis()));
+        long dueMs = client.clerk.settings.timeOfDayMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
+        Instant start = Instant.ofEpochMilli(dueMs - Math.floorMod(dueMs - offset.toMillis(), period.toMillis()));
         return new Job(client, name, start, start.plusMillis(period.toMillis()), periods);
     }
 
@@ -259,6 +269,9 @@ public final class Job {
                 && !Warning.PAST_PERIOD.isIn(lock.allowed)) {
             throw new IllegalStateException("'" + name + "': " + REUSED);
         }
+        if (periods == Periods.REGULAR) {
+            awaitStart();
+        }
         Duration left = Duration.between(Instant.now(), end);
         // A program can choose a past period on purpose.
         LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
@@ -283,6 +296,15 @@ public final class Job {
             if (!runs) {
                 guard.state.release(true);
             }
+        }
+    }
+
+    /** Delays a call that has come just before its period. A backward step of the clock does not prolong the wait. */
+    private void awaitStart() throws InterruptedException {
+        long earlyMs = start.toEpochMilli() - client.clerk.settings.timeOfDayMs().getAsLong();
+        long until = Clerk.mono() + Math.min(earlyMs, EARLY_CALL_MAX_MS) * Clerk.MS;
+        while (earlyMs > 0 && Clerk.mono() < until && client.state() != State.CLOSED) {
+            TimeUnit.NANOSECONDS.sleep(Math.min(until - Clerk.mono(), CLOSE_CHECK_MS * Clerk.MS));
         }
     }
 

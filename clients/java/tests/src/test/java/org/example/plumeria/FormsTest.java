@@ -78,6 +78,25 @@ class FormsTest {
     }
 
     @Test
+    void aJobThatIsCalledEarlyWaitsForItsPeriod() throws Exception {
+        Duration hour = Duration.ofHours(1);
+        long boundaryMs = System.currentTimeMillis() / hour.toMillis() * hour.toMillis();
+        AtomicLong shiftMs = new AtomicLong(boundaryMs - System.currentTimeMillis());
+        Builder builder = cluster.builder().lease(hour);
+        builder.timeOfDayMs = () -> System.currentTimeMillis() + shiftMs.get();
+        try (Plumeria client = builder.connect()) {
+            Job recurring = client.recurringJob("early", hour, Duration.ZERO);
+            shiftMs.set(boundaryMs - 900 - System.currentTimeMillis());
+            Thread.currentThread().interrupt();
+            assertThrows(InterruptedException.class, recurring::begin);
+            assertEquals(boundaryMs, client.job("early", hour, Duration.ZERO).start().toEpochMilli());
+            Turn turn = recurring.runOnce(guard -> assertTrue(builder.timeOfDayMs.getAsLong() >= boundaryMs));
+            assertEquals(Turn.Status.RUNS, turn.status());
+            assertEquals(Turn.Status.DONE, recurring.runOnce(guard -> {}).status());
+        }
+    }
+
+    @Test
     void aBlockWithAResultExcludesTheNextOneBeyondAnOutage() throws Exception {
         try (Outage outage = new Outage(cluster, Duration.ofMinutes(1))) {
             LockRequest request = outage.client.request("result");
