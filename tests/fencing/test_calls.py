@@ -95,10 +95,10 @@ def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
     assert pair.store.run(query) == rows
 
 
-def the_deprecated_call_fences_an_open_transaction(pair: Pair) -> None:
+def a_further_fence_needs_a_fenced_transaction(pair: Pair) -> None:
     pair.old("begin", "fence", "write 1", "end")
-    assert pair.new("plain", "fence", "read", "end") == [1]
-    refusal(pair.old, "plain", "fence", match=TOO_SMALL)
+    refusal(pair.new, "plain", "fence", match="only adds a second lock")
+    both_continue(pair, 1)
 
 
 def a_rolled_back_test_commits_nothing(pair: Pair) -> None:
@@ -115,7 +115,6 @@ ALL = {f"{target.language}-{target.adapter}" for target in each_adapter()}
 ALL -= {"rust-sqlx"}
 SPRING = named(java="jdbc_template jpa")
 SQLALCHEMY = named(python="sqlalchemy sqlalchemy_core sqlalchemy_async")
-SYNCHRONOUS_PYTHON = {it for it in ALL if it.startswith("python") and "async" not in it}
 # Each scenario, and the adapters whose API has its call. A name can end with a server.
 TABLE: dict[Callable[[Pair], None], set[str]] = {
     a_later_write_refuses_the_holder: ALL,
@@ -124,9 +123,7 @@ TABLE: dict[Callable[[Pair], None], set[str]] = {
     an_existing_table_needs_no_privilege: {f"{it}-mysql" for it in ALL},
     a_failed_creation_leaves_no_transaction: ALL,
     sets_and_permits_have_their_own_rows: ALL,
-    the_deprecated_call_fences_an_open_transaction: (
-        SYNCHRONOUS_PYTHON | DATABASE_SQL | JDBC | SPRING
-    ),
+    a_further_fence_needs_a_fenced_transaction: DATABASE_SQL | JDBC | SPRING,
     a_rolled_back_test_commits_nothing: (
         SQLALCHEMY
         | PG

@@ -44,8 +44,8 @@ class TransactionalTest {
 
     @AfterEach
     void deleteAccounts() {
-        service.inTransaction(() -> Optional.ofNullable(entities.find(Account.class, 0))
-                .ifPresent(entities::remove));
+        service.inTransaction(
+                () -> Optional.ofNullable(entities.find(Account.class, 0)).ifPresent(entities::remove));
     }
 
     private static Runnable unchecked(Executable work) {

@@ -96,7 +96,8 @@ public final class Job {
             throw new IllegalArgumentException(
                     "the offset must be at least 0 and shorter than the period, not " + offset);
         }
-        long dueMs = client.clerk.settings.timeOfDayMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
+        long dueMs =
+                client.clerk.settings.timeOfDayMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
         Instant start = Instant.ofEpochMilli(dueMs - Math.floorMod(dueMs - offset.toMillis(), period.toMillis()));
         return new Job(client, name, start, start.plusMillis(period.toMillis()), periods);
     }
@@ -301,7 +302,8 @@ public final class Job {
 
     /** Delays a call that has come just before its period. A backward step of the clock does not prolong the wait. */
     private void awaitStart() throws InterruptedException {
-        long earlyMs = start.toEpochMilli() - client.clerk.settings.timeOfDayMs().getAsLong();
+        long earlyMs =
+                start.toEpochMilli() - client.clerk.settings.timeOfDayMs().getAsLong();
         long until = Clerk.mono() + Math.min(earlyMs, EARLY_CALL_MAX_MS) * Clerk.MS;
         while (earlyMs > 0 && Clerk.mono() < until && client.state() != State.CLOSED) {
             TimeUnit.NANOSECONDS.sleep(Math.min(until - Clerk.mono(), CLOSE_CHECK_MS * Clerk.MS));

@@ -30,9 +30,10 @@ final class UnfinishedWork {
     /** Throws an {@link IllegalArgumentException} for such a result, unless the hold allows it. */
     static void check(Hold hold, @Nullable Object result) {
         if (result != null && !hold.state.allows(Warning.UNFINISHED_WORK) && isUnfinished(result)) {
-            throw new IllegalArgumentException("'" + hold.name() + "': the function passed to call returned a "
-                    + result.getClass().getName()
-                    + " that has not completed, so its work would run after the release; call useAsync instead, which holds the lock until the work completes; if that work needs no lock, add .allow(Warning.UNFINISHED_WORK) to the request");
+            throw new IllegalArgumentException(
+                    "'" + hold.name() + "': the function passed to call returned a "
+                            + result.getClass().getName()
+                            + " that has not completed, so its work would run after the release; call useAsync instead, which holds the lock until the work completes; if that work needs no lock, add .allow(Warning.UNFINISHED_WORK) to the request");
         }
     }
 

@@ -89,7 +89,8 @@ class FormsTest {
             shiftMs.set(boundaryMs - 900 - System.currentTimeMillis());
             Thread.currentThread().interrupt();
             assertThrows(InterruptedException.class, recurring::begin);
-            assertEquals(boundaryMs, client.job("early", hour, Duration.ZERO).start().toEpochMilli());
+            assertEquals(
+                    boundaryMs, client.job("early", hour, Duration.ZERO).start().toEpochMilli());
             Turn turn = recurring.runOnce(guard -> assertTrue(builder.timeOfDayMs.getAsLong() >= boundaryMs));
             assertEquals(Turn.Status.RUNS, turn.status());
             assertEquals(Turn.Status.DONE, recurring.runOnce(guard -> {}).status());

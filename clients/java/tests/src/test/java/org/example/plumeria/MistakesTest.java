@@ -63,7 +63,8 @@ class MistakesTest {
                 () -> client.request("zero").maxHold(zero),
                 () -> client.semaphore("zero", 1).maxHold(zero),
                 () -> client.recurringJob("zero", Duration.ofHours(1), zero).maxHold(zero),
-                () -> new PlumeriaLockProvider(client, "").lock(new LockConfiguration(Instant.now(), "zero", zero, zero)));
+                () -> new PlumeriaLockProvider(client, "")
+                        .lock(new LockConfiguration(Instant.now(), "zero", zero, zero)));
         for (Executable call : calls) {
             String message = assertThrows(IllegalArgumentException.class, call).getMessage();
             assertTrue(message.contains("more than 0"), message);
