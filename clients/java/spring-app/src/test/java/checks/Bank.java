@@ -5,6 +5,8 @@ import jakarta.persistence.Id;
 import java.sql.Connection;
 import java.sql.SQLException;
 import javax.sql.DataSource;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
 import org.example.plumeria.Fence;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.stereotype.Component;
@@ -12,6 +14,7 @@ import org.springframework.transaction.annotation.Transactional;
 
 /** The application of the tests. */
 @SpringBootApplication
+@EnableSchedulerLock(defaultLockAtMostFor = "1h")
 class Bank {
     @Entity
     static class Account {
@@ -31,6 +34,12 @@ class Bank {
 
         @Transactional
         public void inTransaction(Runnable work) {
+            work.run();
+        }
+
+        @SchedulerLock(name = "task")
+        @Transactional
+        public void asTask(Runnable work) {
             work.run();
         }
 

@@ -17,6 +17,7 @@ import org.example.plumeria.Mode;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.Warning;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -107,6 +108,23 @@ class TransactionalTest {
         });
         assertNotNull(entities.find(Account.class, 0));
         assertEquals(1, runs);
+    }
+
+    @Test
+    void aShedLockTaskCanBeTransactional() {
+        service.asTask(() -> entities.persist(new Account()));
+        assertNotNull(entities.find(Account.class, 0));
+    }
+
+    @Test
+    void aShedLockTaskInATransactionRollsItBackUnlessItsGuardAllowsThat() {
+        assertRejected(() -> service.asTask(() -> entities.persist(new Account())));
+        assertNull(entities.find(Account.class, 0));
+        service.inTransaction(() -> service.asTask(() -> {
+            PlumeriaLockProvider.currentGuard().allow(Warning.RELEASE_BEFORE_COMMIT);
+            entities.persist(new Account());
+        }));
+        assertNotNull(entities.find(Account.class, 0));
     }
 
     @Test

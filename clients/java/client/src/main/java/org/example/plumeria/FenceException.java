@@ -1,7 +1,7 @@
 package org.example.plumeria;
 
 /**
- * Thrown when a fence cannot protect the transaction, or has seen a higher token than a valid lock's. Retrying will not
+ * Thrown when a fence or lock cannot protect the transaction, or a fence has seen a higher token than a valid lock's. Retrying will not
  * help.
  */
 public final class FenceException extends PlumeriaException {
