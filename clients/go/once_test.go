@@ -34,7 +34,7 @@ func TestACancelledWaitForAPeriodLeavesThePeriodFree(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	_, err := client.RunOnce(ctx, t.Name(), hourly, idle)
-	expect(t, err, context.Canceled, "")
+	expect(t, err, context.Canceled, "period to start")
 	expect(t, err, ErrNotStarted, "")
 	equal(t, must(client.RunOnce(limited(t), t.Name(), hourly, idle))(t).Ran, true)
 }

@@ -46,7 +46,6 @@ func main() {
 	defer cancel()
 	client := must(plumeria.Connect(connecting, plumeria.Config{Lease: lease}))
 	defer client.Close()
-	year := must(plumeria.Schedule{Period: 366 * 24 * time.Hour}.PeriodAt(time.Now()))
-	job := plumeria.Job{Name: name, Period: year, RetryAfterFailure: true}
-	must(client.RunJobWith(context.Background(), job, load, plumeria.OutageGrace(grace)))
+	yearly := plumeria.Schedule{Period: 366 * 24 * time.Hour, RetryAfterFailure: true}
+	must(client.RunOnceWith(context.Background(), name, yearly, load, plumeria.OutageGrace(grace)))
 }
