@@ -13,6 +13,8 @@ from stage import SHORT_LEASE_MS, Stage
 
 # Longer than a default client keeps an unused lock, in seconds.
 REST = 0.6
+# A try waits about 5 s for a primary. It must not give up sooner than this.
+TRY_OUTAGE_MIN_S = 4.0
 # Each form of a wait for the name `a`, as a function of the timeout in ms.
 WAITS = {
     "lock": lambda ms: ("acquire", "a", "exclusive", ms),
@@ -262,6 +264,52 @@ def test_c6_a_hanging_cluster_is_unavailable(stage: Stage) -> None:
     check_outage(client)
 
 
+def send_tries(client: Driver) -> dict[int, float]:
+    """Tries each form of `a`. Returns the time at which each id was sent."""
+    sent = time.monotonic()
+    return {client.send(*wait(0)): sent for wait in WAITS.values()}
+
+
+def check_no_try_gives_up_early(client: Driver, tries: dict[int, float]) -> None:
+    """Collects the answers. Each is "in use", or "unavailable" after the full wait."""
+
+    def are_answered() -> bool:
+        for key in [key for key in tries if client.has_answered(key)]:
+            answer, waited_s = client.answer(key), time.monotonic() - tries.pop(key)
+            if answer != ["timeout"]:
+                assert "unavailable" in kinds(answer), answer
+                assert waited_s >= TRY_OUTAGE_MIN_S, answer
+        return not tries
+
+    wait_until("all tries end", are_answered)
+
+
+def test_c6_tries_of_a_busy_name_wait_for_a_primary_that_dies_meanwhile(
+    stage: Stage,
+) -> None:
+    occupy(stage.client())
+    client = stage.client()
+    client.use("other", 1)
+    tries: dict[int, float] = {}
+    for _ in range(15):
+        time.sleep(0.02)
+        tries |= send_tries(client)
+    stage.cluster.kill()
+    check_no_try_gives_up_early(client, tries)
+
+
+def test_c6_a_try_behind_a_queued_waiter_outlasts_a_restart(stage: Stage) -> None:
+    occupy(stage.client())
+    client = stage.client()
+    queue_up(stage.cluster, client)
+    stage.cluster.kill()
+    wait_until("disconnected", lambda: client.state()[0] == "disconnected")
+    tries = send_tries(client)
+    client.check_waits(*tries)
+    stage.cluster.start()
+    check_no_try_gives_up_early(client, tries)
+
+
 def test_c6_a_wait_that_ends_during_an_outage_is_both(stage: Stage) -> None:
     occupy(stage.client())
     client = stage.client()
@@ -419,11 +467,13 @@ def test_calls_a_maximum_hold_ends_the_use_before_the_next_grant(stage: Stage) -
     assert not client.is_valid(held)
 
 
-def test_calls_a_maximum_hold_of_zero_ends_the_use_at_once(stage: Stage) -> None:
+def test_c10_a_maximum_hold_of_zero_is_rejected_before_any_wait(stage: Stage) -> None:
+    stage.client().acquire("busy")
     client = stage.client()
-    held = client.send("hold", "a", 0)
-    client.expect(held, "granted")
-    assert not client.is_valid(held)
+    for name in ("free", "busy"):
+        text = " ".join(client.expect(client.send("hold", name, 0), "error"))
+        assert "hold" in text.lower(), text
+    assert not stage.cluster.holders("free")
 
 
 def test_calls_a_watch_is_exact_or_covers_a_prefix(stage: Stage) -> None:
