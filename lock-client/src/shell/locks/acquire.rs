@@ -173,26 +173,44 @@ pub(crate) async fn attempt<T>(
 ) -> Result<Option<T>, AcquireError> {
     let shared = &*locks.shared;
     let tried = async {
-        let (asked, report_wait) = (Instant::now(), shared.timeout(REPORT_WAIT_MAX));
-        let reports = async {
-            if !is_reported_in_use(locks, locals, report_wait).await {
-                return false;
-            }
-            let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
-            shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
-            // The user may have stopped meanwhile, so that the lock depends on another answer.
-            is_reported_in_use(locks, locals, report_wait.saturating_sub(asked.elapsed()).max(round_trip_max)).await
-        };
-        match select(pin!(acquire), pin!(reports)).await {
+        let asked = Instant::now();
+        match select(pin!(acquire), pin!(stays_in_use(locks, locals))).await {
             Either::Left((acquired, _)) => acquired.map(Some),
-            Either::Right(_) if has_local_user(shared, locals) => Ok(None),
-            Either::Right((true, _)) if outage(shared).is_none() => Ok(None),
+            Either::Right((is_in_use, _)) if is_in_use || has_local_user(shared, locals) => Ok(None),
             Either::Right(_) => {
                 Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
             }
         }
     };
     shared.confine(AcquireError::SessionLost, tried).await
+}
+
+/// Returns true once one of the locks has been in use for [`TRY_WAIT`], or false if that is still unknown after
+/// [`REPORT_WAIT_MAX`].
+async fn stays_in_use(locks: &Locks, locals: &LocalLocks) -> bool {
+    let shared = &*locks.shared;
+    let deadline = Instant::now() + shared.timeout(REPORT_WAIT_MAX);
+    let time_left = || deadline.saturating_duration_since(Instant::now());
+    while !time_left().is_zero() {
+        let asked = Instant::now();
+        if !is_reported_in_use(locks, locals, time_left()).await {
+            return false;
+        }
+        let had_primary = outage(shared).is_none();
+        let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
+        shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
+        // The user may have stopped meanwhile, so that the lock depends on another answer.
+        if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
+            return false;
+        }
+
+        // Without a primary, no grant could have arrived during the wait, so the try waits again.
+        let was_reachable = had_primary && outage(shared).is_none();
+        if was_reachable || has_local_user(shared, locals) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a local user has one of the locks in a conflicting mode. A suspended user counts, too.

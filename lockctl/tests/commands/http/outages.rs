@@ -1,10 +1,13 @@
 //! Callers while the cluster has no primary.
 
-use lock_client::RunOutcome;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use lock_client::{Mode, RunOutcome};
 
 use super::caller::Service;
 use crate::once::latest;
-use crate::program::until;
+use crate::program::{output, until};
 use crate::server::Server;
 
 #[test]
@@ -29,6 +32,45 @@ fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over
     let (kept, lost) = renew();
     assert!(kept["held"][0]["token"] == tokens[0] && lost["lost"][0]["token"] == tokens[1], "{kept} {lost}");
     assert!(short.acquire(&loser, "b") > tokens[1]);
+}
+
+#[test]
+fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
+    let (mut server, holder) = Server::serving();
+    let _held = holder.acquire("busy", Mode::Exclusive).expect("it is free");
+    let (service, endpoint) = (Service::start_without_token(&server.endpoint), server.endpoint.clone());
+    service.get("/v1/locks");
+    let over_http = |path: &str| {
+        let (status, answer) = service.of(&service.open("trier", 60_000), "POST", path);
+        (status == 409, answer.to_string())
+    };
+    let of_lockctl = |line: &str| {
+        let (exit, _, stderr) = output(&endpoint, &line.split(' ').collect::<Vec<_>>());
+        (exit == 75, stderr)
+    };
+    let tries: [&(dyn Fn() -> (bool, String) + Sync); 3] =
+        [&|| over_http("/v1/locks?name=busy"), &|| over_http("/v1/once?name=busy&period=366d"), &|| {
+            of_lockctl("run --try busy -- true")
+        }];
+
+    // Several callers of each kind, so that the primary dies in each phase of a try.
+    let (answers, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for attempt in tries.iter().cycle().take(12) {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    let (began, (is_in_use, text)) = (Instant::now(), attempt());
+                    answers.fetch_add(1, Ordering::Relaxed);
+                    assert!(is_in_use || began.elapsed() >= Duration::from_secs(4), "it gave up early: {text}");
+                }
+            });
+        }
+        until("the callers are trying", || answers.load(Ordering::Relaxed) >= 36);
+        server.kill(0);
+        is_over.store(true, Ordering::Relaxed);
+        std::thread::sleep(Duration::from_secs(1));
+        server.restart(0);
+    });
 }
 
 #[test]
