@@ -37,7 +37,7 @@ const REQUESTS_PER_TURN = 1024;
  * The values of `native.Purpose`. A block is a callback under a lock, and a guard is a lock that the program releases
  * itself. The purpose decides whether a request waits for a stale critical section, which has lost its lock but still
  * runs (C11). `BLOCK` waits. `GUARD` and `NESTED_BLOCK` do not, because the stale critical section may be waiting for
- * them. `MAYBE_NESTED_BLOCK` waits for at most one lease.
+ * them. `MAYBE_NESTED_BLOCK` waits too, but fails after one lease unless it has a timeout.
  */
 const [GUARD, BLOCK, NESTED_BLOCK, MAYBE_NESTED_BLOCK] = /** @type {const} */ ([0, 1, 2, 3]);
 

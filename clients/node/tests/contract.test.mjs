@@ -6,7 +6,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 import { inspect } from 'node:util';
 import { InvalidArgumentError, LockLostError, LockTimeoutError, UnavailableError } from 'plumeria';
 import { startCluster } from 'plumeria/testing';
-import { ONCE, cluster, force, isFree, never, test, until } from './support.mjs';
+import { ONCE, TIMEOUT, cluster, force, isFree, never, test, until } from './support.mjs';
 
 /** @import { Client, Lock } from 'plumeria' */
 
@@ -154,20 +154,39 @@ test('a lost session is logged and noticed once, even if the logger fails', asyn
   await assert.rejects(cluster.loseLocks(lock), InvalidArgumentError);
 });
 
-test('a lost callback that awaits a request behind a timer or a race goes on after a lease', async ({ open, name }) => {
+test('a request that a lost callback awaits out of sight fails instead of hanging', async ({ open, name }) => {
   const locks = await open({ lease: 2000, logger: { info() {}, warn() {} } });
-  /** @type {number[]} */
-  const tokens = [];
-  // A slow host can end this short lease, too.
-  const again = () => locks.request(name, { mode: 'shared' }, (lock) => tokens.push(lock.token)).catch(assertLost);
-  const assertLost = (/** @type {unknown} */ error) => assert.ok(error instanceof LockLostError);
-  const outer = locks.request(name, async (lock) => {
-    tokens.push(lock.token);
+  /** @type {unknown} */
+  let failure;
+  const outer = locks.request(name, async () => {
     await cluster.loseLocks(locks);
-    await Promise.all([Promise.race([again()]), new Promise((resolve) => setTimeout(() => resolve(again())))]);
+    // No stack trace leads through this closure.
+    failure = await new Promise((resolve) => void locks.request(name, { mode: 'shared' }, never).catch((error) => resolve(error)));
   });
   await assert.rejects(outer, LockLostError);
-  assert.deepEqual(tokens.map((token) => token > tokens[0]), [false, true, true]);
+  assert.ok(failure instanceof LockTimeoutError && !failure.unavailable, String(failure));
+  assert.match(failure.message, /has lost the lock and still runs/);
+});
+
+test('an unrelated request never runs beside a lost callback', async ({ open, name }) => {
+  const locks = await open({ lease: 2000, logger: { info() {}, warn() {} } });
+  let isRunning = false;
+  let finish = () => {};
+  const stale = locks.request(name, async () => {
+    isRunning = true;
+    await new Promise((resolve) => (finish = () => resolve(undefined)));
+    isRunning = false;
+  });
+  await until(() => isRunning);
+  await cluster.loseLocks(locks);
+  const patient = locks.request(name, { timeout: TIMEOUT }, () => isRunning);
+  try {
+    await assert.rejects(locks.request(name, () => {}), LockTimeoutError);
+  } finally {
+    finish();
+    await assert.rejects(stale, LockLostError);
+  }
+  assert.equal(await patient, false);
 });
 
 test('a loss names its cause', async ({ locks, name }) => {

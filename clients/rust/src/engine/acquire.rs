@@ -2,8 +2,8 @@
 //!
 //! - A *block* is code that the library runs under a lock. A *manual guard* is released by the program itself.
 //! - A *stale critical section* is a block that still runs after it has lost its lock. A new block of the same client
-//!   waits for its end (C11). An acquire that may be inside the stale critical section would deadlock, so it *passes*
-//!   that block instead. See [`Purpose`].
+//!   waits for its end (C11). An acquire inside the stale critical section would deadlock, so it *passes* that block
+//!   instead. See [`Purpose`].
 //! - With an *outage grace*, the end of the lease only suspends a use for some time, instead of ending it (C14).
 //! - A transfer *parks* a lock and returns a *ticket*. A *claim* presents the ticket and obtains that lock (C13).
 
@@ -19,7 +19,7 @@ use lock_client::{
 };
 
 use super::session::Session;
-use super::{Error, ErrorKind, EventKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
+use super::{Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Longest wait for the answer to a claim whose timeout is 0.
@@ -65,7 +65,11 @@ impl Sessions {
 
         // All attempts together warn of a stale critical section at most once.
         let warning = Once::new();
-        let attempt = |session| self.acquire_in_session(session, request, ticket, purpose, &limits, &warning);
+        let attempt = |session: Arc<Session>| async {
+            let lease = session.client.lease();
+            let acquire = pin!(self.acquire_in_session(session, request, ticket, purpose, &limits, &warning));
+            self.unless_stuck(&request.locks, purpose, limits.wait, lease, acquire).await
+        };
         let call = pin!(self.call_within(limits, attempt));
         self.observe(&request.locks, Kind::Lock, call, Vec::as_slice).await.map_err(|error| request.named(error))
     }
@@ -83,10 +87,6 @@ impl Sessions {
         warning: &Once,
     ) -> Result<Vec<Held>, Error> {
         let WaitLimits { wait, started, grace, .. } = *limits;
-        if purpose == Purpose::MaybeNestedBlock {
-            Box::pin(self.after_lost_blocks_or_lease(&session, request, wait, started, warning)).await?;
-        }
-
         loop {
             let client = session.caching(request.cache);
             // With a ticket, a claim runs beside the ordinary acquire. If the claim succeeds first, the acquire is
@@ -95,7 +95,7 @@ impl Sessions {
                 // These futures send no request before they are awaited.
                 let acquire = pin!(locks(client, &request.locks, wait, started));
                 let acquire = pin!(claim_or(client, ticket, acquire));
-                if purpose == Purpose::Block {
+                if !purpose.passes_lost_blocks() {
                     self.after_lost_blocks(&request.locks, wait, started, warning).await?;
 
                     // Another block of this client can become a stale critical section during the wait, and delay this
@@ -143,8 +143,7 @@ impl Sessions {
         }
 
         // Another block can have lost one of the locks since the check before the request.
-        let may_pass_lost_blocks = purpose != Purpose::Block;
-        may_pass_lost_blocks || self.excluding(&request.locks).is_none()
+        purpose.passes_lost_blocks() || self.excluding(&request.locks).is_none()
     }
 
     /// Like [`Sessions::acquire`], for the manual guard of one lock. The result is no [`Held`], so it has no maximum
@@ -196,12 +195,9 @@ impl Sessions {
         let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
-            match purpose {
-                Purpose::Block => self.after_lost_blocks(&request.locks, wait, started, warning).await?,
-                Purpose::MaybeNestedBlock => {
-                    self.after_lost_blocks_or_lease(&session, request, wait, started, warning).await?
-                }
-                Purpose::Guard | Purpose::NestedBlock => {}
+            if !purpose.passes_lost_blocks() {
+                let admitted = pin!(self.after_lost_blocks(&request.locks, wait, started, warning));
+                self.unless_stuck(&request.locks, purpose, wait, session.client.lease(), admitted).await?;
             }
             let guard = claim_within(session.caching(cache), ticket, &limits).await?;
             Ok(self.hold(Hold::Lock(guard), &session, max_hold, grace)?.claimed(true))
@@ -230,24 +226,6 @@ impl Sessions {
         held.release().ok();
         held.sent().await;
         Ok(true)
-    }
-
-    /// Waits for stale critical sections, but for at most one lease, because a [`Purpose::MaybeNestedBlock`] may be
-    /// inside one.
-    async fn after_lost_blocks_or_lease(
-        &self,
-        session: &Session,
-        request: &Request,
-        wait: Wait,
-        started: Instant,
-        warning: &Once,
-    ) -> Result<(), Error> {
-        let admitted = self.after_lost_blocks(&request.locks, wait, started, warning);
-        if self.timer()?.within(session.client.lease(), admitted).await.transpose()?.is_none() {
-            let message = "a block stops waiting for a lost block that still runs, because it may be nested";
-            self.reporter.report(EventKind::Blocked, request.named(Error::new(ErrorKind::Other, message)));
-        }
-        Ok(())
     }
 
     /// Acquires a permit, in the same way as [`Sessions::acquire`] acquires a lock.

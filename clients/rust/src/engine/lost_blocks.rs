@@ -3,9 +3,10 @@
 //! A new block looks for stale critical sections before its request, and again after its grant. It holds nothing while
 //! it waits for them, so the acquires that may pass a stale critical section can overtake it.
 
+use std::pin::Pin;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lock_client::cores::{BlockedLock, Pass, RunningBlock, after_losses, blocked_lock, blocked_locks};
 use lock_client::{LockName, Mode};
@@ -13,6 +14,9 @@ use lock_client::{LockName, Mode};
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
 
 const IN_USE: &str = "it is in use by a block of this client that has lost the lock and still runs";
+const STUCK: &str = "gave up waiting for a critical section of this client that has lost the lock and still runs, \
+    because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a timeout \
+    to wait longer";
 const GOES_BACK: &str = "a new acquire makes the lock go back, although a block that has lost it still runs";
 
 /// What a lock is acquired for.
@@ -25,7 +29,8 @@ pub enum Purpose {
     Block,
     /// A block that is certainly inside a stale critical section of one of its locks. It passes that block.
     NestedBlock,
-    /// A block that may be inside such a block. It waits for one lease, and then passes.
+    /// A block that may be inside such a block. It waits like a `Block`, but without a timeout it fails after one
+    /// lease instead of risking a deadlock.
     MaybeNestedBlock,
 }
 
@@ -33,6 +38,11 @@ impl Purpose {
     /// The purpose of a block.
     pub fn block(is_nested: bool) -> Self {
         if is_nested { Purpose::NestedBlock } else { Purpose::Block }
+    }
+
+    /// Whether the use may begin beside a stale critical section.
+    pub(super) fn passes_lost_blocks(self) -> bool {
+        matches!(self, Purpose::Guard | Purpose::NestedBlock)
     }
 }
 
@@ -99,6 +109,30 @@ impl Sessions {
         let passes: Vec<_> = blocked.map(BlockedLock::pass).collect();
         let warn = || passes.iter().filter_map(Pass::take_report).for_each(|name| self.warn(name, GOES_BACK));
         if passes.is_empty() { acquire.await } else { after_losses(&session.client, warn, acquire).await }
+    }
+
+    /// Runs an acquire. If a stale critical section may be waiting for it, and no timeout would end that deadlock, it
+    /// fails once it finds such a block after a `lease` of waiting.
+    pub(super) async fn unless_stuck<T>(
+        &self,
+        locks: &[(LockName, Mode)],
+        purpose: Purpose,
+        wait: Wait,
+        lease: Duration,
+        mut acquire: Pin<&mut impl Future<Output = Result<T, Error>>>,
+    ) -> Result<T, Error> {
+        if purpose != Purpose::MaybeNestedBlock || wait != Wait::Unlimited {
+            return acquire.await;
+        }
+        loop {
+            if let Some(result) = self.timer()?.within(lease, acquire.as_mut()).await {
+                return result;
+            }
+            // Even a stale reader can block a new reader, if a writer waits between them.
+            if locks.iter().flat_map(|(name, _)| self.blocked(name)).any(|lock| lock.excludes(Mode::Exclusive)) {
+                return Err(Error::new(ErrorKind::Timeout, STUCK));
+            }
+        }
     }
 
     /// Like [`Sessions::excluding`], and logs the first such lock of a block.

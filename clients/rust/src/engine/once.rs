@@ -104,7 +104,7 @@ impl Sessions {
         grace: Duration,
     ) -> Result<(Arc<Session>, Result<Once, OnceError>), Error> {
         let lock = [(job.name.clone(), Mode::Exclusive)];
-        let may_pass = may_pass_lost_blocks(purpose);
+        let may_pass = purpose.passes_lost_blocks();
         if !may_pass {
             // A job does not wait, so a stale critical section counts as a run that is still active.
             let warning = std::sync::Once::new();
@@ -136,7 +136,7 @@ impl Sessions {
         }
 
         let mut may_begin = held.keep_for_block(|block| !block.is_lost());
-        if may_begin && !may_pass_lost_blocks(purpose) {
+        if may_begin && !purpose.passes_lost_blocks() {
             // Another block can have lost the lock since the check before the request.
             may_begin = self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_none();
         }
@@ -148,12 +148,6 @@ impl Sessions {
         self.check_not_closed().map_err(|error| error.about(&job.name))?;
         Err(held.loss())
     }
-}
-
-/// Whether a run may begin beside a stale critical section. A nested block is inside that block, and a manual guard may
-/// be.
-fn may_pass_lost_blocks(purpose: Purpose) -> bool {
-    matches!(purpose, Purpose::Guard | Purpose::NestedBlock)
 }
 
 /// How long a request for a run waits for the end of an outage.
