@@ -9,6 +9,7 @@ pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
 pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Pause};
 pub use crate::core::clock::Clocks;
+pub use crate::core::early_calls::{period_of_call, wait_before_run};
 pub use crate::core::grace::Grace;
 pub use crate::core::opening::{OpenStep, Opening};
 pub use crate::core::outbox::BatchId;

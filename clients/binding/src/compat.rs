@@ -46,7 +46,8 @@ impl Client {
     pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
         let Job { name, period, offset, retry, max_hold } = job;
         let turn = v2::every(period, offset)
-            .map(|period| Box::pin(self.0.run_once(v2::Job { name, period, retry, max_hold })));
+            .map(|period| v2::Job { name, period, retry, max_hold })
+            .map(|job| Box::pin(self.0.run_once_for(job, v2::Purpose::Guard, true)));
         async move {
             Ok(match turn?.await? {
                 v2::Turn::Run(held) => Turn::Run(Held(held)),

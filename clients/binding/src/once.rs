@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use lock_client::Period;
+use lock_client::cores::period_of_call;
 use plumeria::engine;
 
 use crate::v2::{Error, Held};
@@ -10,12 +11,12 @@ use crate::v2::{Error, Held};
 /// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
 const ROUNDING: Duration = Duration::from_micros(1);
 
-/// The period that contains the present time. Periods count from `offset` after the start of 1970 in UTC.
+/// The period that a call counts towards now. Periods count from `offset` after the start of 1970 in UTC.
 ///
 /// # Errors
 /// The length is out of range.
 pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
-    Period::containing(SystemTime::now(), length.saturating_add(ROUNDING), offset.saturating_add(ROUNDING))
+    period_of_call(SystemTime::now(), length.saturating_add(ROUNDING), offset.saturating_add(ROUNDING))
         .map_err(Error::invalid)
 }
 

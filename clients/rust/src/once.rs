@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lock_client::cores::period_of_call;
 use lock_client::{Holder, LockName, Mark, Period};
 
 use crate::engine::{self, Turn};
@@ -28,7 +29,8 @@ enum Periods {
 
 impl Job {
     /// Creates a job that runs once per `period`. Periods are counted from the Unix epoch, using this host's
-    /// clock.
+    /// clock. A call in the last second of a period, or its last tenth if that is shorter, waits for the next period
+    /// and counts towards it.
     pub fn every(name: impl Into<String>, period: Duration) -> Self {
         Job {
             name: name.into(),
@@ -79,9 +81,7 @@ impl Job {
             Err(_) => Err(Error::invalid("a period begins and ends after 1970")),
         };
         let period = match (self.periods, self.offset) {
-            (Periods::Every(length), offset) => {
-                Period::containing(SystemTime::now(), length, offset.unwrap_or_default())
-            }
+            (Periods::Every(length), offset) => period_of_call(SystemTime::now(), length, offset.unwrap_or_default()),
             (Periods::Between(start, end), None) => Period::new(ms(start)?, ms(end)?),
             (Periods::Between(..), Some(_)) => {
                 return Err(Error::invalid("a job with a start and an end has no offset"));

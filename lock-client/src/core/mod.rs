@@ -5,6 +5,7 @@ pub(crate) mod clerk;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod early_calls;
 pub(crate) mod exchange;
 pub(crate) mod follower;
 pub(crate) mod grace;

@@ -6,9 +6,9 @@
 //! A run holds the exclusive lock of the job's name, so two runs never overlap. Only the holder
 //! checks and sets the mark, so two runs never both find a period free.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_client::cores::Hold;
+use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
 use crate::cluster::held_locks::HeldLocks;
@@ -87,8 +87,16 @@ pub(crate) async fn begin(
     once: &RunRequest,
     request: &LockRequest<'_>,
     common: &Common,
-    interrupted: impl AsyncFnMut() -> Failure,
+    mut interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<Result<(HeldLocks, Option<Mark>), Skip>, Failure> {
+    // This comes before the request, so that it uses up none of the time of `--wait`.
+    while let Some(wait) = wait_before_run(once.period, SystemTime::now()) {
+        tokio::select! {
+            () = tokio::time::sleep(wait) => {}
+            failure = interrupted() => return Err(failure),
+        }
+    }
+
     let period_end = UNIX_EPOCH.checked_add(Duration::from_millis(once.period.until_ms()));
     let request = &LockRequest { period_end, ..*request };
     let attempt =

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use lock_client::cores::period_of_call;
 use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest};
 
 use crate::cluster::period_request::Skip;
@@ -23,7 +24,7 @@ pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunReques
             let (period, schedule) = calendar.period(now).map_err(Failure::usage)?;
             ("--schedule", RunRequest::new(period, retry).with_schedule(schedule))
         }
-        (None, Some(length)) => match Period::containing(now, length, once.offset.unwrap_or_default()) {
+        (None, Some(length)) => match period_of_call(now, length, once.offset.unwrap_or_default()) {
             Ok(period) => ("--once-per", RunRequest::new(period, retry)),
             Err(error @ PeriodError::Clock) => return Err(Failure::system(error)),
             Err(error) => return Err(Failure::usage(error)),

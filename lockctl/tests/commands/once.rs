@@ -67,6 +67,32 @@ fn one_of_many_hosts_runs_a_short_job_also_across_a_fail_over_and_a_restart() {
     is_skipped(&server);
 }
 
+/// Sleeps until shortly before a period of this length starts, and returns that start.
+pub(crate) fn just_before_period(length: Duration) -> SystemTime {
+    let lead = Duration::from_millis(800);
+    let current = Period::containing(SystemTime::now() + lead, length, Duration::ZERO).expect("a period");
+    let start = UNIX_EPOCH + Duration::from_millis(current.until_ms());
+    std::thread::sleep((start - lead).duration_since(SystemTime::now()).unwrap_or_default());
+    start
+}
+
+#[test]
+fn a_call_just_before_a_period_waits_for_it_and_counts_towards_it() {
+    let (server, _client) = Server::serving();
+    let start = just_before_period(Duration::from_secs(60));
+    let cases: [(&str, &[&str]); 3] = [
+        ("plain", &["--once-per", "1m"]),
+        ("hasty", &["--once-per", "1m", "--wait", "1ms"]),
+        ("scheduled", &["--schedule", "TZ=UTC * * * * *"]),
+    ];
+    program::in_parallel(&cases, |(name, options)| {
+        let line = [&["run"], options, &[name, "--", "sh", "-c", "echo $LOCK_PERIOD; date -u +%FT%T.%NZ"]].concat();
+        let (exit, stdout, stderr) = output(&server.endpoint, &line);
+        let times: Vec<_> = stdout.lines().map(|line| humantime::parse_rfc3339(line).expect("a time")).collect();
+        assert!(exit == 0 && times[0] == start && times[1] >= start, "{name}: {stdout} {stderr}");
+    });
+}
+
 #[test]
 fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     let ((server, _client), today) = (Server::serving(), Today::new());

@@ -5,11 +5,12 @@
 //! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long a use tolerates
 //! an outage.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_client::cores::Hold;
+use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
 use super::session::Session;
@@ -67,6 +68,9 @@ impl Sessions {
 
     /// [`Sessions::run_once`] without the reports to the listener.
     async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
+        if is_regular {
+            self.wait_for_period(job.period).await.map_err(|error| error.about(&job.name))?;
+        }
         let limits = WaitLimits::new(Wait::Try, outage_wait_max(job, is_regular, grace));
         let attempt = |session| self.request_run(session, job, purpose, grace);
         let (session, answer) = self.call_within(limits, attempt).await.map_err(|error| error.about(&job.name))?;
@@ -89,6 +93,15 @@ impl Sessions {
             Ok(Once::Active(holder)) => Ok(Turn::Active(holder)),
             Err(error) => Err(Error::from(error).about(&job.name)),
         }
+    }
+
+    /// Delays a call that has come just before its period.
+    async fn wait_for_period(&self, period: Period) -> Result<(), Error> {
+        while let Some(wait) = wait_before_run(period, SystemTime::now()) {
+            self.check_not_closed()?;
+            self.unless_closed(self.timer()?.within(wait, pending::<()>())).await?;
+        }
+        Ok(())
     }
 
     /// Asks for the run in one session. Returns that session and the answer.

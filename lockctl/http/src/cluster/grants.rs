@@ -1,17 +1,17 @@
 //! Locks, permits and runs that a caller's cluster session acquires.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, Shared, try_join_all};
-use lock_client::cores::Hold;
+use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{
     AcquireError, ClaimError, LockClient, LockValue, Mode, OnceError, Period, PermitError, PermitSize, PublishError,
     QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{NOT_CONNECTED, SessionLink};
 use crate::blockers::values_of;
@@ -224,6 +224,9 @@ async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
 /// Acquires the lock of a job without waiting, and begins its run. Fails with [`Refusal::Skipped`] if the period has
 /// had its run, or if the lock is in use.
 async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Hold, Failure> {
+    while let Some(wait) = wait_before_run(period, SystemTime::now()) {
+        sleep(wait).await;
+    }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
     let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
         // A lease that is nearly over must not use up the period.

@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use hyper::StatusCode;
-use lock_client::{Period, TransferError};
+use lock_client::TransferError;
+use lock_client::cores::period_of_call;
 use serde_json::json;
 
 use super::Api;
@@ -113,8 +114,8 @@ impl Api {
     }
 }
 
-/// The run of the period that the clock of this host is in.
+/// The run of the period that a request counts towards, by this host's clock.
 fn current_run(Once { name, length, offset, retry }: Once) -> Result<Acquire, String> {
-    let period = Period::containing(SystemTime::now(), length, offset).map_err(|error| error.to_string())?;
+    let period = period_of_call(SystemTime::now(), length, offset).map_err(|error| error.to_string())?;
     Ok(Acquire { wanted: Wanted { items: vec![Item::Lock(name)], kind: GrantKind::Run { period, retry } }, wait: None })
 }

@@ -1,8 +1,9 @@
 //! An HTTP request that waits for locks, and its answer if it does not get them in time.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
+use lock_client::cores::wait_before_run;
 use lock_client::{LockClient, QueryError};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -51,12 +52,8 @@ impl Service {
     /// A background task does the acquiring, and this request waits for it. When its wait is over, the request asks the
     /// cluster every [`TICK`] for the holders. That ends with a grant, with a final report, or after [`REPORT_WAIT`].
     pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Result<Acquired, Refusal> {
-        // A caller with `wait` may repeat its request to wait longer, and must not move to the end of the queue. A run
-        // of a scheduled job keeps its place even without `wait`, because its grant can use up the period. If that
-        // answer is lost, a repeated request must still find the grant.
-        let is_run = matches!(request.wanted.kind, GrantKind::Run { .. });
-        let mut caller = WaitingCaller { service: self, keeps_place: request.wait.is_some() || is_run, id: None };
-        let mut next_report = Instant::now() + request.wait.unwrap_or(TRY_WAIT);
+        let mut caller = WaitingCaller { service: self, request, id: None };
+        let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
         loop {
@@ -148,6 +145,12 @@ async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, Quer
     Ok(Report { answer: Ok(Holders::OfPermits(semaphore.holders.into_iter().map(Into::into).collect())), is_final })
 }
 
+/// How long an early request for a run still waits for its period. Zero for all other requests.
+fn time_to_period(request: &Acquire) -> Duration {
+    let GrantKind::Run { period, .. } = request.wanted.kind else { return Duration::ZERO };
+    wait_before_run(period, SystemTime::now()).unwrap_or_default()
+}
+
 pub(super) fn unanswered() -> Refusal {
     Refusal::Unavailable(format!("no primary answered within {REPORT_WAIT:?}"))
 }
@@ -155,15 +158,26 @@ pub(super) fn unanswered() -> Refusal {
 /// A caller that waits. It stops waiting when its connection closes.
 struct WaitingCaller<'a> {
     service: &'a Service,
-    /// Whether the session stays in the queue for a while afterwards, so that a repeated request finds its place.
-    keeps_place: bool,
+    request: &'a Acquire,
     id: Option<WaitId>,
+}
+
+impl WaitingCaller<'_> {
+    /// Whether the session stays in the queue for a while afterwards, so that a repeated request finds its place.
+    ///
+    /// A caller with `wait` may repeat its request to wait longer, and must not move to the end of the queue. A run of
+    /// a scheduled job keeps its place once its period has started, because its grant can use up the period. If that
+    /// answer is lost, a repeated request must still find the grant.
+    fn keeps_place(&self) -> bool {
+        let is_run = matches!(self.request.wanted.kind, GrantKind::Run { .. });
+        self.request.wait.is_some() || (is_run && time_to_period(self.request).is_zero())
+    }
 }
 
 impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.service.decide(|sessions, now| sessions.leave(now, id, self.keeps_place));
+            self.service.decide(|sessions, now| sessions.leave(now, id, self.keeps_place()));
         }
     }
 }

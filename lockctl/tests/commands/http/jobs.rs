@@ -1,6 +1,6 @@
 //! Jobs and their outcomes, over HTTP and on the web page.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 use lock_client::{LockClient, Once, Period, Retry, Run, RunOutcome, RunRequest, Schedule};
@@ -9,6 +9,7 @@ use test_size::short_or_long;
 
 use super::browser::Browser;
 use super::caller::Service;
+use crate::once::{just_before_period, latest};
 use crate::program::until;
 use crate::server::Server;
 
@@ -23,6 +24,18 @@ async fn begin(client: &LockClient, name: &str, hours_ago: u32) -> Run {
         Ok(Once::Run(run)) => run,
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn a_request_just_before_a_period_waits_for_it_even_beyond_the_lease_of_its_session() {
+    let (server, _client) = Server::serving();
+    let service = Service::start_without_token(&server.endpoint);
+    service.get("/v1/locks");
+    let start = just_before_period(Duration::from_secs(10));
+    let session = service.open("early", 500);
+    let (status, answer) = service.of(&session, "POST", "/v1/once?name=job&period=10s");
+    assert!(status == 200 && SystemTime::now() >= start, "{status} {answer}");
+    assert_eq!(UNIX_EPOCH + Duration::from_millis(latest(&server, "job").run.period.from_ms()), start);
 }
 
 #[test]
