@@ -64,7 +64,7 @@ macro_rules! options_of_a_use {
         }
 
         /// Sets the maximum hold time, after which the guard is invalid. The client releases the lock a tenth of the
-        /// lease later, even if your code hangs. Default: no limit.
+        /// lease later, even if your code hangs. Zero is invalid. Default: no limit.
         #[must_use]
         pub fn max_hold(mut self, max_hold: Duration) -> Self {
             self.options.max_hold = Some(max_hold);

@@ -18,6 +18,7 @@ use lock_client::{
     Ticket, WatchedLock,
 };
 
+use super::request::check_max_hold;
 use super::session::Session;
 use super::{Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
@@ -58,6 +59,7 @@ impl Sessions {
         purpose: Purpose,
         mut limits: WaitLimits,
     ) -> Result<Vec<Held>, Error> {
+        check_max_hold(request.max_hold).map_err(|error| request.named(error))?;
         if let Some(ticket) = ticket {
             request.check_ticket(ticket)?;
             limits = limits.with_ticket();
@@ -178,6 +180,7 @@ impl Sessions {
         purpose: Purpose,
         limits: WaitLimits,
     ) -> Result<Held, Error> {
+        check_max_hold(max_hold).map_err(|error| error.about(ticket.name()))?;
         let call = pin!(self.claim_unobserved(ticket, cache, max_hold, purpose, limits));
         self.observe(&[(ticket.name().clone(), Mode::Exclusive)], Kind::Lock, call, std::slice::from_ref).await
     }
@@ -239,6 +242,7 @@ impl Sessions {
         max_hold: Option<Duration>,
         limits: WaitLimits,
     ) -> Result<Held, Error> {
+        check_max_hold(max_hold).map_err(|error| error.about(name))?;
         let WaitLimits { wait, started, grace, .. } = limits;
         let attempt = |session: Arc<Session>| async move {
             loop {

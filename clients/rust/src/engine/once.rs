@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
+use super::request::check_max_hold;
 use super::session::Session;
 use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
@@ -62,6 +63,7 @@ impl Sessions {
         is_regular: bool,
         grace: Duration,
     ) -> Result<Turn, Error> {
+        check_max_hold(job.max_hold).map_err(|error| error.about(&job.name))?;
         let call = pin!(self.decide(job, purpose, is_regular, grace));
         self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::uses).await
     }

@@ -112,6 +112,15 @@ pub fn outage_grace(grace: Duration) -> Result<Duration, Error> {
     Err(Error::invalid(format!("the outage grace must be 0, or from 1 s to 24 hours, not {grace:?}")))
 }
 
+/// Rejects a maximum hold time of zero, which would give the caller a lock that is already lost. In other libraries,
+/// zero means no limit.
+pub(super) fn check_max_hold(max_hold: Option<Duration>) -> Result<(), Error> {
+    if max_hold == Some(Duration::ZERO) {
+        return Err(Error::invalid("the maximum hold time must be more than 0; omit it to hold without a limit"));
+    }
+    Ok(())
+}
+
 impl Wait {
     /// No timeout means no limit, and a timeout of 0 is a try.
     pub fn of(timeout: Option<Duration>) -> Self {
