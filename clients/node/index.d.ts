@@ -226,7 +226,7 @@ export interface WaitOptions {
   signal?: AbortSignal;
   /** Maximum wait. With 0, the client waits only for the cluster's response. Default: no limit. */
   timeout?: number;
-  /** Time after which the lock becomes invalid and is released, even if the event loop hangs. Default: no limit. */
+  /** Time after which the lock becomes invalid and is released, even if the event loop hangs. Not 0. Default: no limit. */
   maxHold?: number;
   /**
    * Grace period (1 s to 24 hours) during which the lock is suspended rather than lost once its lease runs out. The
@@ -234,8 +234,11 @@ export interface WaitOptions {
    * the lock meanwhile, so confirm it before each step, or use a fence. Default: 0.
    */
   outageGrace?: number;
-  /** Warnings to suppress for this acquisition, even in a strict client. */
-  allow?: readonly ('no-table' | 'release-before-commit')[];
+  /**
+   * Checks to turn off for this acquisition. With `no-table`, a fenced callback need not use its transaction. With
+   * `unfinished-work`, the callback may be or return a generator, whose body then runs without the lock.
+   */
+  allow?: readonly ('no-table' | 'release-before-commit' | 'unfinished-work')[];
 }
 
 export interface LockOptions extends WaitOptions {
@@ -371,7 +374,10 @@ export interface Permit extends Held {
 }
 
 export interface OnceOptions {
-  /** Length of each period, at most 366 days. */
+  /**
+   * Length of each period, at most 366 days. A call in the last second of a period, or its last tenth if that is
+   * shorter, waits for the next period and counts towards it.
+   */
   period: number;
   /** Start of the first period, in ms since the Unix epoch. Must be less than `period`. Default: 0. */
   offset?: number;

@@ -26,8 +26,8 @@ const isTimestamp = (value) => Number.isSafeInteger(value) && Number(value) >= 0
 /** @param {unknown} value */
 const isLogger = (value) => ['info', 'warn'].every((level) => typeof Object(value)[level] === 'function');
 
-/** All libraries accept the same names, although this one never warns of a release before a commit. */
-const WARNINGS = ['no-table', 'release-before-commit'];
+/** The mistakes that a request can allow. This library accepts `release-before-commit`, but does not detect it. */
+const MISTAKES = ['no-table', 'release-before-commit', 'unfinished-work'];
 
 /** @type {Set<string>} The members of running test clusters. Their clients ignore the variables. */
 const testMembers = new Set();
@@ -43,9 +43,9 @@ const RULES = {
   count: ['a whole number from 1 to 4294967295', (value) => typeof value === 'number' && value > 0 && value >>> 0 === value],
   mode: ["'exclusive' or 'shared'", (value) => value === 'exclusive' || value === 'shared'],
   signal: ['an AbortSignal', (value) => value instanceof AbortSignal],
-  callback: ['a function', (value) => typeof value === 'function'],
+  callback: ['a function that is not a generator', (value) => typeof value === 'function' && !types.isGeneratorFunction(value)],
   logger: ['an object with the methods info and warn', isLogger],
-  allow: [`an array of '${WARNINGS.join("' or '")}'`, (value) => Array.isArray(value) && value.every((name) => WARNINGS.includes(name))],
+  allow: [`an array of '${MISTAKES.join("' or '")}'`, (value) => Array.isArray(value) && value.every((name) => MISTAKES.includes(name))],
   any: ['any value', () => true],
   object: ['an object', (value) => typeof value === 'object' && value !== null && !Array.isArray(value)],
 };
@@ -97,26 +97,43 @@ function checkTicket(ticket) {
   if (typeof ticket !== 'string') throw new InvalidArgumentError(`the ticket must be a string, not ${ticket === null ? null : typeof ticket}`);
 }
 
-let hasWarnedOfCallback = false;
-
-/** @param {unknown} extra The argument after the options of `acquire`. */
-function warnOfCallback(extra) {
-  if (typeof extra !== 'function' || hasWarnedOfCallback) return;
-  hasWarnedOfCallback = true;
-  process.emitWarning('acquire never calls a callback, and its lock stays held; call request instead', 'PlumeriaWarning');
+/** @param {unknown[]} values The arguments of `acquire` after the name. */
+function rejectCallback(...values) {
+  if (values.some((value) => typeof value === 'function')) {
+    throw new InvalidArgumentError('acquire takes no callback; call request instead, which runs it and then releases the lock');
+  }
 }
 
 /**
  * Checks a function that is to run under a lock or permit.
  * @param {string} what
  * @param {unknown} work
+ * @param {{ allow?: unknown } | undefined} options They may be unchecked.
  */
-function checkWork(what, work) {
-  check(what, work, RULES.callback);
-  if (types.isGeneratorFunction(work)) {
-    const remedy = 'see docs/clients/node.md#stream-an-answer';
-    process.emitWarning(`${what} is a generator function, so its body runs without the lock; ${remedy}`, 'PlumeriaWarning');
-  }
+function checkWork(what, work, options) {
+  if (types.isGeneratorFunction(work)) rejectUnfinishedWork(`${what} is a generator function`, options?.allow);
+  else check(what, work, RULES.callback);
+}
+
+/**
+ * Checks what a function has returned under a lock or permit.
+ * @param {unknown} result
+ * @param {unknown} allow
+ */
+function checkResult(result, allow) {
+  if (typeof result === 'object' && types.isGeneratorObject(result)) rejectUnfinishedWork('the callback returned a generator', allow);
+}
+
+/**
+ * @param {string} problem
+ * @param {unknown} allow
+ */
+function rejectUnfinishedWork(problem, allow) {
+  if (Array.isArray(allow) && allow.includes('unfinished-work')) return;
+  throw new InvalidArgumentError(
+    `${problem}, whose body would run after the lock is released; consume the generator inside an async callback, or ` +
+      "request the lock inside the generator. If its body needs no lock, pass { allow: ['unfinished-work'] }",
+  );
 }
 
 /**
@@ -128,7 +145,7 @@ function checkWork(what, work) {
  */
 function optionsAndCallback(rest) {
   const [options, callback] = rest.length === 1 ? [undefined, rest[0]] : rest;
-  checkWork('the callback', callback);
+  checkWork('the callback', callback, options);
   return [options ?? {}, callback];
 }
 
@@ -151,4 +168,4 @@ function timeoutOf({ ifAvailable, timeout, signal }) {
   return ifAvailable ? 0 : timeout;
 }
 
-module.exports = { RULES, check, checkOptions, checkTicket, checkWork, notSupported, optionsAndCallback, testMembers, timeoutOf, warnOfCallback };
+module.exports = { RULES, check, checkOptions, checkResult, checkTicket, checkWork, notSupported, optionsAndCallback, rejectCallback, testMembers, timeoutOf };

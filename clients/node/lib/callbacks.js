@@ -2,8 +2,9 @@
 'use strict';
 
 const { setImmediate: nextTurn } = require('node:timers/promises');
+const { checkResult } = require('./arguments.js');
 const { lostError } = require('./errors.js');
-const { Held, Lock } = require('./held.js');
+const { ALLOWED, Held, Lock } = require('./held.js');
 const { keepAlive } = require('./waiting.js');
 
 /** @import { LockLostError } from './errors.js' */
@@ -87,6 +88,7 @@ class Callbacks {
           signal?.throwIfAborted();
           for (const lock of locks) Held.beginBlock(lock);
           value = await callback();
+          if (locks.length > 0) checkResult(value, Reflect.get(locks[0], ALLOWED));
           if (locks.some(Held.needsConfirmation)) await Promise.all(locks.map(Held.confirmEnd));
         } catch (error) {
           failure = { cause: error };

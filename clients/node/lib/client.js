@@ -4,7 +4,7 @@
 const { basename } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const {
-  RULES, check, checkOptions, checkTicket, checkWork, notSupported, optionsAndCallback, testMembers, timeoutOf, warnOfCallback,
+  RULES, check, checkOptions, checkResult, checkTicket, checkWork, notSupported, optionsAndCallback, rejectCallback, testMembers, timeoutOf,
 } = require('./arguments.js');
 const { Callbacks } = require('./callbacks.js');
 const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
@@ -168,7 +168,7 @@ class Client {
    * @param {unknown} [extra]
    */
   async acquire(name, options = {}, extra = undefined) {
-    warnOfCallback(extra);
+    rejectCallback(options, extra);
     return await this.#acquire(name, options, GUARD);
   }
 
@@ -298,7 +298,7 @@ class Client {
     checkOptions(options, ONCE);
     const { retry = false, maxHold, outageGrace } = options;
     const schedule = scheduleOf(options);
-    checkWork('the job', job);
+    checkWork('the job', job, options);
     this.#hook?.refuseInside();
     const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
     const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
@@ -309,6 +309,7 @@ class Client {
       let value;
       try {
         value = await job(run);
+        checkResult(value, options.allow);
       } catch (error) {
         // A failure to record this must not hide the job's error.
         await wait(() => this.#client.failed(turn.grant.key)).catch(() => {});

@@ -332,4 +332,4 @@ class Permit extends Held {
   }
 }
 
-module.exports = { CHECK_STEP, Held, Lock, Permit, Run };
+module.exports = { ALLOWED, CHECK_STEP, Held, Lock, Permit, Run };

@@ -1,7 +1,7 @@
 // Semaphores. index.d.ts describes the class.
 'use strict';
 
-const { RULES, checkOptions, optionsAndCallback, warnOfCallback } = require('./arguments.js');
+const { RULES, checkOptions, optionsAndCallback, rejectCallback } = require('./arguments.js');
 const { Held, Permit } = require('./held.js');
 const { waiting } = require('./listener.js');
 const { waitForGrant } = require('./waiting.js');
@@ -43,7 +43,7 @@ class Semaphore {
    * @param {unknown} [extra]
    */
   async acquire(options = {}, extra = undefined) {
-    warnOfCallback(extra);
+    rejectCallback(options, extra);
     checkOptions(options, PERMIT);
     const { weight = 1, maxHold, outageGrace } = options;
     const { name, limit } = this;

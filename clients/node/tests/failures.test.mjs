@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { LockLostError } from 'plumeria';
-import { ONCE, Program, TIMEOUT, cluster, test } from './support.mjs';
+import { LockLostError, connect } from 'plumeria';
+import { ONCE, Program, TIMEOUT, cluster, isFree, never, test } from './support.mjs';
 
 /** @import { Client, Held } from 'plumeria' */
 
@@ -131,23 +131,52 @@ test('a dropped lock causes a warning, and a released one does not', async ({ na
   assert.match((await program.finish()).join('\n'), /^.*kept' was dropped.*$/);
 });
 
-test('a callback for acquire causes one warning', async ({ program }) => {
-  const lines = await program(`
-    process.removeAllListeners('warning').on('warning', ({ message }) => message.includes('never calls') && console.log('warned'));
-    const locks = await connect();
-    for (const left of [1, 2]) (await locks.acquire(NAME, {}, () => console.log(left))).release();`).finish();
-  assert.deepEqual(lines, ['warned']);
+test('a callback for acquire is rejected, and takes no lock', async ({ locks, name }) => {
+  const [client, semaphore] = /** @type {any[]} */ ([locks, locks.semaphore(name, 1)]);
+  const calls = [() => client.acquire(name, never), () => client.acquire(name, {}, never), () => semaphore.acquire(never), () => semaphore.acquire({}, never)];
+  for (const call of calls) await assert.rejects(call, { name: 'InvalidArgumentError', message: /call request instead/ });
+  assert.ok(await isFree(locks, name));
 });
 
-test('a generator function as a callback causes a warning', async ({ program }) => {
-  const lines = await program(`
-    process.removeAllListeners('warning').on('warning', ({ message }) => message.includes('generator') && console.log(message.split(' is ')[0]));
-    const locks = await connect();
-    await locks.request(NAME, async () => {});
-    await locks.request(NAME, async function* () {});
-    await locks.runOnce(NAME, { period: 3_600_000 }, function* () {});
-  `).finish();
-  assert.deepEqual(lines, ['the callback', 'the job']);
+const UNFINISHED = { name: 'InvalidArgumentError', message: /request the lock inside the generator.*allow: \['unfinished-work'\]/ };
+
+test('a generator function is rejected before it takes a lock, a ticket or a period', async ({ locks, other, name }) => {
+  const ticket = await other.request(name, (lock) => lock.transfer({ within: 600_000 }));
+  for (const work of [function* () {}, async function* () {}]) {
+    await assert.rejects(locks.request(name, { timeout: 0 }, work), UNFINISHED);
+    await assert.rejects(locks.requestAll([name], { timeout: 0 }, work), UNFINISHED);
+    await assert.rejects(locks.semaphore(name, 1).request(work), UNFINISHED);
+    await assert.rejects(locks.claim(ticket, work), UNFINISHED);
+    await assert.rejects(locks.runOnce(`${name}/job`, ONCE, work), UNFINISHED);
+    await assert.rejects(connect({ onRevoke: work }), /onRevoke must be a function that is not a generator/);
+  }
+  await locks.claim(ticket, () => {});
+  assert.equal((await locks.runOnce(`${name}/job`, ONCE, () => {})).status, 'ran');
+});
+
+test('a returned generator fails the call unless it is allowed', async ({ locks, name }) => {
+  async function* parts() {
+    yield 1;
+  }
+  await assert.rejects(locks.request(name, () => parts()), UNFINISHED);
+  await assert.rejects(locks.runOnce(name, { ...ONCE, retry: true }, async () => parts()), UNFINISHED);
+  const allow = /** @type {const} */ (['unfinished-work']);
+  assert.equal((await locks.runOnce(name, { ...ONCE, retry: true, allow }, () => parts())).status, 'ran');
+  assert.equal((await (await locks.request(name, { allow }, parts)).next()).value, 1);
+  // Other iterators are usually views of finished work.
+  assert.deepEqual([...(await locks.request(name, () => [1].values()))], [1]);
+});
+
+test('a maximum hold of zero is rejected before it takes a lock, a ticket or a period', async ({ locks, name }) => {
+  const [options, error] = [{ maxHold: 0 }, { name: 'InvalidArgumentError', message: /maximum hold time must be more than 0/ }];
+  await assert.rejects(locks.acquire(name, options), error);
+  await assert.rejects(locks.requestAll([name], options, never), error);
+  await assert.rejects(locks.semaphore(name, 1).request(options, never), error);
+  await assert.rejects(locks.runOnce(name, { ...ONCE, ...options }, never), error);
+  assert.equal((await locks.runOnce(name, ONCE, () => {})).status, 'ran');
+  const ticket = await locks.request(name, (lock) => lock.transfer({ within: 600_000 }));
+  await assert.rejects(locks.claim(ticket, options, never), error);
+  await locks.claim(ticket, () => {});
 });
 
 test('a listener that takes locks does not freeze the close', async ({ program }) => {
