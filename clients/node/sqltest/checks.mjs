@@ -57,6 +57,7 @@ test('an error names a wrong argument, or a version of postgres.js that is too o
   await assert.rejects(fenced(lock, /** @type {any} */ (pool), nothing), /second argument of fenced\(db, lock, callback\).*not an instance of \w*Pool/);
   await assert.rejects(fenced(pool, /** @type {any} */ (null), nothing), /second argument.*not null/);
   await assert.rejects(fenced(/** @type {any} */ (null), lock, nothing), InvalidArgumentError);
+  await assert.rejects(fenced(pool, lock, function* () {}), /callback of fenced.*not a generator/);
   for (const name of ['postgres-3.3', 'postgres-3.4.1']) {
     await assert.rejects(fenced((await import(name)).default(String(url)), lock, nothing), /before 3\.4\.2/);
   }

@@ -142,7 +142,9 @@ const UNFINISHED = { name: 'InvalidArgumentError', message: /request the lock in
 
 test('a generator function is rejected before it takes a lock, a ticket or a period', async ({ locks, other, name }) => {
   const ticket = await other.request(name, (lock) => lock.transfer({ within: 600_000 }));
-  for (const work of [function* () {}, async function* () {}]) {
+  /** @type {(() => unknown)[]} */
+  const generators = [function* () {}, async function* () {}];
+  for (const work of generators) {
     await assert.rejects(locks.request(name, { timeout: 0 }, work), UNFINISHED);
     await assert.rejects(locks.requestAll([name], { timeout: 0 }, work), UNFINISHED);
     await assert.rejects(locks.semaphore(name, 1).request(work), UNFINISHED);
