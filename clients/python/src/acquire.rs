@@ -168,7 +168,7 @@ pub(crate) fn begin_once(
 /// Decides how a new block treats stale critical sections of its locks (C11).
 ///
 /// A plain `Block` waits until they end. That would deadlock inside such a block, so a `NestedBlock` does not wait.
-/// If the nesting is only possible, the result is `MaybeNestedBlock`, which waits for at most one lease.
+/// If the nesting is only possible, the result is `MaybeNestedBlock`, which fails after one lease without a timeout.
 fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     let mut purpose = Purpose::Block;
     for name in this.get().names() {

@@ -193,43 +193,40 @@ def test_an_exception_from_another_thread_ends_a_wait(
     until(lambda: is_free(other, name))
 
 
-def test_a_block_passes_a_lost_one_in_a_generator_after_a_lease(
+def test_a_block_inside_a_lost_one_in_a_generator_fails_after_a_lease(
     cluster: Cluster, name: str
 ) -> None:
     @contextlib.contextmanager
-    def locked(timeout: float = TIMEOUT) -> Iterator[int]:
-        with client.lock(name, timeout=timeout) as held:
-            yield held.token
+    def locked() -> Iterator[None]:
+        with client.lock(name):
+            yield
 
-    tokens = []
-    with Client(lease=3) as client, pytest.raises(plumeria.LockLost), locked() as first:
+    errors = []
+    with Client(lease=3) as client, pytest.raises(plumeria.LockLost), locked():
         cluster.lose_locks(client)
-        with pytest.raises(plumeria.LockTimeout), locked(0):
+        with pytest.raises(plumeria.LockTimeout) as error, locked():
             pass
-        with locked() as second:
-            tokens.append(second)
-    assert tokens[0] > first
+        errors.append(str(error.value))
+    assert "gave up waiting" in errors[0]
 
 
-def test_a_child_task_passes_a_lost_block_after_a_lease(
-    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+def test_a_child_task_of_a_lost_block_fails_after_a_lease(
+    cluster: Cluster, name: str
 ) -> None:
-    tokens = []
+    results: list[BaseException | None] = []
 
     async def child(client: plumeria.AsyncClient) -> None:
-        async with client.lock(name, timeout=TIMEOUT) as held:
-            tokens.append(held.token)
+        async with client.lock(name):
+            pass
 
     async def main() -> None:
-        async with plumeria.AsyncClient(lease=3) as client, client.lock(name) as held:
-            tokens.append(held.token)
+        async with plumeria.AsyncClient(lease=3) as client, client.lock(name):
             cluster.lose_locks(client)
-            await asyncio.gather(child(client))
+            results.extend(await asyncio.gather(child(client), return_exceptions=True))
 
     with pytest.raises(plumeria.LockLost):
         asyncio.run(main())
-    assert tokens[0] < tokens[1]
-    until(lambda: "may be nested" in caplog.text)
+    assert isinstance(results[0], plumeria.LockTimeout)
 
 
 def test_an_acquire_warns_of_a_dropped_lock_object(

@@ -108,10 +108,10 @@ if MINUTE or HOUR begins with *, skipped times are dropped and repeated times
 run twice. lockctl has built-in rules for all time zones, but prefers the
 host's.
 
-With --once-per, each host uses its own clock to determine the period, so a call
-near a boundary may count towards the neighbouring period. Use --offset to move
-the boundaries. Periods of 1d begin at midnight UTC, and periods of 7d on
-Thursday.
+With --once-per, each host uses its own clock to determine the period. A call in
+the last second of a period (or its last tenth, if that is shorter) waits for
+the next one. Periods of 1d begin at midnight UTC, and periods of 7d on
+Thursday. Use --offset to move the boundaries.
 
 If a lock name starts with '-', put '--' before it:
   lockctl run -- -x -- ./job.sh
