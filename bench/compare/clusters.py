@@ -16,6 +16,8 @@ MEMBERS = 3
 START_TIMEOUT_S = 60
 # Variables such as LOCK_ENDPOINTS would lead the programs to another cluster.
 VARIABLES = {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
+# Earlier versions ignore this variable, but would reject the flag.
+MEMBER_VARIABLES = VARIABLES | {"LOCK_SERVER_AUTO_INIT": "true"}
 RULES = """[[rule]]
 client = "*"
 prefix = "bench/"
@@ -90,7 +92,7 @@ class Cluster:
     def start(self, member: int) -> subprocess.Popen[bytes]:
         with (self.dir / f"{member}.log").open("w") as log:
             command = guarded(self.command(member))
-            return subprocess.Popen(command, env=VARIABLES, stdout=log, stderr=log)
+            return subprocess.Popen(command, env=MEMBER_VARIABLES, stdout=log, stderr=log)
 
     def __enter__(self) -> "Cluster":
         with contextlib.ExitStack() as stack:

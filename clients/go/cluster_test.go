@@ -119,7 +119,7 @@ func (c *cluster) start(member int) error {
 		list = append(list, fmt.Sprint(i+1, "=", endpoint))
 	}
 	process := exec.Command(serverProgram(), "--id", fmt.Sprint(member+1), "--cluster", strings.Join(list, ","),
-		"--data-dir", filepath.Join(c.directory, fmt.Sprint(member)), "--log-mib=4", "--allow-volatile")
+		"--data-dir", filepath.Join(c.directory, fmt.Sprint(member)), "--log-mib=4", "--allow-volatile", "--auto-init")
 	if c.flags != nil {
 		process.Args = append(process.Args, c.flags(member)...)
 	}

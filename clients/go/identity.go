@@ -17,7 +17,7 @@ func (r *route) checkCluster(cluster wire.Cluster) error {
 	defer r.mu.Unlock()
 	switch none := (wire.Cluster{}); {
 	case cluster == none:
-		return errors.New("it has not joined a cluster yet")
+		return errors.New("it has not joined a cluster yet (run 'lockctl init' for a new cluster, or restore one that lost its data)")
 	case r.cluster != none && cluster != r.cluster:
 		return &wire.Unwelcome{
 			Cluster: cluster, Cause: fmt.Errorf("it belongs to cluster %v, and this client to %v", cluster, r.cluster),

@@ -59,7 +59,7 @@ def start_balancer(deployment: Deployment, backup: int) -> None:
     deployment.run("lock-server", "certs", "other", "--member=1", "--name=other")
     deployment.run("sh", "-ec", "cat other/member-1.* > other.pem; cat locks/member-1/tls/member-1.* > member.pem")
     flags = ["--id=1", "--cluster=1=127.0.0.1:7300", "--data-dir=plain", "--allow-volatile", "--log-mib=4"]
-    deployment.start("plain", "lock-server", *flags)
+    deployment.start("plain", "lock-server", *flags, "--auto-init")
     config = "defaults\n    mode tcp\n    timeout connect 1s\n    timeout client 1m\n    timeout server 1m\n"
     config += f"listen good\n    bind :{GOOD_PORT}\n    server member-1 10.0.0.1:7121\n"
     for port, (name, (front, back, _)) in enumerate(MISTAKES.items(), FIRST_PORT):

@@ -52,10 +52,10 @@ def count(db: sqlite3.Connection, endpoints: str, times: int = 1) -> int:
     return value
 
 
-def start_empty(locks: servers.LockCluster, flag: str) -> None:
+def start_empty(locks: servers.LockCluster, *flags: str) -> None:
     locks.lose_all_data()
     for member in locks.addresses:
-        command = ["lock-server", *locks.flags(member), flag]
+        command = ["lock-server", *locks.flags(member), *flags]
         locks.running[member] = servers._start(command, locks.directory / "log")
 
 
@@ -105,9 +105,9 @@ def test_a_running_client_follows_only_a_cluster_with_greater_tokens(
             return "granted"
 
         servers.until(lambda: attempt() == "granted", "a grant")
-        start_empty(locks, "--tokens=counter")
+        start_empty(locks, "--auto-init", "--tokens=counter")
         servers.until(lambda: "lock-server restore" in attempt(), "the refusal")
-        start_empty(locks, "--tokens=clock")
+        start_empty(locks, "--auto-init", "--tokens=clock")
         servers.until(lambda: attempt() == "granted", "a grant of the new cluster")
 
 

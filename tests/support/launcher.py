@@ -59,6 +59,8 @@ class Members:
         return [f"--id={member}", f"--cluster={self.list}", f"--data-dir={self.data(member)}", "--allow-volatile"]
 
     def launch(self, member: int, program: str, variables: dict[str, str], *flags: str) -> None:
+        # Earlier versions ignore the variable, but would reject the flag.
+        variables = {"LOCK_SERVER_AUTO_INIT": "true", **variables}
         self.running[member] = spawn([program, *self.flags(member), *flags], self.log(member), env=variables)
 
     def stop(self, members: Iterable[int], how: signal.Signals = signal.SIGKILL) -> None:

@@ -152,7 +152,7 @@ def test_a_watch_reports_a_cluster_that_has_lost_its_data(
     @contextlib.contextmanager
     def member(tokens: str) -> Iterator[None]:
         flags = f"--id=1 --cluster=1={endpoint} --allow-volatile --log-mib=4"
-        flags += f" --data-dir={tokens} --tokens={tokens}"
+        flags += f" --data-dir={tokens} --tokens={tokens} --auto-init"
         with subprocess.Popen(["lock-server", *flags.split()], cwd=tmp_path) as process:
             try:
                 yield

@@ -55,8 +55,8 @@ pub enum AddedCall {
     /// Asks whether this member would help to create a cluster without an operator. It needs revision 8.
     #[doc(hidden)]
     MayBootstrap,
-    /// Lets a member with this bootstrap code help to create a cluster during the next seconds. It needs
-    /// revision 8 and the right `members`.
+    /// Lets a member with this bootstrap code help to create a cluster during the next seconds. The code is empty
+    /// for a member that has none. It needs revision 8 and the right `members`.
     #[doc(hidden)]
     AllowBootstrap(String),
     /// Like `HistoryWithOutages`, and also reads the identities of the records' sessions. It needs revision 9.

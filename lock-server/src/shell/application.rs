@@ -6,11 +6,12 @@
 //! which cannot be lost.
 
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{CLOCK_REVISION, Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine, ViewStart};
+use rsm_service::BootstrapPolicy;
 use tokio::sync::watch;
 
 use crate::core::history::Standing;
@@ -29,8 +30,7 @@ pub struct LockApplication {
     machine: Machine,
     outlets: Outlets,
     settings: AddedFlags,
-    /// End of an operator's last consent to a new cluster.
-    bootstraps_until: Option<Instant>,
+    pub(crate) bootstrap: BootstrapPolicy,
     /// Whether the log has said that the setting `tokens` has no effect.
     has_warned_of_tokens: bool,
     /// See [`StateMachine::unknown_op`].
@@ -89,7 +89,7 @@ pub(crate) struct Outlets {
 
 impl LockApplication {
     /// An empty machine.
-    pub(crate) fn new(settings: AddedFlags, outlets: Outlets) -> Self {
+    pub(crate) fn new(settings: AddedFlags, bootstrap: BootstrapPolicy, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
         let outages = OutageReporter::new(Arc::clone(&outlets.history), Arc::clone(&outlets.counters));
@@ -97,7 +97,7 @@ impl LockApplication {
             machine,
             outlets,
             settings,
-            bootstraps_until: None,
+            bootstrap,
             has_warned_of_tokens: false,
             unknown_op: None,
             terms: 0,
@@ -114,11 +114,6 @@ impl LockApplication {
 
     pub(crate) fn settings(&self) -> &AddedFlags {
         &self.settings
-    }
-
-    /// Returns whether this is the first consent that this process gets.
-    pub(crate) fn allow_bootstrap_until(&mut self, end: Instant) -> bool {
-        self.bootstraps_until.replace(end).is_none()
     }
 
     /// The features that this member's state has enabled.
@@ -271,11 +266,14 @@ impl Application for LockApplication {
     }
 
     fn defers_bootstrap(&self) -> Option<&'static str> {
-        let has_consent = self.bootstraps_until.is_some_and(|end| Instant::now() < end);
-        (self.settings.has_bootstrap_code() && !has_consent).then_some(
-            "the data directories of all members are empty: at the first start, run 'lockctl init'; otherwise check \
-             the volumes, or restore a backup",
-        )
+        let advice = if self.settings.has_bootstrap_code() {
+            "the data directories of all members are empty: for a new cluster, run 'lockctl init' with the path of the \
+             bootstrap-code file; if the cluster had data, check the volumes or restore a backup instead"
+        } else {
+            "the data directories of all members are empty: for a new cluster, run 'lockctl init'; if the cluster had \
+             data, check the volumes or restore a backup instead"
+        };
+        self.bootstrap.awaits_operator().then_some(advice)
     }
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
@@ -291,7 +289,7 @@ impl Application for LockApplication {
     }
 
     fn may_bootstrap(&self) -> bool {
-        self.settings.may_bootstrap()
+        self.bootstrap != BootstrapPolicy::Forbidden
     }
 
     fn serving(&mut self) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use lock_protocol::About;
 use rsm::Handle;
-use rsm_service::{Member, MemberSettings, ServeError};
+use rsm_service::{BootstrapPolicy, Member, MemberSettings, ServeError};
 use tokio::runtime;
 use tokio::sync::{Semaphore, watch};
 
@@ -39,12 +39,13 @@ use crate::shell::watches::Watches;
 pub struct Server(Member);
 
 impl Server {
-    /// Binds the addresses, opens the store, and starts the server in the current runtime.
+    /// Binds the addresses, opens the store, and starts the server in the current runtime. It is meant for tests and
+    /// benchmarks, so it behaves as with `auto-init`.
     ///
     /// # Errors
     /// See [`ServeError`].
     pub async fn start(settings: MemberSettings) -> Result<Server, ServeError> {
-        start(settings, Admission::default()).await.map(Server)
+        start(settings, Admission { bootstrap: BootstrapPolicy::Automatic, ..Admission::default() }).await.map(Server)
     }
 
     /// Returns the bound address, or `None` for a local socket.
@@ -75,7 +76,7 @@ impl Server {
 /// serves the connections of clients.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
     // `added` has the settings that `rsm_service::ServeFlags` lacks.
-    let Admission { access, max_connections, network_threads, history, added } = admission;
+    let Admission { access, max_connections, network_threads, history, added, bootstrap } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     // The seats limit the number of connections with sessions.
     let seats = Seats::new(max_connections, rsm_service::connections_max());
@@ -95,6 +96,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
         added,
+        bootstrap,
         Outlets {
             pulse: pulse_sender,
             revoker: revoker.clone(),

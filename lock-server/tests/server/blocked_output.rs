@@ -46,7 +46,8 @@ fn a_member_whose_stderr_is_full_serves_counts_dropped_lines_and_writes_its_last
     run(async {
         let (cluster, ports) = watched(1);
         let (reader, writer) = full_pipe();
-        let member = lock_server().args(cluster.arguments(1)).env("RUST_LOG", "trace").stderr(writer).spawn();
+        let member =
+            lock_server().args(cluster.arguments(1)).arg("--auto-init").env("RUST_LOG", "trace").stderr(writer).spawn();
         let mut member = Running(member.expect("it starts"));
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
         while sample(&get(ports[0], "/metrics").await.1, "plumeria_log_lines_dropped_total") == Some(0.0) {
@@ -68,7 +69,9 @@ fn a_member_that_cannot_start_exits_although_its_stderr_is_full() {
         let (cluster, ports) = watched(1);
         let _in_use = std::net::TcpListener::bind(("127.0.0.1", ports[0])).expect("a free port");
         let (_reader, writer) = full_pipe();
-        let mut member = Running(lock_server().args(cluster.arguments(1)).stderr(writer).spawn().expect("it starts"));
+        let mut member = Running(
+            lock_server().args(cluster.arguments(1)).arg("--auto-init").stderr(writer).spawn().expect("it starts"),
+        );
         assert_eq!(member.exit_code().await, Some(1));
     });
 }

@@ -222,7 +222,7 @@ fn output_to_a_closed_pipe_is_no_error_and_lost_output_is_one() {
 fn after(setup: &str, arguments: &[String]) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{setup}; exec \"$@\"")).arg("sh").arg(env!("CARGO_BIN_EXE_lock-server"));
-    shell.args(arguments);
+    shell.args(arguments).env("LOCK_SERVER_AUTO_INIT", "true");
     shell
 }
 
@@ -482,5 +482,18 @@ fn a_file_from_a_template_is_accepted_with_quotes_and_capitals() {
                     metrics-names = '5'\nno-bootstrap = 'false'";
     let checked = check_settings(settings);
     let said = String::from_utf8_lossy(&checked.stdout);
-    assert!(said.contains("nvm, with a log of 8 MiB") && said.contains("allowed, with counter tokens"), "{checked:?}");
+    assert!(
+        said.contains("nvm, with a log of 8 MiB") && said.contains("by lockctl init, with counter tokens"),
+        "{checked:?}"
+    );
+}
+
+#[test]
+fn auto_init_is_refused_beside_a_setting_that_restricts_the_creation_of_a_cluster() {
+    for (setting, name) in
+        [("no-bootstrap = true", "no-bootstrap"), ("bootstrap-code = '0123456789abcdef'", "bootstrap-code")]
+    {
+        let line = complaint(&check_settings(&format!("data-dir = '/'\nauto-init = true\n{setting}")));
+        assert!(line.contains("auto-init") && line.contains(name) && line.contains("remove one of them"), "{line}");
+    }
 }

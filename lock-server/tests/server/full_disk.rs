@@ -36,7 +36,7 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
         return test_size::skip("it needs a mount namespace");
     }
     let mut member = on_small_disk(env!("CARGO_BIN_EXE_lock-server"));
-    member.args(cluster.arguments(2)).arg("--allow-volatile").env("RUST_LOG", "info,tarpc=warn");
+    member.args(cluster.arguments(2)).args(["--allow-volatile", "--auto-init"]).env("RUST_LOG", "info,tarpc=warn");
     let member = SmallDisk(member.stderr(cluster.open_log(2).expect("a log")).spawn().expect("it starts"));
     [1, 3].into_iter().for_each(|id| cluster.spawn(id));
     run(async {

@@ -24,8 +24,10 @@ async fn reports(cluster: &Cluster, id: usize, text: &str) {
     }
 }
 
-fn spawn_with(cluster: &mut Cluster, id: usize, flag: &str) {
-    cluster.spawn_with(id, &[cluster.arguments(id), vec![flag.into()]].concat());
+const FORBIDDING: &str = "--no-bootstrap --auto-init=false";
+
+fn spawn_with(cluster: &mut Cluster, id: usize, flags: &str) {
+    cluster.spawn_with(id, &[cluster.arguments(id), flags.split(' ').map(str::to_owned).collect()].concat());
 }
 
 fn lose(cluster: &mut Cluster, id: usize) {
@@ -61,7 +63,8 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         let before = grant(&cluster, "a").await;
         for forbidding in [1, 3] {
             (1..=3).for_each(|id| lose(&mut cluster, id));
-            (1..=3).for_each(|id| spawn_with(&mut cluster, id, &format!("--no-bootstrap={}", id == forbidding)));
+            (1..=3)
+                .for_each(|id| spawn_with(&mut cluster, id, if id == forbidding { FORBIDDING } else { "--auto-init" }));
             reports(&cluster, forbidding, "no-bootstrap forbids a new cluster").await;
             // A bootstrap needs only a few messages from here.
             for id in (1..=3).cycle().take(30) {
@@ -74,7 +77,7 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         assert!(grant(&cluster, "a").await > before);
 
         lose(&mut cluster, 3);
-        spawn_with(&mut cluster, 3, "--no-bootstrap");
+        spawn_with(&mut cluster, 3, FORBIDDING);
         while !cluster.status(3).await.is_some_and(|status| status.serving) {
             tokio::time::sleep(POLL).await;
         }
@@ -194,7 +197,7 @@ fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
         let restored = output(&restore.chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>());
         assert!(restored.status.success(), "{restored:?}");
         assert!(String::from_utf8_lossy(&restored.stderr).contains("ahead of this host's clock"), "{restored:?}");
-        spawn_with(&mut new, 1, "--no-bootstrap");
+        spawn_with(&mut new, 1, FORBIDDING);
         assert!(grant(&new, "a").await.0 > YEAR_2100_US + 1_000_000_000, "room for the grants that it missed");
     });
 }

@@ -21,6 +21,10 @@ pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
 pub(crate) fn line(members: &[u64]) -> Option<String> {
     let ids: Vec<_> = members.iter().map(u64::to_string).collect();
     let noun = if ids.len() == 1 { "member" } else { "members" };
-    (!ids.is_empty())
-        .then(|| format!("{noun} {} can create an empty cluster after a loss: set no-bootstrap", ids.join(", ")))
+    (!ids.is_empty()).then(|| {
+        format!(
+            "{noun} {} can create an empty cluster after a loss: turn off auto-init, or set no-bootstrap before 0.2.0",
+            ids.join(", ")
+        )
+    })
 }

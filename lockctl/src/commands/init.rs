@@ -1,7 +1,8 @@
-//! `lockctl init`: lets the members from `lock-server setup` create their cluster.
+//! `lockctl init`: lets empty members create their cluster.
 //!
-//! Members cannot tell their first start from a start after the loss of all disks. The file with the bootstrap
-//! code can, because **this command deletes it as soon as it sees the cluster of that code.**
+//! Members cannot tell their first start from a start after the loss of all disks, so they wait for this command. A
+//! file with a bootstrap code also keeps a script from repeating it after such a loss, because **this command deletes
+//! the file as soon as it sees the cluster of that code.**
 
 use std::fs;
 use std::io::ErrorKind;
@@ -26,24 +27,53 @@ const FILE_MAX_BYTES: u64 = 1024;
 /// Creates the cluster unless it exists, and waits until all members are in sync.
 pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> {
     let begun = Instant::now();
-    match read_code(&options.file)? {
-        Some(code) => create_cluster(&code, options, begun, common).await?,
-        None => find_existing_cluster(options, begun, common).await?,
+    match &options.file {
+        None => create_cluster(None, options, begun, common).await?,
+        Some(file) => match read_code(file)? {
+            Some(code) => create_cluster_and_delete(file, &code, options, begun, common).await?,
+            None => find_existing_cluster(file, options, begun, common).await?,
+        },
     }
     in_sync::wait_for(&Wait { id: None, timeout: options.timeout }, true, common).await
 }
 
-/// Shows the code to the members until their cluster exists, and then deletes the file. The code allows a member to
-/// create a cluster only for some seconds, so each round shows it again.
-async fn create_cluster(code: &str, options: &Init, begun: Instant, common: &Common) -> Result<(), Failure> {
-    let file = &options.file;
+/// The code in a file from `lock-server setup`.
+struct Code<'a> {
+    text: &'a str,
+    /// Tells the operator why an attempt that has not finished must be repeated.
+    repeat: String,
+}
+
+async fn create_cluster_and_delete(
+    file: &Path,
+    text: &str,
+    options: &Init,
+    begun: Instant,
+    common: &Common,
+) -> Result<(), Failure> {
     let repeat = format!("repeat this command, because it must delete {} once the cluster exists", file.display());
+    create_cluster(Some(&Code { text, repeat }), options, begun, common).await?;
+    fs::remove_file(file)
+        .map_err(|error| Failure::system(format!("the cluster exists, so delete {}: {error}", file.display())))
+}
+
+/// Asks the members to create their cluster until it exists. A request is valid only for some seconds, so each round
+/// repeats it.
+async fn create_cluster(
+    code: Option<&Code<'_>>,
+    options: &Init,
+    begun: Instant,
+    common: &Common,
+) -> Result<(), Failure> {
     // The cluster counts as older than this call, unless members answer without one.
     let mut existed_before = true;
     let mut has_announced_creation = false;
     loop {
         let cluster = gather(common).await;
         let exists = cluster.status.view.is_some();
+        if exists && code.is_none() {
+            break;
+        }
         if cluster.is_answered() && !exists {
             existed_before = false;
         }
@@ -51,25 +81,31 @@ async fn create_cluster(code: &str, options: &Init, begun: Instant, common: &Com
         // A creation waits until all members answer, because all of them must agree to it. For an existing cluster, the
         // code is only compared, and one member is enough for that.
         if exists || cluster.silent_addresses().is_empty() {
-            let is_accepted = show_code(code, &cluster, common).await?;
+            let is_accepted = show_code(code.map_or("", |code| code.text), &cluster, common).await?;
             // Only a member with the same code proves that this is the cluster of the file.
             if is_accepted && exists {
                 break;
             }
             if is_accepted && !has_announced_creation {
                 has_announced_creation = true;
-                say(&format!("creating the cluster; after an interruption, {repeat}"));
+                match code {
+                    Some(code) => say(&format!("creating the cluster; after an interruption, {}", code.repeat)),
+                    None => say("creating the cluster"),
+                }
             }
         }
 
-        if let Err(failure) = pause_unless_timed_out(&cluster, options, begun, common).await {
-            return Err(Failure::new(failure.exit, format!("{}; {repeat}", failure.line)));
+        if let Err(mut failure) = pause_unless_timed_out(&cluster, options, begun, common).await {
+            if has_announced_creation {
+                failure.line += "; check that the endpoints list every member";
+            }
+            if let Some(code) = code {
+                failure.line += &format!("; {}", code.repeat);
+            }
+            return Err(failure);
         }
     }
 
-    if let Err(error) = fs::remove_file(file) {
-        return Err(Failure::system(format!("the cluster exists, so delete {}: {error}", file.display())));
-    }
     if existed_before {
         say("the cluster exists already");
     }
@@ -78,8 +114,8 @@ async fn create_cluster(code: &str, options: &Init, begun: Instant, common: &Com
 
 /// Handles a missing file, which an earlier call may have deleted. Succeeds when a member reports a cluster, and fails
 /// when all members have answered without one.
-async fn find_existing_cluster(options: &Init, begun: Instant, common: &Common) -> Result<(), Failure> {
-    let file = options.file.display();
+async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, common: &Common) -> Result<(), Failure> {
+    let file = file.display();
     loop {
         let cluster = gather(common).await;
         if cluster.status.view.is_some() {
@@ -117,11 +153,18 @@ fn read_code(file: &Path) -> Result<Option<String>, Failure> {
     if fs::metadata(file).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
         return Ok(None);
     }
-    let text = input::read_text(file, FILE_MAX_BYTES);
-    text.map(Some).map_err(|problem| Failure::usage(format!("{}: {problem}", file.display())))
+    match input::read_text(file, FILE_MAX_BYTES) {
+        // Members would take it for a request without a code.
+        Ok(text) if text.is_empty() => {
+            Err(Failure::usage(format!("{} is empty; name the file with the bootstrap code", file.display())))
+        }
+        Ok(text) => Ok(Some(text)),
+        Err(problem) => Err(Failure::usage(format!("{}: {problem}", file.display()))),
+    }
 }
 
-/// Sends the bootstrap code to the members that have a cluster, or else to all. Returns whether one has accepted it.
+/// Sends the bootstrap code, which can be empty, to the members that have a cluster, or else to all. Returns whether
+/// one has accepted it.
 async fn show_code(code: &str, cluster: &Cluster, common: &Common) -> Result<bool, Failure> {
     let exists = cluster.status.view.is_some();
     let mut members = cluster.answered();

@@ -369,6 +369,10 @@ pub(crate) enum MembersAction {
         /// Member ids
         #[arg(required = true, value_name = "ID")]
         ids: Vec<u64>,
+        /// Confirm that these members can never start with their old data again. Required while a restored cluster
+        /// is waiting for them
+        #[arg(long)]
+        data_destroyed: bool,
     },
     /// Replace a member that has lost its data directory. It starts over with an empty one
     Replace {
@@ -377,6 +381,10 @@ pub(crate) enum MembersAction {
         /// HOST:PORT at which the other members can reach the new process
         #[arg(value_parser = member_address)]
         address: Endpoint,
+        /// Confirm that this member can never start with its old data again. Required while a restored cluster is
+        /// waiting for it
+        #[arg(long)]
+        data_destroyed: bool,
     },
     /// Make an in-sync member the primary. Clients see a pause of a few milliseconds
     Promote {

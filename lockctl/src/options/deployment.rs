@@ -11,28 +11,34 @@ use crate::options::values::duration;
 /// `lockctl init`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Init {
-    /// The bootstrap-code file written by 'lock-server setup'
-    pub(crate) file: PathBuf,
+    /// The bootstrap-code file written by 'lock-server setup'. Omit it if the members have no bootstrap code
+    pub(crate) file: Option<PathBuf>,
     /// How long to wait for all members to start and the cluster to become available
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
 
 pub(crate) const INIT: &str = "\
-Members configured by 'lock-server setup' never create a cluster on their own,
-so run this command once, after starting them all. It has no effect on an
-existing cluster. With access rules, it requires the 'members' permission.
+Empty members wait for this command, so run it once, after starting them all.
+The endpoints must list every member. It has no effect on an existing cluster.
+With TLS, it requires the 'members' permission.
+
+If a cluster has lost its data, restore it instead, because an empty cluster
+would grant locks that clients still hold. For the same reason, never run this
+command from a unit, hook or init container.
 
 FILE is deleted as soon as the cluster exists, so that it cannot be used to
-create an empty cluster if all data is lost. Do not keep a copy.
+create an empty cluster later. Do not keep a copy.
 
 Exit status:
   0   the cluster exists and is available
-  2   the members have no data, and FILE is missing or has the wrong code
+  2   the members have no data, and FILE is missing or has the wrong code, or
+      a member has no-bootstrap set
   69  a member is not responding, or the cluster was not available in time
 
 Examples:
-  lockctl init locks/bootstrap-code";
+  lockctl init locks/bootstrap-code    after 'lock-server setup'
+  lockctl init                         with your own configuration";
 
 pub(crate) const CREDENTIALS: &str = "\
 The string contains the endpoints, cluster name, CA, certificate and private

@@ -1,4 +1,4 @@
-//! Members from `lock-server setup`: their creation, the wait for them, and the move of a prefix.
+//! Members that wait for `lockctl init`: their creation, the wait for them, and the move of a prefix.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use test_cluster::wait::block_until;
 use test_cluster::{Launcher, Program};
 
 use crate::http::caller::Process;
-use crate::program::{TIMEOUT, exit_of, lockctl, until};
+use crate::program::{TIMEOUT, exit_of, lockctl, output, until};
 use crate::server::{Server, ThisProgram};
 
 /// Three members that do not run yet.
@@ -53,6 +53,7 @@ impl Deployment {
     fn start(&mut self, id: usize) {
         let (config, data_dir) = (self.config(id), self.0.data_dir(id));
         let flags = [format!("--config={}", config.display()), format!("--data-dir={}", data_dir.display())];
+        self.0.auto_init = false;
         self.0.spawn_with(id, &[&flags[..], &["--log-mib=4".into()]].concat());
     }
 
@@ -111,6 +112,45 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
 }
 
 #[test]
+fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_after_the_loss_of_all_data() {
+    let mut deployment = Deployment(Launcher::stopped(3));
+    deployment.0.auto_init = false;
+    let endpoints = deployment.0.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let expect = |line: &str, exit: i32, text: &str| {
+        let (found, stdout, stderr) = output(&endpoints, &line.split(' ').collect::<Vec<_>>());
+        let said = stdout + &stderr;
+        assert!(found == exit && said.contains(text), "{line}: {found}: {said}");
+    };
+    let until_all_report = |text: &str| until(text, || output(&endpoints, &["status"]).1.matches(text).count() == 3);
+    let advice = "run 'lockctl init'; if the cluster had data, check the volumes or restore a backup instead";
+
+    // The Helm chart always sets `no-bootstrap`.
+    deployment.0.extra[0].push("--no-bootstrap=false".into());
+    (1..=3).for_each(|id| deployment.0.spawn(id));
+    until_all_report(advice);
+    until("the log has the advice", || deployment.0.logged(1).contains(advice));
+    expect("run --connect-timeout=1s a -- true", 69, "'lockctl init'");
+    for (code, problem) in [("", "is empty"), ("0123456789abcdef", "has no bootstrap-code")] {
+        let file = deployment.0.dir.path().join("code");
+        fs::write(&file, code).expect("written");
+        expect(&format!("init {}", file.display()), 2, problem);
+    }
+    expect("init", 0, "3 of 3 members in sync");
+    expect("init", 0, "the cluster exists already");
+    expect("run a -- true", 0, "");
+
+    (1..=3).for_each(|id| deployment.lose(id));
+    (1..=3).for_each(|id| deployment.0.spawn(id));
+    until_all_report(advice);
+
+    deployment.0.kill(3);
+    deployment.0.extra[2].push("--no-bootstrap".into());
+    deployment.0.spawn(3);
+    expect("init", 2, "member 3: no-bootstrap forbids a new cluster");
+    expect("members wait --timeout=1s", 69, "the cluster has no view yet");
+}
+
+#[test]
 fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     let mut deployment = Deployment::new();
     (1..=2).for_each(|id| deployment.start(id));
@@ -120,6 +160,7 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     deployment.start(3);
     fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
     deployment.expect("init other", 2, "another bootstrap-code");
+    deployment.expect("init", 2, "pass the file with that code");
     deployment.wait_until_all_ask_for_init();
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     deployment.expect("init other", 2, "another bootstrap-code");
@@ -188,7 +229,7 @@ fn the_status_names_the_members_that_can_create_a_cluster_by_themselves() {
     let mut server = Server::start_members(3);
     server.text(&["members", "wait"]);
     server.kill(1);
-    server.cluster.extra[1].push("--no-bootstrap".into());
+    server.cluster.extra[1].push("--auto-init=false".into());
     server.restart(1);
     server.text(&["members", "wait"]);
     until("all members answer", || server.json(&["status"])["may_bootstrap"] == serde_json::json!([1, 3]));

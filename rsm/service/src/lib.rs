@@ -72,10 +72,10 @@ pub use crate::data_dir::DataDir;
 pub use crate::forwarding::forwarded_max;
 pub use crate::member::{Member, MemberSettings, ServeError};
 pub use crate::network_threads::NetworkThreads;
+#[doc(hidden)]
+pub use crate::options::bootstrap::{AutoInit, BootstrapPolicy, NoBootstrap};
 pub use crate::options::flags::{ServeFlags, path};
 pub use crate::options::member_list::MemberList;
-#[doc(hidden)]
-pub use crate::options::no_bootstrap::NoBootstrap;
 pub use crate::options::settings::is_in_memory;
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};

@@ -25,7 +25,7 @@ use crate::{DataDir, Program, StopSignals, say};
 const PARENT: &str = "PARENT";
 /// Names of variables that are meant for one member. They are removed, because all members would
 /// inherit them.
-const OF_ONE_MEMBER: [&str; 9] = [
+const OF_ONE_MEMBER: [&str; 11] = [
     "CONFIG",
     "LISTEN",
     "FORWARD_LISTEN",
@@ -35,6 +35,8 @@ const OF_ONE_MEMBER: [&str; 9] = [
     "TLS_KEY",
     "TLS_CA",
     "ACCESS_RULES",
+    "NO_BOOTSTRAP",
+    "BOOTSTRAP_CODE",
 ];
 /// Longest wait for a process to end after SIGTERM. After that, it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

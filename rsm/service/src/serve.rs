@@ -38,6 +38,8 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which the log says that the member does not serve. A start or a change of the primary
 /// is usually faster.
 const NOT_SERVING_MIN: Duration = Duration::from_secs(10);
+/// The same for a member without a cluster. Its operator is probably watching, and has a command to run.
+const WITHOUT_CLUSTER_MIN: Duration = Duration::from_secs(2);
 
 impl Program {
     /// Starts logging, then runs a member until a signal stops it or it cannot continue. Returns
@@ -223,7 +225,10 @@ async fn log_changes(handle: &Handle, listen: &Endpoint) -> Infallible {
                 served_at = Instant::now();
                 Some(format!("serving on {listen}: {}", status_text(&status)))
             }
-            Some(reason) => (served_at.elapsed() >= NOT_SERVING_MIN).then(|| format!("not serving: {reason}")),
+            Some(reason) => {
+                let quiet = if status.view.is_some() { NOT_SERVING_MIN } else { WITHOUT_CLUSTER_MIN };
+                (served_at.elapsed() >= quiet).then(|| format!("not serving: {reason}"))
+            }
         };
         if let Some(line) = line.filter(|line| *line != logged) {
             tracing::info!("{line}");

@@ -111,7 +111,7 @@ impl StoreClient {
             if member.cluster != 0 {
                 return Ok(member.cluster);
             }
-            self.leave(&member, "the member does not know its cluster yet".into(), None).await;
+            self.leave(&member, "it has no store yet (run 'yfs init' for a new one)".into(), None).await;
         }
     }
 

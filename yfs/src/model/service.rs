@@ -59,6 +59,9 @@ pub(crate) trait StoreService {
     async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
     /// Whether the store uses patches. It needs [`PATCH_REVISION`].
     async fn has_patches() -> bool;
+    /// Lets an empty member help to create a store during the next seconds. Before 0.2.0, a member needs no such
+    /// request, and closes the connection.
+    async fn allow_bootstrap() -> Result<(), String>;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

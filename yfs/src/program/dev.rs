@@ -129,6 +129,7 @@ impl Dev {
                     format!("--cluster={}", members(list)),
                     format!("--data-dir={}", self.dir.join(format!("{kind}-{id}")).display()),
                     format!("--allow-volatile={}", is_in_memory(&self.dir)),
+                    "--auto-init".into(),
                 ];
                 if ["LOG_MIB", "CONFIG"].iter().all(|name| std::env::var_os(program.variable(name)).is_none()) {
                     arguments.push(format!("--log-mib={log_mib}"));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use rsm_service::{NoBootstrap, ServeFlags, path};
+use rsm_service::{AutoInit, NoBootstrap, ServeFlags, path};
 use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
@@ -34,6 +34,11 @@ pub(super) enum Command {
     Dev(DevFlags),
     /// Run a member of the store, the replicated service that holds the files
     Store(Box<StoreFlags>),
+    /// Create a new, empty store, once all its members are running
+    ///
+    /// Run this once, with every member in --store. It has no effect on an existing store. If a store has lost its
+    /// data, use 'yfs restore' instead. Never run this command from a unit or hook.
+    Init(AccessFlags),
     /// Mount the file system
     Mount(MountFlags),
     /// Show the store's members and all mounts
@@ -211,6 +216,8 @@ pub(super) struct StoreFlags {
     pub(super) serve: ServeFlags,
     #[command(flatten)]
     pub(super) no_bootstrap: NoBootstrap,
+    #[command(flatten)]
+    pub(super) auto_init: AutoInit,
     /// TOML configuration file, whose keys are the flag names, except --bucket-credentials [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,

@@ -7,6 +7,7 @@ mod check;
 mod contents;
 mod dev;
 mod flags;
+mod init;
 mod losses;
 mod members;
 mod mount;
@@ -66,6 +67,7 @@ pub fn command_line() -> ExitCode {
     match flags.command {
         Command::Dev(flags) => PROGRAM.run(dev::run(flags)),
         Command::Store(flags) => PROGRAM.run(store::run(*flags)),
+        Command::Init(flags) => PROGRAM.run(init::run(flags)),
         Command::Mount(flags) => mount::run(flags),
         Command::Status(flags) => PROGRAM.run(status::run(flags)),
         Command::Losses(flags) => losses::run(&flags),

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use rsm::limits::COMMAND_MAX_BYTES;
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, Slot, SlotState, StartError};
-use rsm_service::{Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls_over};
+use rsm_service::{
+    BootstrapPolicy, Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls_over,
+};
 use tarpc::context::Context;
 use tarpc::server::InFlightRequest;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -53,7 +55,7 @@ const LOOK: Duration = Duration::from_millis(10);
 pub(crate) async fn start(
     settings: MemberSettings,
     credentials: Option<Credentials>,
-    may_bootstrap: bool,
+    bootstrap: BootstrapPolicy,
 ) -> Result<Member, ServeError> {
     let NodeSettings { members, data_dir, tls, .. } = settings.node.clone();
     let files = Files::new(&data_dir);
@@ -84,7 +86,7 @@ pub(crate) async fn start(
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
     let mut store = Store::new(Box::new(disk));
-    store.may_bootstrap = may_bootstrap;
+    store.bootstrap = bootstrap;
     Member::start(&PROGRAM, settings, store, StoreFamilies, mounts).await
 }
 
@@ -254,6 +256,14 @@ impl StoreService for Service {
 
     async fn has_patches(self, _: Context) -> bool {
         self.handle.visit(|store: &mut Store| store.head().has_patches).await.unwrap_or(false)
+    }
+
+    async fn allow_bootstrap(self, _: Context) -> Result<(), String> {
+        // A member that is too busy gets the request again.
+        if self.handle.visit(|store: &mut Store| store.bootstrap.consent()).await.unwrap_or(Ok(false))? {
+            tracing::warn!("an operator allows this member to create a store");
+        }
+        Ok(())
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {

@@ -176,6 +176,7 @@ impl Cluster {
         let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log")).expect("opened");
         let mut command = yfs_command();
         command.args(["store", "--log-mib=32", "--allow-volatile=true", "--id", &id.to_string(), "--cluster", members]);
+        command.env("YFS_STORE_AUTO_INIT", "true");
         Process(command.arg("--data-dir").arg(dir).stderr(log).spawn().expect("yfs starts"))
     }
 

@@ -50,6 +50,28 @@ fn a_member_with_no_bootstrap_creates_no_store() {
     wait_until("the member names the setting", || {
         std::fs::read_to_string(&log).is_ok_and(|text| text.contains("no-bootstrap forbids a new cluster"))
     });
+    let refused = yfs_command().args(["init", "--store", &socket]).output().expect("yfs runs");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("no-bootstrap forbids"), "{refused:?}");
+}
+
+#[test]
+fn empty_members_create_a_store_only_for_init() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [first, second] = [1, 2].map(|id| format!("unix:{}/{id}.sock", dir.path().display()));
+    let log = |id: usize| dir.path().join(format!("{id}.log"));
+    let _members = [1, 2].map(|id| {
+        let mut store = yfs_command();
+        store.args(["store", "--allow-volatile", "--log-mib=4", &format!("--id={id}")]);
+        store.arg(format!("--cluster=1={first},2={second}")).arg("--data-dir").arg(dir.path().join(id.to_string()));
+        Process(store.stderr(std::fs::File::create(log(id)).expect("created")).spawn().expect("yfs runs"))
+    });
+    wait_until("the member names the command", || {
+        std::fs::read_to_string(log(1)).is_ok_and(|text| text.contains("run 'yfs init'"))
+    });
+    for expected in ["created the store\n", "the store exists already\n"] {
+        let ended = yfs_command().args(["init", "--store", &format!("{first},{second}")]).output().expect("yfs runs");
+        assert!(ended.status.success() && ended.stdout == expected.as_bytes(), "{ended:?}");
+    }
 }
 
 /// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.

@@ -202,7 +202,9 @@ impl Cluster {
     /// Returns an error if the client must not believe a server with this cluster id.
     pub(crate) fn check(&self, cluster: u128) -> Result<(), String> {
         match (Fingerprint::of(cluster), self.identity.id()) {
-            (None, _) => Err("it belongs to no cluster yet".to_owned()),
+            (None, _) => Err("it belongs to no cluster yet (run 'lockctl init' for a new cluster, or restore one \
+                 that lost its data)"
+                .to_owned()),
             (Some(other), Some(own)) if other != own => {
                 Err(format!("it belongs to another cluster ({cluster:032x}) than this client"))
             }

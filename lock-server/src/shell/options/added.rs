@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use rsm::Durability;
-use rsm_service::NoBootstrap;
+use rsm_service::{AutoInit, BootstrapPolicy, NoBootstrap};
 use serde::Deserialize;
 use wire::Endpoint;
 use wire::input::{self, or_variable};
@@ -24,6 +24,8 @@ const METRICS_NAMES: u16 = 100;
 pub(crate) struct AddedFlags {
     #[command(flatten)]
     no_bootstrap: NoBootstrap,
+    #[command(flatten)]
+    auto_init: AutoInit,
     /// How a new cluster generates fencing tokens. Must be the same on all members. With clock, tokens have 16
     /// digits and keep increasing after data loss. With counter, they begin at 1 unless the cluster is restored
     /// [default: clock] [env: LOCK_SERVER_TOKENS].
@@ -74,8 +76,9 @@ pub(crate) enum Tokens {
 
 impl AddedFlags {
     /// The keys in the configuration file.
-    pub(crate) const KEYS: [&str; 8] = [
+    pub(crate) const KEYS: [&str; 9] = [
         NoBootstrap::KEY,
+        AutoInit::KEY,
         "tokens",
         "metrics-names",
         "bootstrap-code",
@@ -89,6 +92,7 @@ impl AddedFlags {
     pub(crate) fn or_environment(self) -> Result<AddedFlags, String> {
         Ok(AddedFlags {
             no_bootstrap: self.no_bootstrap.or_environment(&PROGRAM)?,
+            auto_init: self.auto_init.or_environment(&PROGRAM)?,
             tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
             metrics_names: or_variable(self.metrics_names, "LOCK_SERVER_METRICS_NAMES", input::text)?,
             bootstrap_code: or_variable(self.bootstrap_code, "LOCK_SERVER_BOOTSTRAP_CODE", input::text)?,
@@ -103,6 +107,7 @@ impl AddedFlags {
     pub(crate) fn or(self, file: AddedFlags) -> AddedFlags {
         AddedFlags {
             no_bootstrap: self.no_bootstrap.or(file.no_bootstrap),
+            auto_init: self.auto_init.or(file.auto_init),
             tokens: self.tokens.or(file.tokens),
             metrics_names: self.metrics_names.or(file.metrics_names),
             bootstrap_code: self.bootstrap_code.or(file.bootstrap_code),
@@ -121,47 +126,50 @@ impl AddedFlags {
         self.metrics_names.unwrap_or(METRICS_NAMES).into()
     }
 
-    pub(crate) fn may_bootstrap(&self) -> bool {
-        self.no_bootstrap.may_bootstrap()
-    }
-
     pub(crate) fn wants_clock_tokens(&self) -> bool {
         self.tokens != Some(Tokens::Counter)
     }
 
+    /// Fails if the settings contradict each other.
+    pub(crate) fn bootstrap_policy(&self) -> Result<BootstrapPolicy, String> {
+        let policy = BootstrapPolicy::new(self.no_bootstrap, self.auto_init)?;
+        if policy == BootstrapPolicy::Automatic && self.has_bootstrap_code() {
+            return Err(
+                "auto-init creates a cluster without 'lockctl init', but bootstrap-code requires that command; \
+                 remove one of them"
+                    .into(),
+            );
+        }
+        Ok(policy)
+    }
+
     /// Says whether and how this member creates a cluster.
-    pub(crate) fn describe_bootstrap(&self) -> String {
-        match self.may_bootstrap() {
-            true if self.has_bootstrap_code() => {
-                format!("by lockctl init, with {} tokens", self.tokens.unwrap_or_default())
-            }
-            true => format!("allowed, with {} tokens", self.tokens.unwrap_or_default()),
-            false => "forbidden".into(),
+    pub(crate) fn describe_bootstrap(&self, policy: BootstrapPolicy) -> String {
+        let tokens = self.tokens.unwrap_or_default();
+        match policy {
+            BootstrapPolicy::Forbidden => "forbidden".into(),
+            BootstrapPolicy::ByOperator { .. } => format!("by lockctl init, with {tokens} tokens"),
+            BootstrapPolicy::Automatic => format!("automatic, with {tokens} tokens"),
         }
     }
-}
 
-impl AddedFlags {
     pub(crate) fn has_bootstrap_code(&self) -> bool {
         self.bootstrap_code.is_some()
     }
 
-    /// Whether this member helps to create a cluster without an operator.
-    pub(crate) fn bootstraps_by_itself(&self) -> bool {
-        self.may_bootstrap() && !self.has_bootstrap_code()
-    }
-
-    /// Checks the text of the file that `lockctl init` has read.
-    pub(crate) fn check_bootstrap_code(&self, text: &str) -> Result<(), String> {
+    /// Checks the text of the file that `lockctl init` has read. The text is empty if the command has no file.
+    pub(crate) fn check_bootstrap_code(&self, text: &str) -> Result<(), &'static str> {
         match self.bootstrap_code {
-            None => {
-                Err("it has no bootstrap-code: 'lockctl init' is only for the first members of 'lock-server setup'"
-                    .into())
+            None if text.is_empty() => Ok(()),
+            None => Err("it has no bootstrap-code, so the file belongs to another deployment; check the endpoints"),
+            Some(_) if text.is_empty() => {
+                Err("it has a bootstrap-code: for a new cluster, pass the file with that code, as in 'lockctl init \
+                 locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")
             }
-            Some(code) if text.parse() != Ok(code) => {
-                Err("it has another bootstrap-code: use the file and the folders of one 'lock-server setup'".into())
+            Some(code) if text.parse() == Ok(code) => Ok(()),
+            Some(_) => {
+                Err("it has another bootstrap-code: use the file and the directories of one 'lock-server setup'")
             }
-            Some(_) => Ok(()),
         }
     }
 }

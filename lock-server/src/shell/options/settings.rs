@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use rsm_service::{MemberSettings, ServeFlags};
+use rsm_service::{BootstrapPolicy, MemberSettings, ServeFlags};
 
 use crate::shell::edge::access::Access;
 use crate::shell::options::added::AddedFlags;
@@ -21,6 +21,7 @@ pub(crate) struct Admission {
     pub(crate) network_threads: usize,
     pub(crate) history: HistorySettings,
     pub(crate) added: AddedFlags,
+    pub(crate) bootstrap: BootstrapPolicy,
 }
 
 /// Combines flags, variables and the configuration file, in this order of precedence.
@@ -31,12 +32,14 @@ pub(crate) fn resolve(
 ) -> Result<(MemberSettings, Admission), String> {
     let added = added.or_environment()?;
     let admission = |flags: &ServeFlags, in_file| {
+        let added = added.or(in_file);
         Ok(Admission {
             access: access(flags)?,
             max_connections: flags.max_connections.map(NonZeroUsize::get),
             network_threads: network_threads(flags.network_threads)?,
             history: HistorySettings::new(flags)?,
-            added: added.or(in_file),
+            bootstrap: added.bootstrap_policy()?,
+            added,
         })
     };
     let (settings, admission) = PROGRAM.resolve_with_keys(flags, file, &AddedFlags::KEYS, admission)?;
@@ -81,8 +84,11 @@ fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
 /// Describes the member that these settings start.
 pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> String {
     let Admission { access, history, added, .. } = admission;
-    let mut text =
-        format!("{}bootstrap   {}\nhistory     {history}\n", settings.describe(), added.describe_bootstrap());
+    let mut text = format!(
+        "{}bootstrap   {}\nhistory     {history}\n",
+        settings.describe(),
+        added.describe_bootstrap(admission.bootstrap)
+    );
     text.extend(added.forward_listen.iter().map(|address| format!("forwards    {address}, to the primary\n")));
     let preferred = added.preferred_primaries();
     if !preferred.ids().is_empty() {

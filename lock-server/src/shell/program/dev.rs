@@ -225,6 +225,7 @@ impl Cluster {
             format!("--cluster={}", list.join(",")),
             format!("--data-dir={}", self.dir.join(format!("member-{id}")).display()),
             "--name=dev".into(),
+            "--auto-init".into(),
         ];
         if self.volatile {
             arguments.push("--allow-volatile".into());

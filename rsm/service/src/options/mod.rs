@@ -1,7 +1,7 @@
 //! Settings of a member: flags, variables and the configuration file.
 
+pub(crate) mod bootstrap;
 pub(crate) mod config;
 pub(crate) mod flags;
 pub(crate) mod member_list;
-pub(crate) mod no_bootstrap;
 pub(crate) mod settings;

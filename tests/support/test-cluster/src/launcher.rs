@@ -51,6 +51,8 @@ pub struct Launcher<P> {
     pub extra: Vec<Vec<String>>,
     /// Environment variables of all members.
     pub environment: Vec<(String, String)>,
+    /// Whether empty members create their cluster without `lockctl init`. The default is `true`.
+    pub auto_init: bool,
     members: Vec<Option<Child>>,
 }
 
@@ -93,6 +95,7 @@ impl<P: Program> Launcher<P> {
             log_mib: 8,
             extra: vec![Vec::new(); count],
             environment: Vec::new(),
+            auto_init: true,
             members: (0..count).map(|_| None).collect(),
         };
         (1..=count).try_for_each(|id| std::fs::create_dir(cluster.disk(id)))?;
@@ -115,6 +118,10 @@ impl<P: Program> Launcher<P> {
     /// The system refuses the process.
     pub fn try_spawn(&mut self, id: usize, arguments: &[String], stderr: Stdio) -> io::Result<()> {
         let mut process = self.program.command(id, arguments);
+        if self.auto_init {
+            // Earlier versions ignore the variable, but would reject the flag.
+            process.env("LOCK_SERVER_AUTO_INIT", "true");
+        }
         process.env("RUST_LOG", "info,tarpc=warn").envs(self.environment.clone());
         self.members[id - 1] = Some(process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn()?);
         Ok(())

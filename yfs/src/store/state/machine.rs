@@ -65,8 +65,8 @@ pub(crate) struct Store {
     pub(super) progress: Progress,
     /// Last op that the state included when this member last began to serve as the primary.
     pub(super) inherited_op: u64,
-    /// See [`rsm::Application::may_bootstrap`].
-    pub(crate) may_bootstrap: bool,
+    /// Not part of the replicated state. It matters only before the store exists.
+    pub(crate) bootstrap: rsm_service::BootstrapPolicy,
 }
 
 /// The small part of the state.
@@ -163,7 +163,7 @@ impl Head {
 impl Store {
     pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
         let (head, image, progress) = Default::default();
-        Store { head, image, snapshot: None, disk, progress, inherited_op: 0, may_bootstrap: true }
+        Store { head, image, snapshot: None, disk, progress, inherited_op: 0, bootstrap: Default::default() }
     }
 
     /// The last op when this member began to serve as the primary, and the last op now.

@@ -100,7 +100,14 @@ impl Application for Store {
     fn executed(&mut self) {}
 
     fn may_bootstrap(&self) -> bool {
-        self.may_bootstrap
+        self.bootstrap != rsm_service::BootstrapPolicy::Forbidden
+    }
+
+    fn defers_bootstrap(&self) -> Option<&'static str> {
+        self.bootstrap.awaits_operator().then_some(
+            "the data directories of all members are empty: for a new store, run 'yfs init'; if the store had data, \
+             check the volumes or run 'yfs restore' instead",
+        )
     }
 
     fn needed_revision(&self) -> u32 {

@@ -74,7 +74,8 @@ final class Route {
     void checkCluster(Connection connection) throws IOException {
         UUID own = cluster;
         if (connection.cluster().equals(Connection.NO_CLUSTER)) {
-            throw new IOException("it belongs to no cluster yet");
+            throw new IOException("it belongs to no cluster yet"
+                    + " (run 'lockctl init' for a new cluster, or restore one that lost its data)");
         }
         if (!own.equals(Connection.NO_CLUSTER) && !own.equals(connection.cluster())) {
             throw new IOException("it belongs to cluster " + connection.cluster() + ", and this client to " + own);

@@ -1,0 +1,70 @@
+//! `yfs init`: lets empty members create their store. [`rsm_service::BootstrapPolicy`] has the rule.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use wire::{Endpoint, Tls};
+
+use super::PROGRAM;
+use super::flags::AccessFlags;
+use crate::client::member::{Member, context};
+
+/// Longest wait for all members to start and create the store.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Longest wait for a connection. It is shorter than a member's consent, which each round renews.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between two rounds.
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(flags: AccessFlags) -> ExitCode {
+    match init(&flags).await {
+        Ok(text) => PROGRAM.print(text),
+        Err(line) => PROGRAM.complain(&line),
+    }
+}
+
+async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
+    let (endpoints, tls) = flags.store()?;
+    let (began, mut has_asked) = (Instant::now(), false);
+    loop {
+        let (members, problems) = dial_all(&endpoints, tls.as_ref()).await;
+        if members.iter().any(|(_, member)| member.cluster != 0) {
+            return Ok(if has_asked { "created the store\n" } else { "the store exists already\n" });
+        }
+
+        // All members must agree to a new store.
+        if problems.is_empty() {
+            has_asked = true;
+            for (endpoint, member) in members {
+                // After a broken connection, the next round asks again.
+                if let Ok(Err(refusal)) = member.ask(|client| client.allow_bootstrap(context())).await {
+                    return Err(format!("member at {endpoint}: {refusal}"));
+                }
+            }
+        }
+
+        if began.elapsed() >= TIMEOUT {
+            return Err(format!(
+                "no store was created within {} s; {}check that --store lists every member, and read their logs",
+                TIMEOUT.as_secs(),
+                problems.concat()
+            ));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the members that answer, and a clause about each of the others.
+async fn dial_all<'a>(endpoints: &'a [Endpoint], tls: Option<&Tls>) -> (Vec<(&'a Endpoint, Arc<Member>)>, Vec<String>) {
+    let dialled = join_all(endpoints.iter().map(|endpoint| Member::dial(endpoint, tls, DIAL_TIMEOUT))).await;
+    let (mut members, mut problems) = (Vec::new(), Vec::new());
+    for (endpoint, result) in endpoints.iter().zip(dialled) {
+        match result {
+            Ok(member) => members.push((endpoint, member)),
+            Err(error) => problems.push(format!("member at {endpoint}: {error}; ")),
+        }
+    }
+    (members, problems)
+}
