@@ -56,6 +56,18 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     ))
 }
 
+/// Returns one line for the operator if a restore must not continue the cluster in this directory.
+pub(crate) fn against_restore(dir: &Path) -> Option<String> {
+    let finding = finding(dir)?;
+    Some(format!(
+        "{} belongs to a cluster that another one has replaced ({finding}), so it lacks that cluster's marks and \
+         reservations: restore from the other cluster's directory or backup file; if the other cluster was a mistake, or \
+         none of its data is left, delete {} and repeat the command",
+        dir.display(),
+        dir.join(FILE).display()
+    ))
+}
+
 fn record(dir: &Path, finding: &str) -> io::Result<()> {
     let mut file = File::create(dir.join(FILE))?;
     File::open(dir)?.sync_all()?;
@@ -65,17 +77,18 @@ fn record(dir: &Path, finding: &str) -> io::Result<()> {
 
 /// The line for the operator if the directory has a record.
 fn recorded(dir: &Path) -> Option<String> {
-    let path = dir.join(FILE);
-    if !path.exists() {
-        return None;
-    }
-    let finding = fs::read_to_string(&path).unwrap_or_default();
+    let finding = finding(dir)?;
     Some(format!(
-        "this member stays stopped, because it has seen another cluster that could grant the same locks ({}): if a \
+        "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): if a \
          restore has replaced this member's cluster, stop this member and start it with an empty data directory; if \
          the other cluster is the mistake, stop all its members, wait until its leases have ended, and delete {}, \
          which keeps this member's data",
-        finding.trim().replace('\n', " "),
-        path.display()
+        dir.join(FILE).display()
     ))
+}
+
+/// The text of the record, on one line. `None` if the directory has no record.
+fn finding(dir: &Path) -> Option<String> {
+    let path = dir.join(FILE);
+    path.exists().then(|| fs::read_to_string(&path).unwrap_or_default().trim().replace('\n', " "))
 }

@@ -471,6 +471,31 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
 }
 
 #[test]
+fn a_directory_of_a_replaced_cluster_gives_no_state_until_the_record_is_deleted() {
+    run(async {
+        let mut cluster = restored_on(&[3]).await;
+        cluster.spawn(3);
+        start_empty(&mut cluster, 2);
+        job(&cluster, "after the restore").await;
+        catch_up(&cluster, 3).await;
+        assert!(is_kept_out(&mut cluster, 1).await);
+        let record = cluster.data_dir(1).join("replaced");
+        until_async("it records the other cluster", async || record.exists()).await;
+        [1, 2].into_iter().for_each(|id| cluster.kill(id));
+        cluster.terminate(3);
+
+        let (replaced, current) = (old(&cluster, 1), old(&cluster, 3));
+        for sources in [&[&*replaced][..], &[&replaced, &current]] {
+            let refused = restore_elsewhere(sources).expect_err("it lacks the later mark");
+            assert_says(&refused, &["another one has replaced", &format!("delete {}", record.display())]);
+        }
+        assert_says(&restore_elsewhere(&[&current, &replaced]).expect("restored"), &["marks restored: 2;"]);
+        fs::remove_file(record).expect("removed");
+        restore_elsewhere(&[&replaced]).expect("restored");
+    });
+}
+
+#[test]
 fn old_members_notice_a_restore_at_an_address_that_only_their_stored_view_has() {
     run(async {
         let mut cluster = restored_on(&[3]).await;

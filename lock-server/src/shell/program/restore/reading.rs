@@ -9,7 +9,7 @@ use rsm::NodeSettings;
 
 use super::warn;
 use crate::core::restore::sources::Source;
-use crate::shell::backup;
+use crate::shell::{backup, replaced};
 
 /// Reads the backup `file` and the data directories that the operator has named. Then adds `timer_file`, the periodic
 /// backup from the member's setting `backup-file`.
@@ -63,6 +63,8 @@ fn has_readable_store(dir: &Path) -> bool {
 /// Adds the store of each directory. Returns the index in `sources` of the member's own store, if that is among them.
 fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSettings) -> Result<Option<usize>, String> {
     let mut own = None;
+    // The sources whose cluster was replaced, each with its line for the operator.
+    let mut outdated = Vec::new();
     for dir in dirs {
         // In the durability mode `ring`, the log and the snapshot are in `memory_dir`, on tmpfs.
         let source = directory_source(dir, &node.memory_dir)?;
@@ -90,9 +92,17 @@ fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSetti
         if is_own && own.is_none() {
             own = Some(sources.len());
         }
+        if let Some(line) = replaced::against_restore(dir) {
+            outdated.push((sources.len(), line));
+        }
         sources.push(source);
     }
-    Ok(own)
+
+    // A replaced cluster can still contribute tokens, leases and members to the restore of another one.
+    match outdated.into_iter().find(|(index, _)| sources[*index].fits(sources)) {
+        Some((_, line)) => Err(line),
+        None => Ok(own),
+    }
 }
 
 /// Reads the store that an interrupted restore has moved into a subdirectory of `dir`, unless it is among `named_dirs`.
