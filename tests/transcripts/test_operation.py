@@ -120,7 +120,7 @@ def test_a_restore_from_a_file_reports_the_move_to_new_hosts(members: LockCluste
 
     new = LockCluster(tmp_path, free_ports(3))
     new.data(1).mkdir()
-    flags = [*new.flags(1), f"--old-data-dir={new.data(1)}", "--add-members", "--max-lease=15s"]
+    flags = [*new.flags(1), f"--old-data-dir={new.data(1)}", "--max-lease=15s"]
     assert_shown("operate/backup", "Check the time of the state", output("lock-server", "restore", file, *flags))
 
 

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use lock_protocol::{
     About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query, QueryAnswer, Refusal,
-    RetainedLocks,
+    RetainedLocks, Role,
 };
 use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, Tls};
 
+use crate::api::operator::Operator;
 use crate::error::{ConnectionFault, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, context, dial_service};
@@ -16,6 +17,8 @@ use crate::shell::connection::line::Service;
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Part of the status of a restored cluster's primary while its countdown is paused, in all versions.
+const COUNTDOWN_PAUSED: &str = "restored from a backup, and waiting for";
 
 /// Opens and closes a connection to one member. Call it after a failure to get the cause as a typed error.
 /// Requires a tokio runtime.
@@ -39,6 +42,9 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
 /// retrying: repeating [`MemberChange::Replace`] is harmless only while the new member is running or has not
 /// started yet, and only if the primary runs version 0.1.9 or later.
 ///
+/// While a restored cluster is waiting for its members, removing or replacing a missing one is rejected with
+/// [`Refusal::Invalid`]. Use [`Operator::change_members_data_destroyed`] for that.
+///
 /// # Errors
 /// The endpoint is invalid, or the member could not be reached.
 pub async fn change_members(
@@ -47,8 +53,64 @@ pub async fn change_members(
     change: MemberChange,
 ) -> Result<Result<u64, Refusal>, QueryError> {
     let Connected { server, .. } = &dial_member(endpoint, tls).await?;
-    let answer = tokio::time::timeout(CHANGE_TIMEOUT, server.service.change_members(context(), change)).await;
-    Ok(answer.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Unknown)))
+    if let MemberChange::Remove { member } | MemberChange::Replace { member, .. } = change {
+        let status = answer_of(endpoint, server.service.status(context())).await?;
+        if let Err(refusal) = check_not_awaited(member, &status) {
+            return Ok(Err(refusal));
+        }
+    }
+    Ok(send_change(&server.service, change).await)
+}
+
+impl Operator {
+    /// Like [`change_members`], but can also remove or replace a member that a restored cluster is waiting for.
+    ///
+    /// By calling this, you state that the member can never start with its old data again. Otherwise it could
+    /// re-form the old cluster, and both clusters would grant the same locks.
+    ///
+    /// # Errors
+    /// The endpoint is invalid, or the member could not be reached.
+    pub async fn change_members_data_destroyed(
+        endpoint: &str,
+        tls: Option<&Tls>,
+        change: MemberChange,
+    ) -> Result<Result<u64, Refusal>, QueryError> {
+        let Connected { server, .. } = &dial_member(endpoint, tls).await?;
+        Ok(send_change(&server.service, change).await)
+    }
+}
+
+async fn send_change(service: &Service, change: MemberChange) -> Result<u64, Refusal> {
+    let answer = tokio::time::timeout(CHANGE_TIMEOUT, service.change_members(context(), change)).await;
+    answer.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Unknown))
+}
+
+/// Refuses to drop a member that a restored cluster may be waiting for. That wait is all that keeps the old cluster
+/// from serving beside the new one, because no probe can see an old member behind a partition.
+fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> {
+    let Some(view) = &status.view else { return Err(Refusal::NotPrimary { hint: None }) };
+    let is_missing = view.members.iter().any(|listed| listed.id == member) && !view.in_sync.contains(&member);
+    if !is_missing {
+        return Ok(());
+    }
+
+    // Only a serving primary reports the wait. Any other member must not get the change even to reject it, because
+    // it could be a serving primary by then.
+    if status.role != Role::Primary {
+        let primary = view.members.iter().find(|listed| listed.id == view.primary && !listed.address.is_empty());
+        return Err(Refusal::NotPrimary { hint: primary.map(|primary| primary.address.clone()) });
+    }
+    if !status.serving {
+        return Err(Refusal::ViewChanging);
+    }
+    if status.waits_for.as_ref().is_some_and(|reason| reason.contains(COUNTDOWN_PAUSED)) {
+        return Err(Refusal::Invalid(format!(
+            "member {member} has not joined the restored cluster, and could re-form the old one, which would grant the \
+             same locks: start it with an empty data directory or, if it can never start with its old data again, pass \
+             --data-destroyed to lockctl"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns a member's self-reported status. Requires a tokio runtime.
@@ -128,10 +190,38 @@ pub(super) async fn answer_of<R>(
 
 #[cfg(test)]
 mod tests {
+    use lock_protocol::{ViewMember, ViewSummary};
     use tokio::io::AsyncReadExt;
     use wire::{Listener, Welcome};
 
     use super::*;
+
+    #[test]
+    fn a_missing_member_is_dropped_only_by_a_serving_primary_whose_countdown_is_not_paused() {
+        let members = (1..=3).map(|id| ViewMember { id, address: format!("m{id}:1"), role: Role::Backup }).collect();
+        let primary = MemberStatus {
+            id: 1,
+            cluster: 7,
+            role: Role::Primary,
+            serving: true,
+            waits_for: None,
+            view: Some(ViewSummary { id: 4, primary: 1, in_sync: vec![1, 2], members }),
+            applied_op: 9,
+            commit_op: 9,
+            last_op: 9,
+            state_hash: String::new(),
+            durability: String::new(),
+            pid: 1,
+        };
+        let paused = MemberStatus { waits_for: Some(format!("{COUNTDOWN_PAUSED} member 3")), ..primary.clone() };
+        let starting = MemberStatus { serving: false, ..primary.clone() };
+        let backup = MemberStatus { role: Role::Backup, ..primary.clone() };
+        assert_eq!(check_not_awaited(3, &primary), Ok(()));
+        assert_eq!(check_not_awaited(2, &paused), Ok(()));
+        assert!(matches!(check_not_awaited(3, &paused), Err(Refusal::Invalid(_))));
+        assert_eq!(check_not_awaited(3, &starting), Err(Refusal::ViewChanging));
+        assert_eq!(check_not_awaited(3, &backup), Err(Refusal::NotPrimary { hint: Some("m1:1".into()) }));
+    }
 
     #[tokio::test]
     async fn a_change_of_the_members_without_an_answer_is_unknown_and_not_refused() {
@@ -144,10 +234,10 @@ mod tests {
             // The request has arrived. The member ends without an answer.
             connection.read_u8().await.expect("a request");
         };
-        let (answer, ()) = tokio::join!(change_members(&endpoint, None, MemberChange::Remove { member: 3 }), member);
+        let (answer, ()) = tokio::join!(change_members(&endpoint, None, MemberChange::Promote { member: 3 }), member);
         assert_eq!(answer, Ok(Err(Refusal::Unknown)));
         drop(listener);
-        let unreachable = change_members(&endpoint, None, MemberChange::Remove { member: 3 }).await;
+        let unreachable = change_members(&endpoint, None, MemberChange::Promote { member: 3 }).await;
         assert!(unreachable.is_err(), "the change was not made: {unreachable:?}");
     }
 }

@@ -43,7 +43,7 @@ impl fmt::Display for OldMembers {
             None => write!(
                 f,
                 "start {them} without the old data and with a setting cluster that lists the running members, or run \
-                 'lockctl members remove {}' if that data can never start again",
+                 'lockctl members remove {} --data-destroyed' if that data can never start again",
                 ids.join(" "),
             ),
         }

@@ -175,7 +175,7 @@ async fn restored_on(hosts: &[usize]) -> Cluster {
     }
     (1..=3).for_each(|id| cluster.kill(id));
     for id in hosts {
-        restore(&cluster, *id, &[&old(&cluster, *id), "--add-members"]).expect("restored");
+        restore(&cluster, *id, &[&old(&cluster, *id)]).expect("restored");
     }
     cluster
 }
@@ -275,7 +275,7 @@ fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
         let cluster = Cluster::start(1).await;
         job(&cluster, "a").await;
         let (_, file) = backup(&cluster, 1).await;
-        for flags in [&[&file, "--add-members"][..], &[&file]] {
+        for flags in [&[&file, "--add-members"][..], &[&file, "--no-add-members"]] {
             let text = restore_elsewhere(flags).expect("restored");
             assert_says(&text, &["stored members: unknown", "no source shows the last members"]);
         }
@@ -367,7 +367,7 @@ fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() 
     run(async {
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
-        until_reported(&cluster, 3, "'lockctl members remove 1 2'").await;
+        until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
         for (id, advice) in [(1, "runs in another cluster"), (2, "keep that one")] {
             assert!(!is_kept_out(&mut cluster, id).await, "member {id}");
             let line = until_reported(&cluster, 3, advice).await;
@@ -390,7 +390,7 @@ fn a_restore_that_stands_still_answers_queries_only_until_the_old_cluster_serves
     run(async {
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
-        until_reported(&cluster, 3, "'lockctl members remove 1 2'").await;
+        until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
         let restored = dial(&cluster.endpoints[2]).await.expect("it listens");
         let ask =
             async || call(restored.query(context(), Query::Kept { after: None, limit: 1 })).await.expect("an answer");
@@ -581,7 +581,10 @@ fn a_restore_warns_of_old_members_for_which_it_does_not_wait() {
         assert_says(&short_list, &["lacks member 3"]);
         let long_list = restore(&with_first_host(5), 1, &[&source, "--add-members"]).expect("restored");
         assert_says(&long_list, &["has no member 4", &format!("lacks member 2 at {}", cluster.endpoints[1])]);
-        assert_says(&restore(&Cluster::stopped(3), 1, &[&source]).expect("restored"), &["without --add-members"]);
+        assert_says(
+            &restore(&Cluster::stopped(3), 1, &[&source, "--no-add-members"]).expect("restored"),
+            &["with --no-add-members"],
+        );
         let text = restore(&cluster, 1, &[&source, "--add-members"]).expect("restored");
         assert!(text.contains("when 2 of the 3 members") && !text.contains("warning"), "{text}");
     });

@@ -6,15 +6,15 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use lock_client::{Endpoint, MemberChange, Refusal, Role, change_members, member_status};
+use lock_client::{Endpoint, MemberChange, Operator, QueryError, Refusal, Role, change_members};
 
 use crate::cluster::observer::{gather, reason};
-use crate::cluster::status::{Cluster, waits_after_restore};
+use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::{Common, MembersAction};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
-use crate::output::{ignore_closed_pipe, messages, print, print_json};
+use crate::output::{ignore_closed_pipe, print, print_json};
 
 /// Pause between two rounds over all endpoints.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -29,30 +29,21 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
     let mut view_before = None;
     match action {
         MembersAction::Add { id, address, .. } => check_address(*id, address, &all_members(common).await?)?,
-        MembersAction::Replace { id, address } => {
+        MembersAction::Replace { id, address, .. } => {
             let cluster = all_members(common).await?;
             check_removal(&[*id], &cluster)?;
             check_address(*id, address, &cluster)?;
             view_before = cluster.status.view.map(|view| view.id);
         }
-        MembersAction::Remove { ids } => check_removal(ids, &all_members(common).await?)?,
+        MembersAction::Remove { ids, .. } => check_removal(ids, &all_members(common).await?)?,
         MembersAction::Promote { .. } => {}
     }
 
     let mut view = 0;
     for change in changes_of(action) {
-        let primary;
-        (view, primary) = make(&change, common).await?;
+        view = make(&change, action, common).await?;
         if !common.json {
             ignore_closed_pipe(print(&report(&change, view_before, view)))?;
-        }
-        if let MemberChange::Remove { member } | MemberChange::Replace { member, .. } = change
-            && is_restored(&primary, common).await
-        {
-            messages::write(format!(
-                "lockctl: member {member} must never start again with its data from before the restore, or two \
-                 clusters can grant the same lock\n"
-            ));
         }
     }
 
@@ -80,8 +71,8 @@ async fn all_members(common: &Common) -> Result<Cluster, Failure> {
 }
 
 /// Sends the change to one endpoint after the other, until the primary makes or refuses it or the timeout ends.
-/// Returns the view with the change, and the address of the primary that has made it.
-async fn make(change: &MemberChange, common: &Common) -> Result<(u64, String), Failure> {
+/// Returns the view with the change.
+async fn make(change: &MemberChange, action: &MembersAction, common: &Common) -> Result<u64, Failure> {
     let begun = Instant::now();
     let endpoints: Vec<String> = common.endpoints.iter().map(ToString::to_string).collect();
     // Set when a promotion may have begun, which then gets a longer timeout.
@@ -90,8 +81,8 @@ async fn make(change: &MemberChange, common: &Common) -> Result<(u64, String), F
         let mut tried = Vec::new();
         let mut to_ask: VecDeque<String> = endpoints.clone().into();
         while let Some(endpoint) = to_ask.pop_front() {
-            let refusal = match change_members(&endpoint, common.tls.as_ref(), change.clone()).await {
-                Ok(Ok(view)) => return Ok((view, endpoint)),
+            let refusal = match send(&endpoint, change.clone(), action, common).await {
+                Ok(Ok(view)) => return Ok(view),
                 Ok(Err(refusal)) => refusal,
                 // The connection has failed before the change was sent, so it is safe to ask another member.
                 Err(error) => {
@@ -135,16 +126,18 @@ async fn make(change: &MemberChange, common: &Common) -> Result<(u64, String), F
     }
 }
 
-/// Whether this primary waits after a restore. It reports that only when its new view serves.
-async fn is_restored(primary: &str, common: &Common) -> bool {
-    let begun = Instant::now();
-    while let Ok(status) = member_status(primary, common.tls.as_ref()).await {
-        if status.serving || begun.elapsed() > common.connect_timeout() {
-            return waits_after_restore(&status);
+async fn send(
+    endpoint: &str,
+    change: MemberChange,
+    action: &MembersAction,
+    common: &Common,
+) -> Result<Result<u64, Refusal>, QueryError> {
+    match action {
+        MembersAction::Remove { data_destroyed: true, .. } | MembersAction::Replace { data_destroyed: true, .. } => {
+            Operator::change_members_data_destroyed(endpoint, common.tls.as_ref(), change).await
         }
-        tokio::time::sleep(PAUSE).await;
+        _ => change_members(endpoint, common.tls.as_ref(), change).await,
     }
-    false
 }
 
 /// Refuses an address at which the other members cannot reach member `id`.
@@ -250,8 +243,8 @@ fn changes_of(action: &MembersAction) -> Vec<MemberChange> {
         MembersAction::Add { id, address, witness } => {
             vec![MemberChange::Add { member: *id, address: address.to_string(), witness: *witness }]
         }
-        MembersAction::Remove { ids } => ids.iter().map(|id| MemberChange::Remove { member: *id }).collect(),
-        MembersAction::Replace { id, address } => {
+        MembersAction::Remove { ids, .. } => ids.iter().map(|id| MemberChange::Remove { member: *id }).collect(),
+        MembersAction::Replace { id, address, .. } => {
             vec![MemberChange::Replace { member: *id, address: address.to_string() }]
         }
         MembersAction::Promote { id } => vec![MemberChange::Promote { member: *id }],

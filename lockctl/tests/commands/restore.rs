@@ -14,21 +14,24 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
     server.text(&["members", "wait"]);
     (0..3).for_each(|member| server.kill(member));
     let old = format!("--old-data-dir={}", server.cluster.data_dir(1).display());
-    let flags = ["restore", "--add-members", "--max-lease=3s", &old].map(str::to_owned);
+    let flags = ["restore", "--max-lease=3s", &old].map(str::to_owned);
     let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
     let said = String::from_utf8(restore.output().expect("it runs").stderr).expect("text");
     assert!(said.contains("warning: the restore drops 1 parked lock (a)"), "{said}");
     server.restart(0);
 
     let lockctl = |words: &str| output(&server.endpoint, &words.split(' ').collect::<Vec<_>>());
-    let named = "'lockctl members remove 2 3'";
+    let named = "'lockctl members remove 2 3 --data-destroyed'";
     until("the status names the command", || lockctl("status").1.contains(named));
     for (words, status, expected) in [
         ("run --connect-timeout=2s a -- true", 69, named),
         ("members add 4 unix:/nowhere/4", 2, named),
         ("members remove 2 9", 2, "no member 9"),
         ("members remove 2 2", 2, "named twice"),
-        ("members remove 2 3", 0, "member 3 must never start again"),
+        ("members remove 2 3", 2, "member 2 has not joined the restored cluster"),
+        ("members replace 3 unix:/nowhere/3", 2, "pass --data-destroyed"),
+        ("members replace 3 unix:/nowhere/3 --data-destroyed", 0, ""),
+        ("members remove 2 3 --data-destroyed", 0, ""),
         (&format!("run --connect-timeout=60s --ticket {ticket} a -- true"), 0, ""),
         (&format!("run --claim {ticket} a -- true"), 2, "another cluster"),
     ] {

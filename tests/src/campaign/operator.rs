@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lock_client::{MemberChange, Role, Tls, ViewSummary, change_members, member_status};
+use lock_client::{MemberChange, Role, Tls, ViewSummary, member_status};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -61,8 +61,9 @@ impl Drop for Errand {
 pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> u64 {
     loop {
         for endpoint in &endpoints {
-            if let Ok(Ok(Ok(view))) = timeout(ANSWER_MAX, change_members(endpoint, tls.as_ref(), change.clone())).await
-            {
+            // After a restore, the campaign itself ensures that a removed member grants no locks with its old data.
+            let request = lock_client::Operator::change_members_data_destroyed(endpoint, tls.as_ref(), change.clone());
+            if let Ok(Ok(Ok(view))) = timeout(ANSWER_MAX, request).await {
                 return view;
             }
             let status = timeout(ANSWER_MAX, member_status(endpoint, tls.as_ref())).await;

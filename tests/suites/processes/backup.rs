@@ -44,7 +44,7 @@ fn restore(cluster: &Cluster, id: u64, file: &Path, others: &[&str]) -> Output {
     let (file, id, list) = (file.display().to_string(), id.to_string(), list.join(","));
     let data_dir = cluster.disk(id.parse().expect("a number")).join("data").display().to_string();
     let plain = ["restore", &file, "--id", &id, "--cluster", &list, "--data-dir", &data_dir, "--allow-volatile"];
-    run(&[&plain[..], others].concat())
+    run(&[&plain[..], &["--no-add-members"], others].concat())
 }
 
 /// The error line of a program that refused to work.

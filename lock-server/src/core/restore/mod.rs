@@ -12,8 +12,10 @@
 //! 2. **The new cluster waits for the longest lease of the old one before it opens a session.** A client relies on its
 //!    locks until its lease ends by its own clock. The wait counts service time, which never runs faster than real
 //!    time. A later restore from the new cluster's data keeps the rest of the wait (`machine/restored.rs`).
-//! 3. **With `--add-members`, the wait stands still while the old cluster or a second restore can have a majority**
-//!    (`members.rs`). No member can be added meanwhile, because a new voter takes no host from the old cluster.
+//! 3. **The wait stands still while the old cluster or a second restore can have a majority** (`members.rs`). No member
+//!    can be added meanwhile, because a new voter takes no host from the old cluster. The operator can end this only by
+//!    stating that the old data never starts again, with `--no-add-members` or with `--data-destroyed` for a removal or
+//!    replacement. `lock_client::change_members` checks the latter, because the request has no field for it.
 //!
 //! A cluster is *active* if it serves and its wait does not stand still. Only an active cluster can grant a lock before
 //! an operator acts. A restore that stands still can be a mistake, so it must not cost another cluster any data.

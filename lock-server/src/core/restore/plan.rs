@@ -41,7 +41,7 @@ pub(crate) struct Plan {
     pub(crate) machine: Machine,
     /// Last op of that state. All fencing tokens are greater.
     pub(crate) op: u64,
-    /// The members of view 1 for which rule 3 waits, and this member. Empty without `--add-members`.
+    /// The members of view 1 for which rule 3 waits, and this member. Empty with `--no-add-members`.
     pub(crate) members: Vec<Slot>,
     /// Whether a majority of these members can be too few, because each list needs its own majority.
     pub(crate) lists_differ: bool,
@@ -210,7 +210,7 @@ fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Ve
         warnings.extend(list_differences(old, &request.configured, members));
     }
 
-    let is_empty_single_member = !request.adds_members && old.newest.is_none();
+    let is_empty_single_member = members.len() <= 1 && old.newest.is_none();
     if !old.knows_members && !is_empty_single_member {
         warnings.push(Warning::UnknownMembers);
     }

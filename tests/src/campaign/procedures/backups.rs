@@ -200,7 +200,7 @@ impl Sequence {
         // An older source can list members that were removed since.
         for listed in view_of(first).await?.members {
             if self.members.iter().all(|member| member.id != listed.id) {
-                run(&format!("lockctl members remove {}", listed.id)).await?;
+                run(&format!("lockctl members remove {} --data-destroyed", listed.id)).await?;
             }
         }
         self.await_sync().await?;

@@ -220,7 +220,8 @@ impl Sequence {
     async fn give_up_restore(&self, restored: Member, old: &[Member]) -> Checked<()> {
         let advice = await_report(restored, KEEP_THE_OTHER).await?;
         await_check(restored, StatusCheck::Unsafe).await?;
-        let removal = format!("lockctl --endpoints {} members remove {}", restored.endpoint(), old[0].id);
+        let removal =
+            format!("lockctl --endpoints {} members remove {} --data-destroyed", restored.endpoint(), old[0].id);
         if advice.contains("members remove") || run(&removal).await.is_ok() {
             return wrong(format!("a member of a serving cluster can be removed: {advice}"));
         }

@@ -38,11 +38,14 @@ pub(crate) struct RestoreFlags {
     /// member's own data directory, its files are moved into a subdirectory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     old_data_dir: Vec<PathBuf>,
-    /// Add the other members listed in --cluster and in each source cluster's newest member list. They join
-    /// with empty data directories. The --max-lease wait begins once more than half of each list have joined,
-    /// or the rest are removed. Lists that share no address with --cluster are ignored.
+    /// Start the new cluster with this member alone. By default, it includes the members in --cluster and in
+    /// each source's newest member list, and the --max-lease wait begins only once more than half of each list
+    /// have joined with empty data directories. Use this only if no old member can ever start with its data again.
     #[arg(long)]
-    add_members: bool,
+    no_add_members: bool,
+    /// The default.
+    #[arg(long = "add-members", hide = true, conflicts_with = "no_add_members")]
+    _add_members: bool,
     /// Issue only fencing tokens higher than this value.
     #[arg(long, value_name = "TOKEN")]
     token_floor: Option<u64>,
@@ -92,7 +95,7 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
             .iter()
             .map(|(id, at, kind)| Slot::before_restore(*id, at.to_string(), *kind))
             .collect(),
-        adds_members: flags.add_members,
+        adds_members: !flags.no_add_members,
         max_lease: flags.max_lease,
         token_floor: flags.token_floor.unwrap_or_default(),
         small_tokens: flags.small_tokens,

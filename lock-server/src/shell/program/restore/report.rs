@@ -155,7 +155,7 @@ impl Report<'_> {
                     .into()
             }
             Warning::ServesAlone => {
-                "without --add-members, this member serves alone: if the others start with their old \
+                "with --no-add-members, this member serves alone: if the others start with their old \
                  data, two clusters can grant the same lock"
                     .into()
             }
