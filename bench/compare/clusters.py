@@ -92,7 +92,9 @@ class Cluster:
     def start(self, member: int) -> subprocess.Popen[bytes]:
         with (self.dir / f"{member}.log").open("w") as log:
             command = guarded(self.command(member))
-            return subprocess.Popen(command, env=MEMBER_VARIABLES, stdout=log, stderr=log)
+            return subprocess.Popen(
+                command, env=MEMBER_VARIABLES, stdout=log, stderr=log
+            )
 
     def __enter__(self) -> "Cluster":
         with contextlib.ExitStack() as stack:

@@ -61,8 +61,8 @@ pub(crate) fn against_restore(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
         "{} belongs to a cluster that another one has replaced ({finding}), so it lacks that cluster's marks and \
-         reservations: restore from the other cluster's directory or backup file; if the other cluster was a mistake, or \
-         none of its data is left, delete {} and repeat the command",
+         reservations: restore from the other cluster's directory or backup file; if the other cluster was a mistake, \
+         or none of its data is left, delete {} and repeat the command",
         dir.display(),
         dir.join(FILE).display()
     ))
@@ -79,9 +79,9 @@ fn record(dir: &Path, finding: &str) -> io::Result<()> {
 fn recorded(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
-        "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): if a \
-         restore has replaced this member's cluster, stop this member and start it with an empty data directory; if \
-         the other cluster is the mistake, stop all its members, wait until its leases have ended, and delete {}, \
+        "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): \
+         if a restore has replaced this member's cluster, stop this member and start it with an empty data directory; \
+         if the other cluster is the mistake, stop all its members, wait until its leases have ended, and delete {}, \
          which keeps this member's data",
         dir.join(FILE).display()
     ))
