@@ -176,6 +176,10 @@ async fn show_code(code: &str, cluster: &Cluster, common: &Common) -> Result<boo
     let show = |(id, address): (u64, String)| async move {
         // An invalid address counts as a request without a result, which the loop below ignores.
         let Ok(endpoint) = address.parse() else { return (id, Err(Refusal::Unknown)) };
+        // A member that creates a cluster by itself needs no request. Before 0.2.0, it would even reject one.
+        if code.is_empty() && Operator::may_bootstrap_at(&endpoint, common.tls.as_ref()).await == Ok(true) {
+            return (id, Ok(()));
+        }
         (id, Operator::allow_bootstrap_at(&endpoint, common.tls.as_ref(), code).await)
     };
     let answers = join_all(members.into_iter().map(show)).await;
