@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lock_protocol::{LockServiceClient, MemberStatus, PERMIT_REVISION};
+use lock_protocol::{
+    AddedAnswer, AddedCall, Extended, Level, LockServiceClient, LockServiceRequest, LockServiceResponse, MemberStatus,
+    PERMIT_REVISION, Refusal,
+};
 use rsm::ClusterId;
 use tarpc::context;
-use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
+use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::restore::other_clusters::{Activity, Answer};
 
@@ -57,15 +60,7 @@ pub(crate) async fn probe(
     timeout: Duration,
 ) -> Option<(MemberStatus, Option<String>)> {
     let ask = async {
-        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        let tls = tls.map(|tls| (tls, Expected::AnyMember));
-        // A pause of this process can also end a dial.
-        let (connection, ..) = loop {
-            match wire::dial_with(tls, endpoint, &hello, timeout).await {
-                Err(DialError::Timeout(_)) => {}
-                dialled => break dialled.ok()?,
-            }
-        };
+        let connection = connect(endpoint, tls, timeout).await?;
         let reports_name = connection.revision() >= PERMIT_REVISION;
         let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let about = async { if reports_name { service.client.about(context::current()).await.ok() } else { None } };
@@ -78,6 +73,40 @@ pub(crate) async fn probe(
     tokio::select! {
         answer = ask => answer,
         () = sleep_while_running(timeout) => None,
+    }
+}
+
+/// Returns the level of the member at this address, which includes the fingerprints of its files.
+pub(crate) async fn level(endpoint: &Endpoint, tls: Option<&Tls>) -> Option<Level> {
+    type Request = Extended<LockServiceRequest, AddedCall>;
+    type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
+
+    let ask = async {
+        let transport = wire::transport(connect(endpoint, tls, PROBE_MAX).await?);
+        let service = tarpc::client::new::<Request, Response, _>(tarpc::client::Config::default(), transport);
+        tokio::select! {
+            answer = service.client.call(context::current(), Extended::Added(AddedCall::Level)) => match answer {
+                Ok(Extended::Added(Ok(AddedAnswer::Level(level)))) => Some(level),
+                _ => None,
+            },
+            _ = service.dispatch => None,
+        }
+    };
+    tokio::select! {
+        answer = ask => answer,
+        () = sleep_while_running(PROBE_MAX) => None,
+    }
+}
+
+async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> Option<Connection> {
+    let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+    let tls = tls.map(|tls| (tls, Expected::AnyMember));
+    // A pause of this process can also end a dial.
+    loop {
+        match wire::dial_with(tls, endpoint, &hello, timeout).await {
+            Err(DialError::Timeout(_)) => {}
+            dialled => return dialled.ok().map(|(connection, ..)| connection),
+        }
     }
 }
 

@@ -289,7 +289,7 @@ fn the_history_and_the_log_name_the_certificate_of_a_client() {
 }
 
 #[test]
-fn the_wait_for_a_new_member_warns_that_it_has_no_access_rules() {
+fn a_new_member_without_the_rules_file_does_not_join_and_an_old_one_causes_a_warning() {
     let mut deployment = Deployment(Launcher::stopped(2));
     deployment.setup(1, &[]);
     let rules = "[[rule]]\nclient = 'operator'\nmay = ['list', 'members']\n";
@@ -299,7 +299,18 @@ fn the_wait_for_a_new_member_warns_that_it_has_no_access_rules() {
     deployment.setup(2, &[]);
     deployment.expect(&format!("members add 2 {}", deployment.0.endpoints[1]), 0, "lists member");
     deployment.start(2);
-    deployment.expect("members wait 2", 0, "warning: ");
+    until("the member exits", || deployment.0.has_ended(2).is_some_and(|status| status.code() == Some(2)));
+    assert!(deployment.0.logged(2).contains("has no access-rules file, but the primary"));
+
+    let without_rules = fs::read(deployment.config(2)).expect("read");
+    deployment.set_rules(2, rules);
+    deployment.start(2);
+    deployment.expect("members wait 2", 0, "2 of 2 members in sync");
+
+    // A member that has joined starts without the file, so that a rolling restart can remove the rules.
+    deployment.0.kill(2);
+    fs::write(deployment.config(2), without_rules).expect("written");
+    deployment.start(2);
     // On a busy machine, the warning can say that a member did not report its rules.
     until("the wait names the member", || deployment.lockctl("members wait 2").1.contains("none on member 2"));
 

@@ -13,7 +13,7 @@ use crate::shell::program::PROGRAM;
 /// The settings that only a lock server has.
 #[derive(Clone, Default)]
 pub(crate) struct Admission {
-    /// Without rules, every client may do everything.
+    /// The rules file, if there is one.
     pub(crate) access: Option<Access>,
     /// Most connections with sessions. Without it, the limit on open files decides.
     pub(crate) max_connections: Option<usize>,

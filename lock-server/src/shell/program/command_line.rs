@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use rsm_service::{EXIT_FAULT, ServeFlags};
 
 use crate::shell::edge::access::Access;
-use crate::shell::joining::check_durability;
+use crate::shell::joining::check_settings;
 use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
@@ -50,7 +50,7 @@ async fn serve(flags: ServeFlags, added: AddedFlags, file: Option<PathBuf>) -> E
     match settings::resolve(flags, added, file) {
         Ok((settings, admission)) => {
             let start = async || {
-                check_durability(&settings.node, admission.added.previous_durability).await?;
+                check_settings(&settings.node, &admission).await?;
                 server::start(settings.clone(), admission.clone()).await
             };
             PROGRAM.serve_unless(&settings, async || other_cluster(&settings.node).await, start).await
