@@ -33,6 +33,8 @@ spec:
             - {name: LOCK_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_TLS_CERT, value: /etc/plumeria/tls/me.crt}
             - {name: LOCK_TLS_KEY, value: /etc/plumeria/tls/me.key}
+            # Every container in this pod may use the certificate, without an access token.
+            - {name: LOCK_TRUST_LOCAL, value: "true"}
           ports:
             - {name: lock-metrics, containerPort: 7181}
           # The program starts when the service has reached the cluster.

@@ -43,6 +43,10 @@ spec:
             - {name: LOCK_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_TLS_CERT, value: /etc/plumeria/tls/tls.crt}
             - {name: LOCK_TLS_KEY, value: /etc/plumeria/tls/tls.key}
+            {{- if not $web.service.enabled }}
+            # Only this pod and `kubectl port-forward` can reach the page.
+            - {name: LOCK_TRUST_LOCAL, value: "true"}
+            {{- end }}
           ports:
             - {name: web, containerPort: 7180}
             - {name: metrics, containerPort: 7181}
