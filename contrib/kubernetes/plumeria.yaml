@@ -1,9 +1,9 @@
 # A cluster of three members on Kubernetes 1.28 or later. This is the output of the Helm chart in
-# the folder plumeria with its default values, which the script update-manifest writes.
+# the directory plumeria with its default values, which the script update-manifest writes.
 #
 # Create the certificates and deploy the members:
 #
-#   lock-server certs tls --member 1 --member 2 --member 3 --client me
+#   lock-server certs tls --member 1 --member 2 --member 3 --client operator --client me
 #   kubectl create secret generic plumeria-tls --from-file=tls/ca.crt \
 #     --from-file=tls/member-1.crt --from-file=tls/member-1.key \
 #     --from-file=tls/member-2.crt --from-file=tls/member-2.key \
@@ -15,8 +15,10 @@
 #
 #   LOCK_ENDPOINTS=plumeria-member-1:7101,plumeria-member-2:7101,plumeria-member-3:7101
 #
-# When all pods are ready, set LOCK_SERVER_NO_BOOTSTRAP to "true" and apply this file again.
-# Otherwise members that have lost all volumes create an empty cluster.
+# The pods are not ready until you create the cluster. Once all three are running, run this command once.
+# After the loss of all volumes, restore the cluster instead.
+#
+#   kubectl exec plumeria-1 -- lockctl init
 #
 # To add a member, put its certificate into the secret, follow docs/operate/members.md, add it to
 # LOCK_SERVER_CLUSTER, give it a Service, and raise `replicas`.

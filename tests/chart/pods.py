@@ -38,7 +38,7 @@ class Namespace:
 
     def __init__(self, directory, hosts_file):
         self.directory = Path(directory)
-        self.secrets, self.addresses, self.processes, self.probes = {}, {}, {}, {}
+        self.secrets, self.addresses, self.processes, self.probes, self.variables = {}, {}, {}, {}, {}
         self.hosts = hosts_file
         self.hosts.write_text("127.0.0.1 localhost\n")
 
@@ -156,6 +156,7 @@ class Namespace:
         command = [program.replace("/usr/bin", str(PROGRAMS)), *map(local, arguments)]
         with (self.directory / f"{pod}.log").open("a") as log:
             self.processes[pod] = subprocess.Popen(command, env=env, stdout=log, stderr=log)
+        self.variables[pod] = env
         ports = {it["name"]: it["containerPort"] for it in spec["ports"]}
         probes = [probe["httpGet"] for key, probe in spec.items() if key.endswith("Probe")]
         self.probes[pod] = [f"http://{address}:{ports[it['port']]}{it['path']}" for it in probes]
@@ -165,14 +166,25 @@ class Namespace:
         self.processes[pod].wait(DEADLINE_SECONDS)
         del self.processes[pod]
 
-    def apply(self, objects):
-        """Starts the pods that do not run, and waits until all pass their probes."""
+    def start_missing(self, objects):
+        """Starts the pods that do not run."""
         for it in objects.values():
             if it["kind"] == "Certificate" and it["spec"]["secretName"] not in self.secrets:
                 self.issue(it["spec"])
         for pod in self.pods(objects):
             if pod not in self.processes:
                 self.start(pod, objects)
+
+    def create(self, objects, *notes):
+        """Like `apply`, but also runs the `kubectl exec` commands of the notes, which create the cluster."""
+        self.start_missing(objects)
+        for pod, command in re.findall(r"^  kubectl --namespace team exec (\S+) -- (.*)", "".join(notes), re.MULTILINE):
+            self.run(command, self.variables[pod])
+        self.apply(objects)
+
+    def apply(self, objects):
+        """Starts the pods that do not run, and waits until all pass their probes."""
+        self.start_missing(objects)
         self.wait_until(lambda: all(get(url)[0] == 200 for pod in self.processes for url in self.probes[pod]))
 
     def roll(self, objects):

@@ -7,7 +7,7 @@ from unittest import TestCase
 
 import pytest
 
-from chart import CERT_MANAGER, Refused, install, released, render, scratch
+from chart import CERT_MANAGER, install, released, render, scratch
 from pods import DEADLINE_SECONDS, Namespace, get
 
 SMALL = {"storage": {"logMib": 4}}
@@ -32,41 +32,53 @@ class Members(TestCase):
     def test_a_cluster_of_the_earlier_manifest_continues_with_the_chart(self):
         objects, notes = install(installed=released())
         env = self.team.follow(notes)
-        self.team.apply(released())
+        self.team.start_missing(released())
+        self.lockctl(env, "operator", "init")
         before = self.token(env)
         self.team.roll(objects)
         self.assertGreater(self.token(env), before)
 
-    def test_with_no_bootstrap_one_lost_volume_is_replaced_and_the_loss_of_all_stops_the_service(self) -> None:
-        def lose_volumes(*pods: str) -> None:
-            for pod in pods:
-                self.team.stop(pod)
-                shutil.rmtree(self.team.directory / pod)
-
-        first, notes = install(SMALL)
-        self.assertIn("--set noBootstrap=true", notes)
-        env = self.team.follow(notes)
-        self.team.apply(first)
-        second, notes = install({**SMALL, "noBootstrap": True}, installed=first)
-        self.assertNotIn("noBootstrap", notes)
-        self.team.roll(second)
-        lose_volumes("plumeria-1")
-        self.team.apply(second)
-        before = self.token(env)
-
-        pods = self.team.pods(second)
-        lose_volumes(*pods)
+    def lose_volumes(self, *pods):
         for pod in pods:
-            self.team.start(pod, second)
-        urls = [f"http://{self.team.address(pod)}:7111" for pod in pods]
-        self.team.wait_until(lambda: all("no-bootstrap" in get(f"{url}/readyz")[1] for url in urls))
-        self.assertEqual([get(f"{url}/healthz")[0] for url in urls], [200] * 3)
+            self.team.stop(pod)
+            shutil.rmtree(self.team.directory / pod)
 
-        with self.assertRaisesRegex(Refused, "helm uninstall"):
-            install(SMALL, installed=second)
-        lose_volumes(*pods)
-        self.team.apply(first)
-        self.assertGreater(self.token(env), before)
+    def wait_for_readiness_message(self, pods, text):
+        urls = [f"http://{self.team.address(pod)}:7111" for pod in pods]
+        self.team.wait_until(lambda: all(text in get(f"{url}/readyz")[1] for url in urls))
+        self.assertEqual([get(f"{url}/healthz")[0] for url in urls], [200] * len(urls))
+
+    def test_one_lost_volume_is_replaced_and_the_loss_of_all_stops_the_service(self):
+        objects, notes = install(SMALL)
+        env = self.team.follow(notes)
+        self.team.create(objects, notes)
+        self.lose_volumes("plumeria-1")
+        self.team.apply(objects)
+        self.token(env)
+
+        pods = self.team.pods(objects)
+        self.lose_volumes(*pods)
+        self.team.start_missing(objects)
+        self.wait_for_readiness_message(pods, "lockctl init")
+
+    def test_with_no_bootstrap_the_members_reject_init(self):
+        objects, notes = install({**SMALL, "members": 1, "noBootstrap": True})
+        self.assertNotIn("lockctl init", notes)
+        self.team.follow(notes)
+        self.team.start_missing(objects)
+        self.wait_for_readiness_message(["plumeria-1"], "no-bootstrap")
+        result = self.team.run("lockctl init", self.team.variables["plumeria-1"], check=False)
+        self.assertNotEqual(result.returncode, 0)
+        self.assertIn("no-bootstrap", result.stderr)
+
+    def test_a_throwaway_cluster_creates_itself_and_only_its_operator_saves_a_backup(self):
+        objects, notes = install({**SMALL, "members": 1, "env": {"LOCK_SERVER_AUTO_INIT": True}})
+        self.assertNotIn("lockctl init", notes)
+        env = self.team.follow(notes)
+        self.team.apply(objects)
+        self.token(env)
+        self.assertEqual(self.lockctl(env, "me", "snapshot save a.backup", check=False).returncode, DENIED)
+        self.lockctl(env, "operator", "snapshot save a.backup")
 
     def test_access_rules_apply_and_change_without_a_restart(self):
         def values(prefix):
@@ -87,7 +99,7 @@ class Members(TestCase):
 
         objects, notes = install(values('<ä "\\>/'), "other")
         env = self.team.follow(notes)
-        self.team.apply(objects)
+        self.team.create(objects, notes)
         self.lockctl(env, "me", """run '<ä "\\>/x' -- true""")
         self.lockctl(env, "me", """reserve '<ä "\\>/x' --as me --for 1h""")
         self.assertEqual(self.lockctl(env, "me", "run a -- true", check=False).returncode, DENIED)
@@ -115,7 +127,7 @@ class Members(TestCase):
         self.team.secrets["token"] = {"token": "0123456789abcdef"}
         https = {"secretName": "https", "dnsNames": ["other-plumeria-web"], "usages": ["server auth"]}
         self.team.issue(first["Certificate/plumeria-member-1"]["spec"] | https)
-        self.team.apply(first | second)
+        self.team.create(first | second, first_notes, second_notes)
 
         # The same lock is held in both clusters at once.
         inner = " ".join(f"{name}={value}" for name, value in self.team.follow(second_notes).items())

@@ -28,7 +28,7 @@ from chart import (
 
 RULE = {"client": "nightly", "may": ["acquire"]}
 BACKUP = {"schedule": "0 * * * *", "claimName": "backups"}
-RESTORE = {"noBootstrap": True, "backup": BACKUP, "restore": {"enabled": True, "file": "a.backup"}}
+RESTORE = {"backup": BACKUP, "restore": {"enabled": True, "file": "a.backup"}}
 EVERYTHING = {
     "backup": BACKUP,
     "noBootstrap": True,
@@ -222,13 +222,9 @@ class Values(TestCase):
             (rule(prefix="a/", may=["backup"]), "need a rule without prefix"),
             ({"web": {"enabled": True, "service": {"enabled": True}}}, "needs web.enabled, web.tokenSecretName"),
             ({"backup": {"schedule": "@daily"}}, "needs backup.claimName"),
-            ({"backup": BACKUP}, "backup.schedule needs noBootstrap"),
             ({"backup": {**BACKUP, "keep": 0}}, "backup.keep"),
-            ({**RESTORE, "noBootstrap": False, "backup": {"claimName": "backups"}}, "needs noBootstrap"),
             ({**RESTORE, "backup": {}}, "needs backup.claimName"),
             ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
-            ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
-            ({"restore": {"survivor": 2}}, "restore.survivor needs noBootstrap"),
             ({**RESTORE, "restore": {"survivor": 4}}, "only 3 members"),
             ({**RESTORE, "restore": {"survivor": 2, "enabled": True}}, "needs restore.survivor=0"),
             ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
@@ -278,9 +274,9 @@ class Upgrade(TestCase):
 
     def test_a_survivor_needs_its_claim(self) -> None:
         claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data-plumeria-1"}}
-        install({"noBootstrap": True, "restore": {"survivor": 1, "lost": [2, 3]}}, installed={1: claim})
+        install({"restore": {"survivor": 1, "lost": [2, 3]}}, installed={1: claim})
         with self.assertRaisesRegex(Refused, "data-plumeria-2 does not exist"):
-            install({"noBootstrap": True, "restore": {"survivor": 2, "lost": [1, 3]}}, installed={1: claim})
+            install({"restore": {"survivor": 2, "lost": [1, 3]}}, installed={1: claim})
 
     def test_the_name_and_the_addresses_of_a_cluster_cannot_change(self):
         for key in ("clusterName", "clusterDomain"):

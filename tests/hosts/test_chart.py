@@ -11,6 +11,7 @@ from manual import Holder, replaced
 
 MANUAL = (CHECKOUT / "docs/operate/kubernetes.md").read_text()
 UPGRADE = "helm upgrade plumeria contrib/kubernetes/plumeria --reuse-values"
+UPDATE_ALL_PODS = f"{UPGRADE} --set noBootstrap=true"
 LOCKCTL = "lockctl --connect-timeout 4m --tls-ca tls/ca.crt --tls-cert tls/me.crt --tls-key tls/me.key"
 VALUES = {
     "spreadBy": "",
@@ -126,14 +127,15 @@ class Chart(Case):
         holder.assert_was_held()
 
     def test_no_update_stops_a_member_that_the_majority_needs(self) -> None:
-        install, forbid = samples("Install")
+        install, init = samples("Install")
         self.install(install)
+        self.assertIn("exists already", self.sh(init))
         holder = self.hold()
         self.break_member(1)
-        refusal = self.node.fails(forbid)
+        refusal = self.node.fails(UPDATE_ALL_PODS)
         self.assertRegex(refusal, "not ready: plumeria-1.*forceRevision=2")
         self.expect_shown("kubernetes", "error message ends with", re.sub(r".*execution error at \S+ ", "", refusal))
-        self.sh(f"{forbid.strip()},updates.forceRevision=2")
+        self.sh(f"{UPDATE_ALL_PODS},updates.forceRevision=2")
         self.assert_waits(3)
         self.assertIn("forceRevision=3", self.node.fails(UPGRADE))
         self.delete_pods("plumeria-1")
@@ -200,33 +202,33 @@ class Chart(Case):
         wait_until("a scheduled backup replaces the first", lambda: first not in backups())
         before = self.token()
 
-        delete_claims, restore = samples("Restore without a survivor")[0].split("\n", 1)
-        again = f"{UPGRADE} --set noBootstrap=true,restore.enabled=true,restore.file=a"
+        begin, finish = samples("Restore without a survivor")
+        delete_claims, restore = begin.split("\n", 1)
+        again = f"{UPGRADE} --set restore.enabled=true,restore.file=a"
         self.assertIn("would replace the installed cluster", self.node.fails(again))
         self.sh("\n".join(samples("Restore")[0].splitlines()[:2]))
         self.assertIn("data-plumeria-1 exists", self.node.fails(restore))
         self.sh(delete_claims)
         # The file of the sample does not exist.
         notes, file = self.sh(restore), backups()[-1]
-        printed = notes.split("THE RESTORE IS NOT COMPLETE")[1].replace("CHART", "contrib/kubernetes/plumeria")
+        self.assertRegex(notes, "(?s)THE RESTORE IS NOT COMPLETE.*restore.enabled=false")
         self.node.eventually(f"kubectl logs plumeria-1 -c restore | grep {file}")
         self.assertIn("has not finished", self.node.fails(f"{UPGRADE} --set restore.enabled=false"))
         self.sh(f"{UPGRADE} --set restore.file={file},restore.maxLease=1s")
         self.settle(1)
-        self.assertEqual((self.has_run("before"), self.has_run("after")), (False, True))
+        self.assertIn("not serving", self.node.attempt(f"{LOCKCTL} status")[1])
         self.delete_pods("plumeria-1")
-        self.sh("\n".join(re.findall(r"^  ((?:kubectl|helm) .*)", printed, re.MULTILINE)))
+        self.sh(finish)
         self.settle()
         self.assert_in_sync()
         self.assertGreater(self.token(), before)
-        self.assertFalse(self.has_run("after"))
+        self.assertFalse(self.has_run("before"))
 
     # By its name, this test runs last, when the other modules have usually ended.
     def test_with_one_address_a_holder_outlasts_an_update_and_the_deletion_of_all_pods(self) -> None:
-        install, forbid = samples("Install")
-        self.install(f"{install.strip()} --set oneAddress.enabled=true")
+        self.install(f"{samples('Install')[0].strip()} --set oneAddress.enabled=true")
         holder = self.hold("--endpoints plumeria-clients:7121")
-        self.sh(forbid)
+        self.sh(UPDATE_ALL_PODS)
         self.settle()
         self.node.eventually(f"{LOCKCTL} --endpoints plumeria-clients:7121 status | grep '3 of 3 members in sync'")
 

@@ -26,9 +26,8 @@ members: 3
 # If that stops a majority, the cluster does not serve until you restore the number. The volumes remain.
 memberChange: ""
 
-# noBootstrap forbids the members to create a cluster. Set it as soon as the cluster serves. Without it, members
-# that have lost all volumes create an empty cluster, and grant locks that clients still hold. `helm upgrade`
-# refuses to turn it off. docs/operate/kubernetes.md#restore has the steps after such a loss.
+# noBootstrap makes the members reject `lockctl init`, so that nobody can create an empty cluster by mistake after
+# the loss of all volumes. Set it only once the cluster exists.
 noBootstrap: false
 
 # updates protects the majority while pods are replaced. See docs/operate/kubernetes.md#updates.
@@ -41,7 +40,6 @@ updates:
 
 backup:
   # backup.schedule is a cron expression in UTC, such as "0 * * * *". If it is empty, there are no backups.
-  # It needs noBootstrap, so set it once the cluster serves.
   schedule: ""
   # backup.claimName is your PersistentVolumeClaim for the files NAME/TIME.backup. The chart never deletes it.
   claimName: ""
@@ -123,10 +121,12 @@ tls:
     # tls.certManager.duration is the validity of each certificate, in hours.
     duration: "2160h"
     # tls.certManager.clients lists names of clients. Each gets the secret NAME-client-CLIENT with tls.crt and tls.key.
+    # Add "operator" to manage the cluster from outside its pods.
     clients: []
 
 access:
-  # access.enabled refuses each request that no rule allows. Otherwise each client with a certificate may do everything.
+  # access.enabled replaces the built-in rules, under which every client may use locks, but only "operator" and the
+  # members may manage the cluster. The members then reject every request that access.rules does not allow.
   enabled: false
   # access.rules lists the rules of docs/operate/security.md#access-rules. Members read changes without a restart.
   #
@@ -150,7 +150,7 @@ web:
   # over HTTP should have a service of their own, as in contrib/kubernetes/sidecar.yaml.
   enabled: false
   # web.clientName is the name in the page's client certificate. With access.enabled, the chart adds a rule that
-  # allows it "list". Add a rule with "force-release" to take locks away on the page.
+  # allows it "list". To take locks away on the page, add a rule with "force-release", or use the name "operator".
   clientName: "web"
   # web.clientSecretName is your secret with that certificate: ca.crt, tls.crt and tls.key. The default is
   # NAME-client-CLIENT, which cert-manager creates if it is enabled.
@@ -186,7 +186,8 @@ monitoring:
 
 # env sets variables of the members: RUST_LOG, LOCK_SERVER_LOG_FORMAT, LOCK_SERVER_MAX_CONNECTIONS,
 # LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD,
-# LOCK_SERVER_OTLP_ENDPOINT and LOCK_SERVER_TOKENS. See `lock-server --help`.
+# LOCK_SERVER_OTLP_ENDPOINT, LOCK_SERVER_TOKENS and, for a throwaway cluster, LOCK_SERVER_AUTO_INIT.
+# See `lock-server --help`.
 env: {}
 
 # spreadBy is a label of the nodes. No two members run on nodes with the same value of it. Write

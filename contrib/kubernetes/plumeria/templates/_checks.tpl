@@ -51,8 +51,6 @@
 
 {{- if and (.Values.backup).schedule (not (.Values.backup).claimName) -}}
   {{- fail "backup.schedule needs backup.claimName" -}}
-{{- else if and (.Values.backup).schedule (not .Values.noBootstrap) -}}
-  {{- fail "backup.schedule needs noBootstrap, or the backups of an empty cluster could replace the real ones; install without both, and set them once the cluster serves" -}}
 {{- end -}}
 
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
@@ -77,9 +75,6 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
   {{- end -}}
   {{- if ne $env.LOCK_SERVER_NAME (include "plumeria.clusterName" $) -}}
     {{- fail (printf "clusterName cannot change: the installed cluster has the name %q" $env.LOCK_SERVER_NAME) -}}
-  {{- end -}}
-  {{- if and (eq (get $env "LOCK_SERVER_NO_BOOTSTRAP") "true") (not $.Values.noBootstrap) -}}
-    {{- fail "the installed cluster has noBootstrap=true, so add that to your values. To create a new cluster, run `helm uninstall` first." -}}
   {{- end -}}
   {{- $members := splitList "," $env.LOCK_SERVER_CLUSTER -}}
   {{- $first := printf "1=%s" (include "plumeria.address" (list $ 1)) -}}
@@ -140,8 +135,6 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- if $survivor -}}
   {{- if $restore.enabled -}}
     {{- fail "restore.enabled is for the loss of all volumes, so it needs restore.survivor=0" -}}
-  {{- else if not .Values.noBootstrap -}}
-    {{- fail "restore.survivor needs noBootstrap=true, so that the other members create no cluster of their own" -}}
   {{- else if and $restore.file (not (.Values.backup).claimName) -}}
     {{- fail "restore.file needs backup.claimName" -}}
   {{- end -}}
@@ -166,9 +159,7 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- else if $oldClaims -}}
   {{- fail (printf "the claim %s exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s. To return to the old cluster instead, delete the survivor's claim and configmap/%s-old-claims." (first $oldClaims) $name (join " " $oldClaims) $name) -}}
 {{- else if $restore.enabled -}}
-  {{- if not .Values.noBootstrap -}}
-    {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}
-  {{- else if eq (empty $restore.file) (empty $restore.withoutBackup) -}}
+  {{- if eq (empty $restore.file) (empty $restore.withoutBackup) -}}
     {{- fail "restore.enabled needs either restore.file or restore.withoutBackup=true" -}}
   {{- else if and $restore.file (not (.Values.backup).claimName) -}}
     {{- fail "restore.file needs backup.claimName" -}}
@@ -180,8 +171,6 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
       {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
     {{- end -}}
   {{- end -}}
-{{- else if and (or $restore.file $restore.withoutBackup) (not .Values.noBootstrap) -}}
-  {{- fail "the values in restore have no effect without restore.enabled, and the members would create an empty cluster" -}}
 {{- else if and $isRestoring (not (dig "status" "readyReplicas" 0 $installed)) -}}
   {{- fail (printf "the restore has not finished; see `kubectl logs %s-1 -c restore`" $name) -}}
 {{- end -}}

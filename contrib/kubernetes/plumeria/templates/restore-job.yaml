@@ -47,7 +47,6 @@ spec:
             {{- range $others }}
             - --old-data-dir=/member-{{ . }}/data
             {{- end }}
-            - --add-members
             - --max-lease={{ $restore.maxLease | default "1h" }}
             - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
             {{- with $restore.file }}

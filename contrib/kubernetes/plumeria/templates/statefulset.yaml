@@ -18,6 +18,7 @@ metadata:
   {{- end }}
 spec:
   serviceName: {{ quote $name }}
+  {{- /* Only one pod runs during a restore, because the others may be unable to mount the backup's volume. */}}
   replicas: {{ if $restore.survivor }}0{{ else if $restore.enabled }}1{{ else }}{{ int .Values.members }}{{ end }}
   # The number in a pod's name is the member's id.
   ordinals: {start: 1}
