@@ -39,6 +39,8 @@ class Containers(Case):
         job = "lockctl --endpoints 127.0.0.1:7101 --connect-timeout 3m run --once-per 365d report -- echo ran"
         for is_first, metrics in ((True, ""), (False, "--env 'LOCK_SERVER_METRICS_LISTEN=[::1]:7112'")):
             host.run(start.replace("--detach", f"--detach {metrics}"))
+            if is_first:
+                host.run("lockctl --endpoints 127.0.0.1:7101 init")
             self.assertEqual("ran" in host.run(job).splitlines(), is_first)
             host.run("podman healthcheck run member; podman exec member id --user | grep -x 10001")
             check = '''bash -c "$(podman inspect --format '{{index .Config.Healthcheck.Test 3}}' member)"'''

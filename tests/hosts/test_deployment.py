@@ -1,10 +1,21 @@
 """docs/operate: deploy.md, members.md, security.md, monitoring.md and addresses.md."""
 
 from hosts import ADMIN, wait_until
-from manual import OPERATOR, Deployment, commands, replaced, sample
+from manual import OPERATOR, Deployment, Holder, commands, replaced, sample
 
 CONFIG = "/etc/plumeria/plumeria.toml"
 PID = "systemctl show --value --property MainPID plumeria"
+APPLICATION = "lockctl --credentials locks/nightly/credentials"
+# Four clients compete for one lock, and record their token at the start and the end of each acquisition.
+LOAD = f"""
+for _ in 1 2 3 4; do
+    until test -e stop; do
+        {APPLICATION} run busy -- sh -c 'echo $LOCK_TOKEN >> tokens; sleep 0.02; echo $LOCK_TOKEN >> tokens' ||
+            echo "exit code $?" >> failures
+    done >> load.log 2>&1 &
+done
+wait
+"""
 
 
 class Members(Deployment):
@@ -112,17 +123,32 @@ class Members(Deployment):
         usage = self.operate("lockctl --credentials locks/nightly/credentials run backup/db -- lockctl usage")
         self.expect_shown("security", "## Quotas", usage)
 
-    def test_the_package_is_upgraded_under_a_holder_and_purged(self) -> None:
+    def test_the_package_is_upgraded_under_the_load_of_former_clients_and_purged(self) -> None:
         members = self.deploy("former/plumeria_*.deb")
-        holder, token = self.hold(), self.token()
+        self.operate(sample("operate/security", "--client nightly"))
+        holder = Holder(self.hosts[OPERATOR], ADMIN, APPLICATION, flags="")
+        self.operate(f"touch tokens failures; ({LOAD} touch stopped) > /dev/null 2>&1 &")
         for host in reversed(members):
             before = host.run(PID)
             host.install()
             host.run(f"cmp /proc/$({PID})/exe /usr/bin/lock-server; grep -q alerts.yaml /var/lib/dpkg/info/plum*.list")
             self.assertNotEqual(host.run(PID), before)
-            self.operate("lockctl members wait")
+            self.assertNotIn("warning", self.operate("lockctl members wait"))
+            # The upgraded member serves the clients and the backup timers of both versions.
+            self.hosts[OPERATOR].eventually(f"lockctl members promote {host.number}", ADMIN)
+            for member in members:
+                member.run("systemctl start plumeria-backup")
+            self.operate("lockctl snapshot save --overwrite saved")
+            self.assertIn("operator", self.hosts[OPERATOR].fails(f"{APPLICATION} snapshot save stolen", ADMIN))
+            self.operate("count=$(wc -l < tokens); until (($(wc -l < tokens) > count + 20)); do sleep 0.2; done")
+        self.operate("touch stop; until test -e stopped; do sleep 0.2; done")
         holder.assert_was_held()
-        self.assertGreater(self.token(), token)
+        self.assertEqual(self.operate("cat failures"), "", self.operate("cat load.log"))
+        tokens = [int(it) for it in self.operate("cat tokens").split()]
+        print(f"acquisitions during the upgrade: {len(tokens) // 2}")
+        self.assertEqual(tokens[::2], tokens[1::2])
+        self.assertEqual(tokens[::2], sorted(set(tokens)))
+
         self.hosts[OPERATOR].install()
         self.repeat_until_done("upgrade --yes", after="Step 5 prints")
 
@@ -133,6 +159,23 @@ class Members(Deployment):
             f"apt purge --yes plumeria; test ! -e /var/lib/plumeria; ls {CONFIG} /var/lib/plumeria-backup/*.backup"
         )
         self.assertEqual(host.run("find /etc/systemd -name 'plumeria*'"), "")
+
+    def test_only_the_group_of_the_packaged_http_service_can_call_it(self) -> None:
+        (host,) = self.add_servers(1)
+        host.run(sample("operate/deploy", "sudo sh locks/"))
+        host.run("""
+            lock-server setup locks --cluster 1=10.0.0.1:7101 --client nightly
+            install -g plumeria -m 640 -t /etc/plumeria locks/nightly/*
+            cp /usr/share/doc/plumeria/examples/plumeria-http.service /etc/systemd/system
+            systemctl enable --now plumeria-http
+        """)
+        host.eventually("curl --fail 127.0.0.1:7180/readyz")
+        read_token = "token=$(cat /var/lib/plumeria-http/token)"
+        self.assertIn("Permission denied", host.fails(read_token, ADMIN))
+        self.assertIn("401", host.fails("curl --fail -sS 127.0.0.1:7180/v1/locks", ADMIN))
+        host.run(f"usermod -aG plumeria-http {ADMIN}")
+        host.run(f'{read_token}; curl --fail -H "Authorization: Bearer $token" 127.0.0.1:7180/v1/locks', ADMIN)
+        host.fails("cat /etc/plumeria/tls/member-1.key", ADMIN)
 
     def test_a_tunnel_to_one_backup_serves_locks_and_the_operator(self) -> None:
         _, backup, _ = self.deploy()
@@ -188,10 +231,11 @@ class Members(Deployment):
             systemctl enable --now plumeria
         """)
         lock = "lockctl --endpoints 127.0.0.1:7101 --connect-timeout 3m run a -- true"
-        host.run(lock)
-        host.run(sample("operate/deploy", "NO_BOOTSTRAP"), ADMIN)
+        is_waiting = "curl -s 127.0.0.1:7111/readyz | grep 'lockctl init'"
+        host.eventually(is_waiting)
+        host.run("export LOCK_ENDPOINTS=127.0.0.1:7101\n" + sample("operate/deploy", "lockctl init\n") + lock)
         host.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")
-        host.eventually("curl -s 127.0.0.1:7111/readyz | grep no-bootstrap")
+        host.eventually(is_waiting)
 
         # A restore by root gives the files to the owner of the directory.
         host.run("systemctl stop plumeria; find /var/lib/plumeria -mindepth 1 -delete")

@@ -33,8 +33,10 @@ class Recovery(Deployment):
             host.crash()
         survivor.run(sample(PAGE, "install -d"), ADMIN)
         self.expect_shown("backup", "restore --config", self.restore(survivor, "restore --config"))
-        self.wait_for_status("lockctl members remove 2 3")
-        self.operate("lockctl members remove 2 3")
+        self.wait_for_status("lockctl members remove 2 3 --data-destroyed")
+        self.assertIn("--data-destroyed", self.hosts[OPERATOR].fails("lockctl members remove 2 3", ADMIN))
+        # The operator is wrong about the data, which leaves only the check at startup.
+        self.operate("lockctl members remove 2 3 --data-destroyed")
         for host in lost:
             host.boot()
         for host in lost:

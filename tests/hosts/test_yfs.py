@@ -29,9 +29,9 @@ class Yfs(Deployment):
         for step in ("enable --now yfs-store", "/etc/fstab"):
             as_root(second, step)
             as_root(third, step)
+        self.assertIn("created the store", as_root(first, "yfs init"))
         for host in hosts:
             host.eventually(IS_MOUNTED)
-            as_root(host, "no-bootstrap")
         first.run("echo first > /mnt/shared/first")
         self.assertEqual(third.run("cat /mnt/shared/first"), "first\n")
         self.assertEqual(as_root(second, "yfs status").count("/mnt/shared"), 3)
