@@ -5,6 +5,7 @@ from manual import OPERATOR, Deployment, Holder, commands, replaced, sample
 
 CONFIG = "/etc/plumeria/plumeria.toml"
 PID = "systemctl show --value --property MainPID plumeria"
+ADD_RULES = """echo 'access-rules = "/etc/plumeria/rules.toml"' >>"""
 APPLICATION = "lockctl --credentials locks/nightly/credentials"
 # Four clients compete for one lock, and record their token at the start and the end of each acquisition.
 LOAD = f"""
@@ -60,7 +61,7 @@ class Members(Deployment):
         rules = sample("operate/security", "[[rule]]") + '[[rule]]\nclient = "operator"\nmay = ["acquire"]\n'
         for host in (third, second, first):
             host.write("/etc/plumeria/rules.toml", rules)
-            host.run(f"echo 'access-rules = \"/etc/plumeria/rules.toml\"' >> {CONFIG}")
+            host.run(f"{ADD_RULES} {CONFIG}")
             restart = sample("operate/members", "systemctl restart").replace(".3", f".{host.number}")
             self.expect_shown("members", "systemctl restart", self.operate(restart))
         self.check_rules_and_quota()
@@ -78,24 +79,32 @@ class Members(Deployment):
         first.reconnect()
         self.operate("lockctl members wait")
 
-        fourth, _ = self.add_servers(4, 9)
-        self.assertIn("4 of 4 members in sync", self.follow("members", "members add 4"))
+        fourth, ninth = self.add_servers(4, 9)
+        for host in (fourth, ninth):
+            host.write("/etc/plumeria/rules.toml", rules)
+        self.assertIn("4 of 4 members in sync", self.follow("members", "members add 4", with_rules_for=4))
         self.assertIn("is without member 4", self.follow("members", "members remove 4"))
         fourth.eventually("systemctl is-failed plumeria")
 
         second.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")
         self.operate("lockctl members wait")
         third.crash()
-        self.assertIn("lists member 3", self.follow("members", "members replace 3"))
+        self.assertIn("lists member 3", self.follow("members", "members replace 3", with_rules_for=3))
         third.boot()
         third.eventually("systemctl is-failed plumeria && journalctl -u plumeria | grep 'it was replaced'")
         self.assertIn("10.0.0.9:7101", self.operate("lockctl members"))
         holder.assert_was_held()
         self.follow("members", "rm -r locks/operator")
 
-    def follow(self, page: str, containing: str) -> str:
-        """Runs a sample, and compares its output with the next block. Returns the output."""
-        printed = self.operate(sample(f"operate/{page}", containing))
+    def follow(self, page: str, containing: str, with_rules_for: int | None = None) -> str:
+        """Runs a sample, and compares its output with the next block. Returns the output.
+
+        `with_rules_for` is a new member, whose configuration gets the rules file before the sample copies it.
+        """
+        script = sample(f"operate/{page}", containing)
+        if with_rules_for:
+            script = replaced(script, "scp ", f"{ADD_RULES} locks/member-{with_rules_for}/plumeria.toml\nscp ")
+        printed = self.operate(script)
         self.expect_shown(page, containing, printed)
         return printed
 
@@ -165,7 +174,8 @@ class Members(Deployment):
         host.run(sample("operate/deploy", "sudo sh locks/"))
         host.run("""
             lock-server setup locks --cluster 1=10.0.0.1:7101 --client nightly
-            install -g plumeria -m 640 -t /etc/plumeria locks/nightly/*
+            install -g plumeria -m 640 -t /etc/plumeria locks/nightly/lockctl.toml
+            install -g plumeria -m 640 -t /etc/plumeria/tls locks/nightly/tls/nightly.*
             cp /usr/share/doc/plumeria/examples/plumeria-http.service /etc/systemd/system
             systemctl enable --now plumeria-http
         """)
