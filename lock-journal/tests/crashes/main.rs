@@ -73,7 +73,8 @@ fn main() -> ExitCode {
         usage::any_name_works_and_limits_are_reported,
         usage::a_dropped_journal_closes_itself,
         usage::a_storage_without_create_if_absent_is_refused,
-        usage::a_lock_taken_by_force_hides_unwritten_changes,
+        usage::a_forced_release_cannot_skip_the_log_of_a_holder,
+        usage::a_session_that_an_operator_ends_loses_no_commit,
     ];
     let in_directory = tests![
         damage::an_object_whose_file_gives_an_error_is_not_absent,

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use lock_client::ForceRelease;
+use lock_client::{ForceRelease, LockClient, SessionId};
 use lock_journal::object_store::ObjectStoreExt;
 use lock_journal::{Bytes, Error, Journal, TRANSACTION_MAX_BYTES};
 use rustix::process::Signal;
 use test_cluster::signal;
 
 use crate::break_points::{BreakPoints, Conditions};
-use crate::client::{begin, read};
-use crate::setup::Setup;
+use crate::client::{Client, begin, read};
+use crate::setup::{LONG_LEASE, SHORT_LEASE, Setup};
 
 async fn commit(journal: &Journal, changes: &str) {
     begin(journal, changes).await.expect("locked").commit().await.expect("committed");
@@ -162,18 +162,51 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
     });
 }
 
-pub(crate) fn a_lock_taken_by_force_hides_unwritten_changes(setup: Setup) {
+/// The request that forces the release of an object's lock, and the session of its first holder.
+async fn force_of(operator: &LockClient, setup: &Setup, object: &str) -> (ForceRelease, SessionId) {
+    let mut locks = operator.locks(&setup.name).await.expect("an answer").into_iter();
+    let lock = locks.find(|lock| lock.name.as_str().ends_with(&format!("/objects/{object}"))).expect("it is held");
+    (ForceRelease { token: lock.holders[0].token, name: lock.name, now: false }, lock.holders[0].session)
+}
+
+pub(crate) fn a_forced_release_cannot_skip_the_log_of_a_holder(setup: Setup) {
     setup.run(async {
         let (holder, other) = (setup.open().await, setup.open().await);
         commit(&holder, "a=1 b=1").await;
         let operator = setup.locks().connect().await.expect("a session");
-        let mut locks = operator.locks(&setup.name).await.expect("an answer").into_iter();
-        let lock = locks.find(|lock| lock.name.as_str().ends_with("/objects/a")).expect("it is held");
-        let force = ForceRelease { token: lock.holders[0].token, name: lock.name, now: false };
-        operator.force_release(force).await.expect("an answer");
-        assert_eq!(read(&other, "a b").await.expect("read"), "a= b=1");
+        let (force, session) = force_of(&operator, &setup, "a").await;
+        let mut answers = Vec::new();
+        for now in [false, true] {
+            answers.push(operator.force_release(ForceRelease { now, ..force.clone() }).await);
+        }
+        assert_eq!(read(&other, "a b").await.expect("read"), "a=1 b=1");
+        for answer in answers {
+            let error = answer.expect_err("rejected").to_string();
+            assert!(error.contains(&format!("'lockctl end-session {session}'")), "{error}");
+        }
 
-        commit(&other, "a=2").await;
-        assert_eq!(read(&holder, "a").await.expect("read"), "a=2", "the old holder does not use its cache");
+        // A shared lock protects no unwritten change.
+        assert_eq!(read(&other, "c").await.expect("read"), "c=");
+        let (force, _) = force_of(&operator, &setup, "c").await;
+        assert_eq!(operator.force_release(force).await.expect("an answer").len(), 1);
+        commit(&holder, "c=1").await;
+        assert_eq!(read(&other, "c").await.expect("read"), "c=1", "the old holder does not use its cache");
     });
+}
+
+pub(crate) fn a_session_that_an_operator_ends_loses_no_commit(setup: Setup) {
+    let survivor = Client::open(&setup, LONG_LEASE);
+    for (object, now) in [("a", false), ("b", true)] {
+        let holder = Client::open(&setup, SHORT_LEASE);
+        holder.run(&format!("commit {object}=1"));
+        // The open transaction keeps the lock, like a hung process.
+        holder.run(&format!("begin {object}=2"));
+        setup.run(async {
+            let client = setup.locks().connect().await.expect("a session");
+            let (_, session) = force_of(&client, &setup, object).await;
+            client.operator().end_session(session, now).await.expect("an answer");
+        });
+        assert_eq!(survivor.ask(&format!("read {object}")), format!("{object}=1"));
+        assert_ne!(holder.ask("end"), "ok");
+    }
 }

@@ -3,11 +3,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use lock_client::{ForceRelease, LockClient};
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -333,4 +334,26 @@ fn changes_under_a_write_lock_of_fcntl_are_stored_when_it_is_given_up() {
         drop((mount, database));
         assert!(!cluster.mount(1).join("own/journal").exists());
     }
+}
+
+#[test]
+fn a_forced_release_cannot_skip_the_changes_of_a_mount() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = Mount::start(&cluster, "cut", &[]);
+    let file = open(&mount.dir.join("file"));
+    let suffix = format!("/{}", file.metadata().expect("it exists").ino());
+    sync(&mount);
+    mount.link.set_cut(true);
+    file.write_all_at(b"text", 0).expect("written");
+
+    let forced = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let operator = LockClient::builder([cluster.addresses().1]).connect_operator().await.expect("connected");
+        let mut locks = operator.locks("yfs-").await.expect("listed").into_iter();
+        let lock = locks.find(|lock| lock.name.as_str().ends_with(&suffix)).expect("it is held");
+        operator.force_release(ForceRelease { token: lock.holders[0].token, name: lock.name, now: true }).await
+    });
+    assert!(forced.is_err(), "the other mount reads {:?}", fs::read(cluster.mount(1).join("file")));
+    mount.link.set_cut(false);
+    assert_eq!(fs::read(cluster.mount(1).join("file")).expect("read"), b"text");
+    assert_eq!(losses(&mount.dir, &[]).0, Some(0));
 }

@@ -136,6 +136,12 @@ impl Machine {
         self.force_client_grants(name, token, now)
     }
 
+    /// The live session that holds a lock exclusively with this token, if its death would require a recovery.
+    pub fn recoverable_holder(&self, name: &LockName, token: FencingToken) -> Option<SessionId> {
+        let grant = self.live_grants(name, token).into_iter().find(|grant| grant.mode() == Mode::Exclusive)?;
+        self.sessions.live(grant.session)?.is_recovery_required().then_some(grant.session)
+    }
+
     /// The usual case of [`Machine::on_force`], in which clients hold the lock. It ends all grants with the token, or
     /// none if one of their sessions has reached [`FORCED_MAX`].
     fn force_client_grants(&mut self, name: &LockName, token: FencingToken, now: bool) -> Reply {

@@ -1,6 +1,6 @@
 //! The handler that ends a session for an operator (L38).
 
-use lock_protocol::{Evicted, Refusal, SessionId, TEAM_REVISION};
+use lock_protocol::{Evicted, ForceRelease, Refusal, SessionId, TEAM_REVISION};
 
 use super::access::Action;
 use super::service::Service;
@@ -19,5 +19,19 @@ impl Service {
             }
             return Ok(answer);
         }
+    }
+
+    /// Rejects a forced release that only the end of the holder's session can make safe (L25).
+    ///
+    /// A forced release runs neither the holder's revoke hook nor a recovery, so the next holder would miss its
+    /// unfinished work. The answer cannot change before the op, because a token belongs to one grant.
+    pub(super) async fn check_no_recovery_is_skipped(&self, force: &ForceRelease) -> Result<(), Refusal> {
+        let (name, token) = (force.name.clone(), force.token);
+        let holder = self.read_page(move |application| application.machine().recoverable_holder(&name, token)).await?;
+        let Some(session) = holder else { return Ok(()) };
+        Err(Refusal::Invalid(format!(
+            "the holder is in a recovery group, so a forced release would lose its unfinished work; run \
+             'lockctl end-session {session}' instead, which frees its locks once the group has recovered that work"
+        )))
     }
 }

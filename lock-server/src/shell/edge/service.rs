@@ -119,6 +119,7 @@ impl LockService for Service {
         let (name, op) = (force.name.clone(), force.token.0);
         let work = async {
             self.caller.may(Action::ForceRelease, force.name.as_str())?;
+            self.check_no_recovery_is_skipped(&force).await?;
             let _turn = self.query_turn().await;
             answers::forced(&self.submit_one(Op::ForceRelease(force)).await?)
         };
