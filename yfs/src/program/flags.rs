@@ -232,7 +232,16 @@ pub(super) struct MountFlags {
     locks: Option<Endpoints>,
     /// Cluster name in the lock servers' certificates
     #[arg(long, default_value = "plumeria")]
-    pub(super) locks_name: String,
+    locks_name: String,
+    /// Client certificate for the lock servers (PEM) [default: the same TLS files as for the store]
+    #[arg(long, value_name = "FILE", value_parser = path(), requires_all = ["locks_tls_key", "locks_tls_ca"])]
+    locks_tls_cert: Option<PathBuf>,
+    /// Private key of --locks-tls-cert (PEM)
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "locks_tls_cert")]
+    locks_tls_key: Option<PathBuf>,
+    /// Trusted CA certificates for the lock servers
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "locks_tls_cert")]
+    locks_tls_ca: Option<PathBuf>,
     #[command(flatten)]
     pub(super) access: AccessFlags,
     #[command(flatten)]
@@ -318,9 +327,16 @@ pub(super) struct TlsFlags {
 }
 
 impl MountFlags {
-    /// Returns the addresses of the lock servers.
-    pub(super) fn locks(&self) -> Result<Vec<Endpoint>, String> {
-        addresses(self.locks.as_ref(), "--locks", "LOCK_ENDPOINTS")
+    /// Returns the addresses of the lock servers, and the certificates to connect to them.
+    pub(super) fn locks(&self) -> Result<(Vec<Endpoint>, Option<Tls>), String> {
+        let endpoints = addresses(self.locks.as_ref(), "--locks", "LOCK_ENDPOINTS")?;
+        let own = TlsFlags {
+            tls_cert: self.locks_tls_cert.clone(),
+            tls_key: self.locks_tls_key.clone(),
+            tls_ca: self.locks_tls_ca.clone(),
+        };
+        let tls = if own.tls_cert.is_some() { &own } else { &self.access.tls };
+        Ok((endpoints, tls.read(&self.locks_name)?))
     }
 }
 

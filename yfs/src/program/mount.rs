@@ -47,7 +47,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root can mount, because all users of the host can use the files".into());
     }
-    let (locks, locks_tls) = (flags.locks()?, flags.access.tls.read(&flags.locks_name)?);
+    let (locks, locks_tls) = flags.locks()?;
     let (store, store_tls) = flags.access.store()?;
     let directory = &flags.directory;
     detach_dead_mount(directory);

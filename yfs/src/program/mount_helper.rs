@@ -21,10 +21,13 @@ const USAGE: &str = "usage: mount.yfs LOCK-SERVERS/STORE-MEMBERS DIR [-fnsv] [-o
 /// Log of the mounts that this helper starts.
 const LOG: &str = "/var/log/yfs.log";
 /// Options with a value that belong to `yfs mount`.
-const OWN_OPTIONS: [&str; 9] = [
+const OWN_OPTIONS: [&str; 12] = [
     "tls-cert",
     "tls-key",
     "tls-ca",
+    "locks-tls-cert",
+    "locks-tls-key",
+    "locks-tls-ca",
     "lease",
     "locks-name",
     "store-name",

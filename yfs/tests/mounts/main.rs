@@ -8,6 +8,7 @@ mod backups;
 mod boot;
 mod bucket;
 mod bucket_faults;
+mod certificates;
 mod cluster;
 mod coherence;
 mod command_line;
