@@ -17,6 +17,16 @@ impl Paths {
         self.0.remove(&ino);
     }
 
+    /// The directory and the name of an inode.
+    pub(crate) fn entry(&self, ino: Ino) -> Option<(Ino, &Name)> {
+        self.0.get(&ino).map(|(dir, name)| (*dir, name))
+    }
+
+    /// The inodes that last had this name. There are several if the file was replaced.
+    pub(crate) fn named(&self, dir: Ino, name: &[u8]) -> Vec<Ino> {
+        self.0.iter().filter(|(_, entry)| entry.0 == dir && entry.1 == name).map(|(ino, _)| *ino).collect()
+    }
+
     /// The path of a name in a directory.
     pub(crate) fn of_entry(&self, dir: Ino, name: &Name) -> String {
         format!("{}/{}", self.of(dir).trim_end_matches('/'), one_line(name))

@@ -5,6 +5,9 @@
 //!
 //! The list also has the *waits* of blocked requests, in the order of their arrival. A wait is stored as a lock of
 //! `fcntl` beyond the greatest offset, so a version of yfs without waits keeps it and finds no conflict with it.
+//!
+//! A *claim* reserves the locks of `fcntl` for one mount. It is stored as a write lock on the whole file, which does not
+//! exclude the owners of its own mount. So it also keeps out a version of yfs without claims.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +16,8 @@ use crate::mutant::{self, Mutant};
 
 /// Set in the first byte of a wait and in the number of its owner. Offsets of `fcntl` have 63 bits.
 const WAIT_BIT: u64 = 1 << 63;
+/// Set in the number of a claim's owner.
+const CLAIM_BIT: u64 = 1 << 62;
 
 /// The system call that took a lock. Locks of different kinds have no effect on each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +37,13 @@ pub(crate) struct Owner {
     pub(crate) number: u64,
 }
 
+impl Owner {
+    /// Whether its only lock is a claim.
+    pub(crate) fn is_claim(&self) -> bool {
+        self.number & CLAIM_BIT != 0
+    }
+}
+
 /// A locked range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RangeLock {
@@ -46,6 +58,16 @@ pub(crate) struct RangeLock {
 }
 
 impl RangeLock {
+    /// The claim of the handle with this number.
+    pub(crate) fn claim(mount: MountId, handle: u64) -> RangeLock {
+        let owner = Owner { mount, kind: Kind::Range, number: handle | CLAIM_BIT };
+        RangeLock { owner, pid: 0, is_write: true, start: 0, end: WAIT_BIT - 1 }
+    }
+
+    pub(crate) fn is_claim(&self) -> bool {
+        self.owner.is_claim()
+    }
+
     /// The entry that shows a wait for this lock.
     pub(crate) fn to_wait(self) -> RangeLock {
         let owner = Owner { kind: Kind::Range, number: self.owner.number | WAIT_BIT, ..self.owner };
@@ -60,6 +82,9 @@ impl RangeLock {
     }
 
     fn excludes(&self, other: &RangeLock) -> bool {
+        if self.owner.mount == other.owner.mount && (self.is_claim() || other.is_claim()) {
+            return false;
+        }
         let is_rival = self.owner != other.owner && self.owner.kind == other.owner.kind;
         is_rival && self.start <= other.end && other.start <= self.end && (self.is_write || other.is_write)
     }
@@ -73,6 +98,11 @@ impl Ranges {
     /// A lock of another owner that prevents this one.
     pub(crate) fn conflict(&self, new: &RangeLock) -> Option<&RangeLock> {
         self.0.iter().find(|lock| lock.excludes(new))
+    }
+
+    /// A claim of another mount than this one.
+    pub(crate) fn claim_of_other(&self, mount: MountId) -> Option<RangeLock> {
+        self.0.iter().find(|lock| lock.is_claim() && lock.owner.mount != mount).copied()
     }
 
     /// What a request has to wait for: a conflicting lock, or else the free lock of an earlier waiter. `own` is the
@@ -205,6 +235,21 @@ mod tests {
         ranges.unlock(holder.owner, 0, 9);
         assert_eq!(ranges.obstacle(&reader, None), Some(writer));
         assert_eq!(ranges.obstacle(&writer, Some(writer.to_wait())), None);
+    }
+
+    #[test]
+    fn a_claim_excludes_only_the_claims_and_fcntl_locks_of_other_mounts() {
+        let lock = |mount, kind| {
+            let owner = Owner { mount: MountId(mount), kind, number: 1 };
+            RangeLock { owner, pid: 1, is_write: false, start: 128, end: 128 }
+        };
+        let [own, other] = [1, 2].map(|mount| RangeLock::claim(MountId(mount), 2));
+        let claimed = Ranges(vec![RangeLock::claim(MountId(1), 1)]);
+        let requests = [own, lock(1, Kind::Range), lock(2, Kind::File), other, lock(2, Kind::Range)];
+        assert_eq!(requests.map(|new| claimed.conflict(&new).is_some()), [false, false, false, true, true]);
+
+        assert!(Ranges(vec![lock(2, Kind::Range)]).conflict(&own).is_some());
+        assert!(Ranges(vec![lock(2, Kind::Range).to_wait()]).conflict(&own).is_none());
     }
 
     proptest! {

@@ -13,7 +13,7 @@ use super::held::INTERRUPTED;
 use super::keeper::Mount;
 use super::names::New;
 use super::open_files::Reference;
-use super::session::Session;
+use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
 
 impl Mount {
@@ -43,7 +43,11 @@ impl Mount {
             session.open_files.look_up(&held, Reference::NotAdded).map(|()| held.ino())
         };
         let ino = Box::pin(self.run_and_store(thread, create)).await?;
-        self.run(|session| async move { session.open_created(&session.hold(ino, Mode::Shared).await?, flags) }).await
+        let open = |session: Arc<Session>| async move {
+            let inode = session.hold(ino, Mode::Shared).await?.inode();
+            Ok((ino, inode, session.open_file(ino, can_write(flags)).await?))
+        };
+        self.run(open).await
     }
 
     /// Runs an operation, and waits until the store has all changes of the mount. Returns an error if the mount

@@ -76,8 +76,8 @@ pub(super) struct Owners {
 #[derive(Debug)]
 struct LocalOwner {
     owner: Owner,
-    /// The number that the kernel uses.
-    kernel_number: u64,
+    /// The number that the kernel uses. A claim has none.
+    kernel_number: Option<u64>,
     /// The handle of its last lock.
     handle: HandleId,
     /// The process of its last lock.
@@ -107,6 +107,10 @@ impl Owners {
         self.find(ino, range).map(|local| local.owner)
     }
 
+    pub(super) fn has_claim(&mut self, ino: Ino, handle: HandleId) -> bool {
+        self.on_file(ino).any(|local| local.owner.is_claim() && local.handle == handle)
+    }
+
     /// Removes and returns the owners of a handle that is released. The kernel does not unlock the locks that belong
     /// to an open file instead of a process.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) -> Vec<Owner> {
@@ -118,8 +122,7 @@ impl Owners {
     }
 
     fn find(&mut self, ino: Ino, range: Range) -> Option<&mut LocalOwner> {
-        let is_same = |local: &&mut LocalOwner| (local.owner.kind, local.kernel_number) == (range.kind, range.owner);
-        self.by_file.get_mut(&ino)?.iter_mut().find(is_same)
+        self.on_file(ino).find(|local| local.owner.kind == range.kind && local.kernel_number == Some(range.owner))
     }
 
     /// Removes and returns some owners of a file.
@@ -190,6 +193,9 @@ impl Session {
             // A handle or owner that has lost a lock with an earlier session gets no further one.
             self.handles.check_locks(range.handle, Some(range.owner))?;
             let held = self.hold(ino, Mode::Exclusive).await?;
+            if range.kind == Kind::Range {
+                self.check_unclaimed(&held).await?;
+            }
             self.forget_absent_waiters(&held)?;
 
             let new = self.range_lock(ino, range, is_write);
@@ -260,7 +266,9 @@ impl Session {
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
         for local in owners.on_file(ino) {
-            if is_lost(local) {
+            if local.owner.is_claim() {
+                tracing::error!("this mount has lost its claim on {path}; close the database and open it again");
+            } else if is_lost(local) {
                 tracing::error!("process {} has lost its lock on {path}", local.pid);
             } else {
                 tracing::error!("process {} cannot use its lock on {path}, which still excludes others", local.pid);
@@ -276,6 +284,10 @@ impl Session {
     /// Lets the requests fail that may rely on the ended locks of an owner.
     fn fail_holder(&self, ino: Ino, local: &LocalOwner, path: &str) {
         let LocalOwner { kernel_number, handle, pid, .. } = *local;
+        let Some(kernel_number) = kernel_number else {
+            self.handles.on_lock_ended(handle, None, pid, local.is_writer);
+            return self.fail_database(ino);
+        };
         let is_fcntl = local.owner.kind == Kind::Range;
         self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
         if is_fcntl && local.has_write_lock {
@@ -320,6 +332,7 @@ impl Session {
         is_write: bool,
     ) -> Result<Option<RangeLock>, Errno> {
         let held = self.hold(ino, Mode::Exclusive).await?;
+        self.check_unclaimed(&held).await?;
         let new = self.range_lock(ino, range, is_write);
         let conflict = self.obstacle(&held, |ranges| ranges.conflict(&new).copied()).await?;
         held.check().map(|()| conflict)
@@ -344,11 +357,34 @@ impl Session {
         owners.take(held.ino(), |local| local.owner == new.owner);
         let local = LocalOwner {
             owner: new.owner,
-            kernel_number: range.owner,
+            kernel_number: Some(range.owner),
             handle: range.handle,
             pid: range.pid,
             is_writer,
             has_write_lock,
+            has_ended: false,
+        };
+        owners.by_file.entry(held.ino()).or_default().push(local);
+        Ok(())
+    }
+
+    /// Gives a handle its claim: see `claims.rs`. There must be no conflict.
+    pub(super) fn add_claim(&self, held: &Held, handle: HandleId) -> Result<(), Errno> {
+        let mut owners = self.lock_owners.lock();
+        // The kernel can ask for several pages at once.
+        if owners.has_claim(held.ino(), handle) {
+            return Ok(());
+        }
+        let (claim, mut ranges) = (RangeLock::claim(self.mount, handle.0), held.cache().ranges.clone());
+        ranges.lock(claim);
+        self.set_ranges(held, ranges)?;
+        let local = LocalOwner {
+            owner: claim.owner,
+            kernel_number: None,
+            handle,
+            pid: claim.pid,
+            is_writer: true,
+            has_write_lock: true,
             has_ended: false,
         };
         owners.by_file.entry(held.ino()).or_default().push(local);
@@ -410,7 +446,7 @@ impl Session {
     /// Returns the lock or wait that blocks a request. `find` selects it from the list of the held file.
     ///
     /// The entries of a mount that has ended block nothing. If `find` selects one, they are removed and it runs again.
-    async fn obstacle(
+    pub(super) async fn obstacle(
         &self,
         held: &Held,
         find: impl Fn(&Ranges) -> Option<RangeLock>,

@@ -103,6 +103,10 @@ impl Handles {
         self.0.lock().open.values().any(|opened| opened.ino == ino && opened.can_write)
     }
 
+    pub(super) fn can_write(&self, id: HandleId) -> bool {
+        self.0.lock().open.get(&id).is_some_and(|opened| opened.can_write)
+    }
+
     pub(super) fn writable_files(&self) -> HashSet<Ino> {
         self.0.lock().open.values().filter(|opened| opened.can_write).map(|opened| opened.ino).collect()
     }
@@ -132,6 +136,13 @@ impl Handles {
             opened.has_ended_lock = true;
             let ended = |owner| EndedRange { ino: opened.ino, owner, pid, handle: id, is_writer, last_handle: *last };
             ended_ranges.extend(owner.map(ended));
+        }
+    }
+
+    /// Lets the present handles of a file fail, as if each of them had lost a lock.
+    pub(super) fn fail_all(&self, ino: Ino) {
+        for opened in self.0.lock().open.values_mut().filter(|opened| opened.ino == ino) {
+            opened.has_ended_lock = true;
         }
     }
 

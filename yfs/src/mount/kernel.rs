@@ -215,7 +215,7 @@ impl Filesystem for FileSystem {
 
     fn open(&self, request: &Request, number: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         self.serve(request, reply, (ino(number), can_write(flags.0)), async |session, (ino, can_write)| {
-            Ok(OpenFile(session.open(&session.hold(ino, Mode::Shared).await?, can_write)?))
+            Ok(OpenFile(session.open_file(ino, can_write).await?))
         });
     }
 
@@ -253,6 +253,9 @@ impl Filesystem for FileSystem {
                     session.handles.check_not_barred(thread, Some(owner.0))?;
                 }
                 session.handles.check_locks(HandleId(handle.0), owner.map(|owner| owner.0))?;
+                if owner.is_none() {
+                    session.claim_if_mapped(ino(number), HandleId(handle.0)).await?;
+                }
                 session.read(ino(number), offset, size).await
             };
             mount.run(read).await

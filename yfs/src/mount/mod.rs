@@ -4,6 +4,7 @@ pub(crate) mod attributes;
 mod backlog;
 pub(crate) mod cache;
 mod callers;
+mod claims;
 mod clearing;
 pub(crate) mod data;
 mod durability;

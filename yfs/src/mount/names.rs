@@ -108,7 +108,8 @@ impl Session {
     /// inode with the lock.
     ///
     /// The kernel checks no permissions after this request. So an existing file is accepted only if it belongs to the
-    /// caller. For others it returns `STALE`, after which the kernel looks the name up again and checks them.
+    /// caller. For others it returns `STALE`, after which the kernel looks the name up again and checks them. It
+    /// does the same for a file that needs a claim, which only a plain `open` waits for.
     pub(crate) async fn create_or_find(&self, dir: Ino, name: &Name, new: New, flags: i32) -> Result<Held, Errno> {
         let must_be_new = flags & libc::O_EXCL != 0;
         let truncates = flags & libc::O_TRUNC != 0;
@@ -126,7 +127,8 @@ impl Session {
                 Err(Errno::STALE) => continue,
                 held => held?,
             };
-            if !is_own_plain_file(&held.inode(), new.uid) {
+            self.losses.paths.lock().add(dir, name.clone(), ino);
+            if !is_own_plain_file(&held.inode(), new.uid) || self.needs_claim(&held) {
                 return Err(Errno::STALE);
             }
 

@@ -386,9 +386,11 @@ impl Session {
         Ok(self.handles.open(held.ino(), can_write))
     }
 
-    /// A program opens the file that it has created, with these flags of `open`.
+    /// A program opens the file that `create_or_find` has returned, with these flags of `open`.
     pub(super) fn open_created(&self, held: &Held, flags: i32) -> Result<(Ino, Inode, HandleId), Errno> {
-        Ok((held.ino(), held.inode(), self.open(held, can_write(flags))?))
+        let is_claimed = can_write(flags) && self.needs_claim(held);
+        let handle = if is_claimed { self.open_claimed(held)? } else { self.open(held, can_write(flags))? };
+        Ok((held.ino(), held.inode(), handle))
     }
 
     /// The last record in the log that changes an inode, or 0.

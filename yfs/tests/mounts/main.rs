@@ -29,5 +29,6 @@ mod random_calls;
 mod random_faults;
 mod renames;
 mod replays;
+mod shared_memory;
 mod slow_links;
 mod space;

@@ -1,4 +1,4 @@
-//! A second process for mappings and SQLite. A failed access to a mapping kills its process.
+//! A second process for mappings and databases. A failed access to a mapping kills its process.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{ChildStdout, Command, Stdio};
@@ -7,11 +7,12 @@ use crate::cluster::Process;
 
 const INTERPRETER: &str = "
 import fcntl, mmap, os, sqlite3, sys
+ERRORS = (OSError, sqlite3.Error)
 for line in sys.stdin:
     try:
         exec(line)
         print(0, flush=True)
-    except (OSError, sqlite3.Error) as error:
+    except ERRORS as error:
         print(getattr(error, 'errno', -1), flush=True)
 ";
 
@@ -35,7 +36,7 @@ impl Python {
         self.process.0.wait().expect("it ends");
     }
 
-    /// Runs a line. Returns 0, an error number, or -1 if SQLite has failed or the process has ended.
+    /// Runs a line. Returns 0, an error number, or -1 if a database has failed or the process has ended.
     pub(crate) fn run(&mut self, line: &str) -> i32 {
         writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{line}").expect("sent");
         self.output.next().map_or(-1, |answer| answer.expect("read").parse().expect("a number"))

@@ -1,0 +1,151 @@
+//! Keeps a database that coordinates through shared memory on one mount at a time.
+//!
+//! SQLite in WAL mode and LMDB map a *coordination file* into all their processes, and expect each of them to see a
+//! change at once. Mappings are not coherent between mounts, so processes on two mounts would overwrite each other's
+//! commits.
+//!
+//! - **K6.** While a mount has a coordination file open for writing, no other mount can open it for writing or lock it
+//!   with `fcntl`. If another mount has done so after an outage, the old handles of that file and of its database fail
+//!   until they are closed.
+//!
+//! Each writable handle of a coordination file has a *claim*, which is an entry among the file locks: see `ranges.rs`.
+//! So it ends with its handle or its mount, and the next session takes it back like any lock (Y14). A mapping keeps its
+//! handle open. A claim belongs to the inode, so it also covers later names of the file.
+//!
+//! A handle that only reads needs no claim, so a backup neither fails nor locks the application out. Both databases
+//! lock the file before they map it, so they cannot use such a handle on another mount.
+
+use std::time::{Duration, Instant};
+
+use lock_client::Mode;
+use rustix::io::Errno;
+
+use super::handles::HandleId;
+use super::held::Held;
+use super::session::Session;
+use crate::model::inode::{Ino, Name};
+use crate::model::ranges::RangeLock;
+
+/// Longest wait for the end of another mount's claim. The kernel reports the end of a handle only after `close` has
+/// returned, so a claim can outlast its process for a moment.
+const CLOSING_MAX: Duration = Duration::from_secs(1);
+/// Pause between two attempts in this time.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// End of the name of SQLite's coordination file. The rest is the name of the database.
+const SQLITE_SUFFIX: &[u8] = b"-shm";
+/// LMDB's coordination file and database, if they have their own directory.
+const LMDB_LOCK: &[u8] = b"lock.mdb";
+const LMDB_DATA: &[u8] = b"data.mdb";
+/// Like [`SQLITE_SUFFIX`], for LMDB with `MDB_NOSUBDIR`. Ordinary lock files have such names too, and must work across
+/// mounts. So such a file is claimed only when it is mapped.
+const LMDB_SUFFIX: &[u8] = b"-lock";
+
+impl Session {
+    /// Opens a file. Fails with `BUSY` if that needs a claim, and another mount uses the file.
+    pub(super) async fn open_file(&self, ino: Ino, can_write: bool) -> Result<HandleId, Errno> {
+        let held = self.hold(ino, Mode::Shared).await?;
+        if !(can_write && self.needs_claim(&held)) {
+            return self.open(&held, can_write);
+        }
+        drop(held);
+        self.open_claimed(&self.hold_for_claim(ino).await?)
+    }
+
+    /// Whether a writable handle of this file needs a claim from the start.
+    pub(super) fn needs_claim(&self, held: &Held) -> bool {
+        let is_claimed = held.cache().ranges.0.iter().any(RangeLock::is_claim);
+        is_claimed || self.name_of(held.ino()).is_some_and(|name| name.ends_with(SQLITE_SUFFIX) || name == LMDB_LOCK)
+    }
+
+    /// Opens a file for writing, with a claim. It must be held exclusively, and have no locks of other mounts.
+    pub(super) fn open_claimed(&self, held: &Held) -> Result<HandleId, Errno> {
+        let handle = self.open(held, true)?;
+        if let Err(error) = self.add_claim(held, handle) {
+            self.handles.release(handle);
+            self.open_files.close(held.ino());
+            return Err(error);
+        }
+        Ok(handle)
+    }
+
+    /// The kernel reads pages through a handle. Claims the file if its name has [`LMDB_SUFFIX`].
+    ///
+    /// A failure kills the process with SIGBUS. But LMDB's first process maps the file under an exclusive lock, so
+    /// those on other mounts already fail when they open or lock it.
+    pub(super) async fn claim_if_mapped(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
+        let has_suffix = self.name_of(ino).is_some_and(|name| name.ends_with(LMDB_SUFFIX));
+        if !has_suffix || !self.handles.can_write(handle) || self.lock_owners.lock().has_claim(ino, handle) {
+            return Ok(());
+        }
+        self.add_claim(&self.hold_for_claim(ino).await?, handle)
+    }
+
+    /// Fails with `BUSY` if another mount has claimed an exclusively held file.
+    pub(super) async fn check_unclaimed(&self, held: &Held) -> Result<(), Errno> {
+        match self.obstacle(held, |ranges| ranges.claim_of_other(self.mount)).await? {
+            Some(_) => Err(self.reject(held.ino())),
+            None => Ok(()),
+        }
+    }
+
+    /// Lets the handles of a database fail, because a claim on its coordination file has ended.
+    ///
+    /// LMDB's writers exclude each other only through the mapping. So a transaction from before the outage would
+    /// otherwise commit, and overwrite those of the other mount.
+    pub(super) fn fail_database(&self, coordination_file: Ino) {
+        let paths = self.losses.paths.lock();
+        let Some((dir, name)) = paths.entry(coordination_file) else { return };
+        let Some(database) = database_name(name) else { return };
+        let files = paths.named(dir, database);
+        drop(paths);
+        for ino in files {
+            self.handles.fail_all(ino);
+            self.pages.discard(ino);
+        }
+    }
+
+    /// Holds a file exclusively, as soon as no other mount has a claim or a lock of `fcntl` on it.
+    async fn hold_for_claim(&self, ino: Ino) -> Result<Held, Errno> {
+        let mut busy_since = None;
+        loop {
+            self.log.room_for_note().await?;
+            let held = self.hold(ino, Mode::Exclusive).await?;
+            let claim = RangeLock::claim(self.mount, 0);
+            let is_free = self.obstacle(&held, |ranges| ranges.conflict(&claim).copied()).await?.is_none();
+            held.check()?;
+            if is_free {
+                return Ok(held);
+            }
+
+            drop(held);
+            if busy_since.get_or_insert_with(Instant::now).elapsed() >= CLOSING_MAX {
+                return Err(self.reject(ino));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Logs why a request fails, and returns its error. With `EACCES` or `EROFS`, LMDB would read without any locking.
+    fn reject(&self, ino: Ino) -> Errno {
+        let path = self.losses.paths.lock().of(ino);
+        tracing::error!(
+            "{path} is in use on another mount; SQLite in WAL mode and LMDB work on only one mount at a time, so close \
+             the database there first"
+        );
+        Errno::BUSY
+    }
+
+    /// The last known name of a file. The kernel looks a name up before each `open`.
+    fn name_of(&self, ino: Ino) -> Option<Name> {
+        self.losses.paths.lock().entry(ino).map(|(_, name)| name.clone())
+    }
+}
+
+/// The name of the database that belongs to a coordination file in the same directory.
+fn database_name(name: &[u8]) -> Option<&[u8]> {
+    if name == LMDB_LOCK {
+        return Some(LMDB_DATA);
+    }
+    name.strip_suffix(SQLITE_SUFFIX).or_else(|| name.strip_suffix(LMDB_SUFFIX))
+}
