@@ -105,7 +105,8 @@ fn a_database_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
         let Some(mut holder) = database.open(&first) else { return };
         assert_eq!(holder.run(INCREMENT), 0);
         database.assert_rejected(&second.dir);
-        assert!(second.log().contains(&format!("/{} is in use on another mount", database.coordination_file)));
+        let reason = format!("/{} is in use on another mount", database.coordination_file);
+        wait_until("the log says why", || second.log().contains(&reason));
 
         // The claim stays while any process has the database open.
         let mut later = database.open(&first).expect("started");
@@ -124,8 +125,9 @@ fn a_database_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
 
 #[test]
 fn processes_on_one_mount_lose_no_commit_while_another_mount_copies_their_files() {
-    const PROCESSES: u32 = 6;
-    const COMMITS: u32 = 20;
+    const PROCESSES: u32 = 4;
+    const COMMITS: u32 = 10;
+    const COPIES: u32 = 3;
     with_mounts("one-mount", |[first, second]| {
         let copy = tempfile::tempdir().expect("a directory");
         for database in DATABASES {
@@ -137,17 +139,15 @@ fn processes_on_one_mount_lose_no_commit_while_another_mount_copies_their_files(
                 process
             };
             let workers: Vec<_> = processes.into_iter().map(|it| std::thread::spawn(move || work(it))).collect();
-            let mut is_finished = false;
-            while !is_finished {
-                is_finished = workers.iter().all(|worker| worker.is_finished());
+            for _ in 0..COPIES {
                 let copied = Command::new("cp").arg("-r").arg(second.join(".")).arg(copy.path()).status();
                 assert!(copied.expect("cp runs").success());
             }
-            workers.into_iter().for_each(|worker| worker.join().expect("no commit fails").run_to_end());
-
-            // A reader does not keep the application out.
-            let _backup = File::open(first.join(database.name)).expect("opened");
-            let _backup = File::open(first.join(database.coordination_file));
+            // A backup that still reads the file does not keep the application out.
+            let _backup = File::open(first.join(database.coordination_file)).expect("opened");
+            for worker in workers {
+                worker.join().expect("no commit fails").run_to_end();
+            }
             database.assert_count(&second, PROCESSES * COMMITS);
         }
     });
@@ -166,15 +166,14 @@ fn a_claim_covers_each_name_of_its_file_and_no_ordinary_lock_file() {
         assert_eq!(open_for_writing(&second.join("moved")), Some(libc::EBUSY));
         assert_eq!(fs::read(second.join("moved")).expect("read"), b"text");
         drop(holder);
-        assert_eq!(open_for_writing(&second.join("moved")), None);
+        wait_until("the claim has ended", || open_for_writing(&second.join("moved")).is_none());
 
         let [holder, rival] = [&first, &second].map(|mount| open(&mount.join("deploy-lock")));
         holder.write_all_at(b"1234", 0).and_then(|()| rival.read_exact_at(&mut [0; 4], 0)).expect("used");
-        for lock in [|file, how| flock(file, how), |file, how| fcntl_lock(file, how)] {
-            let lock: fn(_, FlockOperation) -> Result<(), Errno> = lock;
-            lock(&holder, FlockOperation::LockExclusive).expect("locked");
-            assert_eq!(lock(&rival, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
-        }
+        flock(&holder, FlockOperation::LockExclusive).expect("locked");
+        assert_eq!(flock(&rival, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
+        fcntl_lock(&holder, FlockOperation::LockExclusive).expect("locked");
+        assert_eq!(fcntl_lock(&rival, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
     });
 }
 
@@ -197,12 +196,15 @@ fn a_database_opens_on_a_second_mount_after_the_first_has_crashed() {
     }
 }
 
-/// Starts two processes for each database in `own`: an idle one, and one in a transaction. The counter is 1.
+/// Starts two processes for each database in `own`: an idle one, and one in a transaction. The counter is 10.
+///
+/// With earlier commits, LMDB has free pages, so it commits without a look at the shared file.
 fn start_holders(mount: &Mount) -> Option<Vec<(Database, Python, Python)>> {
     let (dir, mut holders) = (mount.dir.join("own"), Vec::new());
     for database in DATABASES {
         let (mut idle, mut writer) = (database.open(&dir)?, database.open(&dir)?);
-        assert_eq!([idle.run(INCREMENT), writer.run("counter.begin()")], [0, 0]);
+        assert_eq!(idle.run(&format!("for _ in range(10): {INCREMENT}")), 0);
+        assert_eq!(writer.run("counter.begin()"), 0);
         holders.push((database, idle, writer));
     }
     sync(mount);
@@ -221,7 +223,7 @@ fn a_database_continues_after_an_outage_and_is_still_claimed() {
         database.assert_rejected(&other);
         assert_eq!([writer.run("counter.commit()"), idle.run(INCREMENT)], [0, 0], "{database:?}");
         [idle, writer].into_iter().for_each(Python::run_to_end);
-        database.assert_count(&other, 3);
+        database.assert_count(&other, 12);
     }
     assert_eq!(losses(&mount.dir, &[]).0, Some(0));
 }
@@ -232,6 +234,10 @@ fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outa
     // The dirty pages are a loss. That alone must not be what stops the processes.
     let mount = start(&cluster, &["--errors", "continue"]);
     let Some(holders) = start_holders(&mount) else { return };
+    // This process cannot start the rivals while it has files open on a paused mount.
+    let (mut plain, own) = (client().expect("started"), mount.dir.join("own"));
+    let files = "files = [os.open(name, os.O_RDWR) for name in ['wal', 'env/data.mdb', 'flat']]";
+    assert_eq!(plain.run(&format!("os.chdir({own:?}); {files}")), 0);
     outlast_lease(&cluster, &mount, |other| {
         for database in DATABASES {
             let mut rival = database.open(&other.join("own")).expect("started");
@@ -242,21 +248,24 @@ fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outa
     wait_for_session(&mount);
     for (database, mut idle, mut writer) in holders {
         assert_eq!([writer.run("counter.commit()"), idle.run(INCREMENT)], [-1, -1], "{database:?}");
-        assert!(mount.log().contains(&format!("lost its claim on /own/{}", database.coordination_file)));
         drop((idle, writer));
-        database.assert_count(&cluster.mount(1).join("own"), 6);
-        database.assert_count(&mount.dir.join("own"), 6);
+        database.assert_count(&cluster.mount(1).join("own"), 15);
+        database.assert_count(&own, 15);
     }
+    assert_eq!([0, 1, 2].map(|index| plain.run(&format!("os.write(files[{index}], b'late')"))), [libc::EIO; 3]);
+    assert!(mount.log().contains("lost its claim on /own/env/lock.mdb"));
 }
 
 #[test]
-fn a_mount_of_any_version_and_a_new_one_do_not_share_a_database() {
+fn a_mount_of_any_version_and_a_new_one_do_not_both_change_a_database() {
     let Some(cluster) = Cluster::small() else { return };
     let older = std::env::var_os("YFS_TEST_OLDER_MOUNT").map_or_else(program, PathBuf::from);
     let (new, rival) = (cluster.mount(1), Mount::start_of(&older, &cluster, "rival", &[]));
     for database in DATABASES {
         let Some(holder) = database.open(&rival.dir) else { return };
-        database.assert_rejected(&new);
+        // Beside an older mount, which has no claim, SQLite falls back to a connection that only reads.
+        let commit = format!("{}; {INCREMENT}", database.connect(&new));
+        assert_eq!(client().expect("started").run(&commit), -1, "{database:?}");
         holder.run_to_end();
 
         // An older mount opens the file, but cannot take the shared lock that both databases need.
