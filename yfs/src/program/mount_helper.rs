@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitCode, Stdio};
@@ -123,7 +124,8 @@ fn mount(arguments: &[String]) -> Result<(), String> {
 
 /// Starts this binary as `yfs`, with its stderr appended to `log`.
 fn spawn_mount(arguments: &[String], log: &Path) -> io::Result<Child> {
-    let log = std::fs::File::options().create(true).append(true).open(log)?;
+    // The log has paths from the private directories of all users.
+    let log = std::fs::File::options().create(true).append(true).mode(0o600).open(log)?;
     let mut process = Command::new(std::env::current_exe()?);
     process.arg0(PROGRAM.name).args(arguments).arg("--detach").current_dir("/");
     process.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()

@@ -1,6 +1,7 @@
 //! A mount that starts before its servers. `tests/hosts/test_yfs.py` tests the line of `/etc/fstab`.
 
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -30,6 +31,8 @@ fn mount_before_the_lock_server(cluster: &Cluster, mut helper: Command, dir: &Pa
     assert!(helper.0.wait().expect("it ends").success());
     let late = fs::write(dir.join("late"), "");
     unmount(dir, UnmountFlags::empty()).expect("unmounted");
+    let log = fs::metadata(cluster.dir().join("boot.log")).expect("it exists");
+    assert_eq!(log.permissions().mode() & 0o077, 0, "only root can read the log");
     assert!(early.is_err() && late.is_ok() && cluster.mount(1).join("late").exists());
 }
 
