@@ -69,7 +69,7 @@ impl Session {
 
     /// Writes all of the data to the cache and to the log. A large write takes several records.
     pub(crate) async fn write(&self, ino: Ino, start: Start, data: &Bytes, writer: Writer) -> Result<(), Errno> {
-        let (held, offset, end) = self.hold_for_write(ino, start, data.len()).await?;
+        let (held, offset, end) = self.hold_for_write(ino, start, data.len(), writer).await?;
         if data.is_empty() {
             return Ok(());
         }
@@ -137,9 +137,20 @@ impl Session {
     }
 
     /// Holds a file when the log has room for a write. Also returns where the write begins and ends.
-    async fn hold_for_write(&self, ino: Ino, start: Start, length: usize) -> Result<(Held, u64, u64), Errno> {
+    async fn hold_for_write(
+        &self,
+        ino: Ino,
+        start: Start,
+        length: usize,
+        writer: Writer,
+    ) -> Result<(Held, u64, u64), Errno> {
         loop {
-            self.log.room().await?;
+            if writer == Writer::Mapping {
+                self.losses.check_write_back()?;
+                self.log.room_for_note().await?;
+            } else {
+                self.log.room().await?;
+            }
             self.check_space()?;
             let held = self.hold_data(ino, Mode::Exclusive).await?;
             let size = held.cache().inode.size;

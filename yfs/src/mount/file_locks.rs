@@ -273,6 +273,9 @@ impl Session {
             } else {
                 tracing::error!("process {} cannot use its lock on {path}, which still excludes others", local.pid);
             }
+            if is_lost(local) && local.owner.kind == Kind::File {
+                self.losses.add_flock(local.handle, &path);
+            }
             if !local.has_ended {
                 local.has_ended = true;
                 self.fail_holder(ino, local, &path);

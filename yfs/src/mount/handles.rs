@@ -18,6 +18,9 @@
 //! **A process whose write lock of `fcntl` has ended can use no file until it closes the locked one.** Such a lock can
 //! protect any other file, also one that does not exist yet, such as the WAL of a database. The process is *barred*.
 //! It can still look up names, unlock and close. Requests for pages are not affected, because all processes share them.
+//!
+//! A lock of `flock` has no such process, because it usually protects the work of children. If one is lost, the whole
+//! mount rejects changes until its handle is closed: see `losses.rs`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -47,6 +50,8 @@ struct Table {
     is_new_to_root: bool,
     ended_ranges: Vec<EndedRange>,
     barred: Vec<BarredProcess>,
+    /// Open handles whose lock of `flock` another mount may have taken.
+    lost_flocks: HashSet<HandleId>,
 }
 
 /// The locks of `fcntl` that one owner had on a file when the session ended.
@@ -127,6 +132,7 @@ impl Handles {
         table.open.remove(&id);
         table.ended_ranges.retain(|ended| ended.handle != id);
         table.barred.retain(|barred| barred.handle != id);
+        table.lost_flocks.remove(&id);
     }
 
     /// Notes that a file lock has ended with its session. Only a lock of `fcntl` has an owner.
@@ -137,6 +143,18 @@ impl Handles {
             let ended = |owner| EndedRange { ino: opened.ino, owner, pid, handle: id, is_writer, last_handle: *last };
             ended_ranges.extend(owner.map(ended));
         }
+    }
+
+    /// Notes that the lock of `flock` on a handle no longer excludes other mounts.
+    pub(super) fn on_flock_lost(&self, id: HandleId) {
+        let mut table = self.0.lock();
+        if table.open.contains_key(&id) {
+            table.lost_flocks.insert(id);
+        }
+    }
+
+    pub(super) fn has_lost_flock(&self) -> bool {
+        !self.0.lock().lost_flocks.is_empty()
     }
 
     /// Lets the present handles of a file fail, as if each of them had lost a lock.

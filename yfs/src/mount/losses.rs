@@ -6,6 +6,9 @@
 //!
 //! **Until then, each `fsync` of the mount fails, and so does each `fsync` and read of an affected file.** Several
 //! programs can have lost work, and a report to one of them does not reach the others.
+//!
+//! **Nor does a change succeed while a lost lock of `flock` is still open.** The job in `flock lockfile job` never uses
+//! the locked file, so it would otherwise overwrite the work of the next holder. Any process may be such a job.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use super::handles::Handles;
+use super::handles::{HandleId, Handles};
 use super::pending::NewExtents;
 use crate::model::change::{Change, Record};
 use crate::model::inode::Ino;
@@ -29,7 +32,7 @@ pub(crate) const PAGE_BYTES: usize = 64 << 10;
 /// What a mount does after a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OnLoss {
-    /// Reject changes until you run 'yfs losses --acknowledge'
+    /// Reject changes until you run 'yfs losses --acknowledge', or until the locked file is closed
     Refuse,
     /// Keep accepting changes
     Continue,
@@ -152,8 +155,25 @@ impl Losses {
         self.state.lock().count
     }
 
+    /// Notes that a handle has lost its lock of `flock` on the file at `path`.
+    pub(super) fn add_flock(&self, handle: HandleId, path: &str) {
+        self.handles.on_flock_lost(handle);
+        if self.on_loss == OnLoss::Refuse {
+            tracing::error!("this mount refuses changes until the processes that have lost their lock close {path}");
+        }
+    }
+
     /// Fails if the mount refuses changes.
     pub(super) fn check_change(&self) -> Result<(), Errno> {
+        if self.on_loss == OnLoss::Refuse && self.handles.has_lost_flock() {
+            return Err(Errno::ROFS);
+        }
+        self.check_write_back()
+    }
+
+    /// Like [`Losses::check_change`], for the pages of a mapping. A lost lock does not stop them, because the kernel
+    /// would drop the changes of uninvolved processes.
+    pub(super) fn check_write_back(&self) -> Result<(), Errno> {
         let refuses = self.on_loss == OnLoss::Refuse && !self.state.lock().list.is_empty();
         if refuses { Err(Errno::ROFS) } else { Ok(()) }
     }

@@ -253,7 +253,7 @@ pub(super) struct MountFlags {
     /// wait at least 30s
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = outage_grace)]
     pub(super) outage_grace: Duration,
-    /// What to do after the mount loses changes
+    /// What to do after the mount loses changes or a flock lock
     #[arg(long, value_name = "ACTION", default_value = "refuse")]
     pub(super) errors: OnLoss,
     /// Comma-separated options, as for mount(8)

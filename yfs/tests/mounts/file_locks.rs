@@ -110,7 +110,7 @@ fn a_reader_with_a_timeout_or_a_timer_passes_a_writer_that_another_reader_blocks
 #[test]
 fn y14_a_conflict_ends_only_the_locks_of_its_file() {
     let Some(cluster) = Cluster::small() else { return };
-    let mount = start(&cluster, &[]);
+    let mount = start(&cluster, &["--errors", "continue"]);
     // The rival reads ahead, so the files that it must not use are in another directory.
     let names = ["own/untouched", "read", "closed", "taken", "changed", "own/late", "late-taken", "own/data"];
     let [untouched, read, closed, taken, changed, late, late_taken, data] =
@@ -173,6 +173,37 @@ fn a_job_under_flock_excludes_other_jobs_after_its_mount_has_lost_another_file()
     assert_eq!(rivals.each_ref().map(try_lock), [Err(Errno::AGAIN); 2]);
     job.0.wait().expect("it ends with its input");
     wait_until("the lock is free", || try_lock(&rivals[1]).is_ok());
+}
+
+#[test]
+fn a_job_that_has_lost_its_flock_cannot_overwrite_the_work_of_the_next_holder() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let increment = |dir: &Path| {
+        let script = "count=$(cat counter); echo; read line; echo $((count + 1)) > counter";
+        let mut command = Command::new("flock");
+        command.args(["lockfile", "sh", "-c", script]).current_dir(dir);
+        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut job = Process(command.spawn().expect("started"));
+        job.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has read the counter");
+        job
+    };
+    // Waiting for a job closes its input, so it continues.
+    let succeeds = |mut job: Process| job.0.wait().expect("it ends").success();
+    let own = mount.dir.join("own");
+    fs::write(own.join("counter"), "0\n").expect("written");
+    let Some(mut bystander) = map(&mount.dir.join("pages")) else { return };
+    let late = increment(&own);
+    sync(&mount);
+    outlast_lease(&cluster, &mount, |other| assert!(succeeds(increment(&other.join("own")))));
+    wait_for_session(&mount);
+    assert_eq!(bystander.run("pages[0] = 2; pages.flush()"), 0);
+    assert!(!succeeds(late));
+    assert!(mount.log().contains("refuses changes until the processes that have lost their lock close /own/lockfile"));
+
+    wait_until("the mount accepts changes", || fs::write(own.join("other"), "").is_ok());
+    assert!(succeeds(increment(&own)));
+    assert_eq!(fs::read_to_string(own.join("counter")).expect("read"), "2\n");
 }
 
 #[test]
@@ -311,7 +342,7 @@ fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_lock
 #[test]
 fn a_process_whose_ended_lock_was_no_write_lock_of_fcntl_can_use_other_files() {
     let Some(cluster) = Cluster::small() else { return };
-    let mount = start(&cluster, &[]);
+    let mount = start(&cluster, &["--errors", "continue"]);
     let [downgraded, unlocked, whole] = [(); 3].map(|()| open(&mount.dir.join("database")));
     set_lock(&downgraded, libc::F_WRLCK, 0, 1).and_then(|()| set_lock(&downgraded, libc::F_RDLCK, 0, 1)).expect("set");
     // An idle program of SQLite in WAL mode keeps a read lock, and has had write locks beside it.
