@@ -36,7 +36,7 @@
 //! A mount that only loses its session replays its log in the next one: see `mount/replay.rs`.
 //! `mount/losses.rs` reports the changes that it cannot replay. `mount/taking_back.rs` restores its file locks.
 //!
-//! Memory mappings are not coherent between mounts, so `mount/claims.rs` keeps databases that rely on them on one mount.
+//! Mappings are not coherent between mounts, so `mount/claims.rs` keeps databases that rely on them on one mount.
 //!
 //! A slow or full bucket delays only the operations that need it: see `mount/log.rs`. A slow link is no
 //! outage: see `client/slow_traffic.rs` and `mount/backlog.rs`.

@@ -6,8 +6,8 @@
 //! The list also has the *waits* of blocked requests, in the order of their arrival. A wait is stored as a lock of
 //! `fcntl` beyond the greatest offset, so a version of yfs without waits keeps it and finds no conflict with it.
 //!
-//! A *claim* reserves the locks of `fcntl` for one mount. It is stored as a write lock on the whole file, which does not
-//! exclude the owners of its own mount. So it also keeps out a version of yfs without claims.
+//! A *claim* reserves the locks of `fcntl` for one mount. It is stored as a write lock on the whole file, which does
+//! not exclude the owners of its own mount. So it also keeps out a version of yfs without claims.
 
 use serde::{Deserialize, Serialize};
 

@@ -91,7 +91,7 @@ impl Session {
 
     /// Lets the handles of a database fail, because a claim on its coordination file has ended.
     ///
-    /// LMDB's writers exclude each other only through the mapping. So a transaction from before the outage would
+    /// LMDB's writers exclude each other only through the mapping. So a transaction from before the outage could
     /// otherwise commit, and overwrite those of the other mount.
     pub(super) fn fail_database(&self, coordination_file: Ino) {
         let paths = self.losses.paths.lock();

@@ -197,8 +197,6 @@ fn a_database_opens_on_a_second_mount_after_the_first_has_crashed() {
 }
 
 /// Starts two processes for each database in `own`: an idle one, and one in a transaction. The counter is 10.
-///
-/// With earlier commits, LMDB has free pages, so it commits without a look at the shared file.
 fn start_holders(mount: &Mount) -> Option<Vec<(Database, Python, Python)>> {
     let (dir, mut holders) = (mount.dir.join("own"), Vec::new());
     for database in DATABASES {
