@@ -35,6 +35,14 @@ class Yfs(Deployment):
         first.run("echo first > /mnt/shared/first")
         self.assertEqual(third.run("cat /mnt/shared/first"), "first\n")
         self.assertEqual(as_root(second, "yfs status").count("/mnt/shared"), 3)
+        # The store rejects a certificate of the lock servers' CA, even from a client that trusts the store.
+        status, text = second.attempt(
+            "cat /etc/yfs/ca.crt /etc/yfs/locks-ca.crt > /tmp/both.crt\n"
+            "yfs backup /tmp/copy --store 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201"
+            " --tls-cert /etc/yfs/locks.crt --tls-key /etc/yfs/locks.key --tls-ca /tmp/both.crt"
+        )
+        self.assertNotEqual(status, 0, text)
+        self.assertIn("certificate", text)
 
         # This service writes its file while its host shuts down.
         first.run(

@@ -164,7 +164,8 @@ over HTTP has elapsed. A borrowed lock returns to its reservation.
 
 A dead session retains its locks until its lock delay has passed, or until a
 client in its recovery group has recovered its work. --without-recovery frees
-such a lock, at the risk of losing the dead client's unfinished work.
+such a lock, at the risk of losing the dead client's unfinished work. For a live
+client in a recovery group, use 'lockctl end-session' instead.
 
 Exit status: 1 if no session holds the lock with that token.
 
