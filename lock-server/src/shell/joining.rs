@@ -1,10 +1,10 @@
-//! Compares an empty member's settings with those of the primary, before it creates its store.
+//! Compares an empty member's settings with those of the other members, before it creates its store.
 //!
-//! The member does not wait for a primary, because a new cluster has none.
+//! The member does not wait for them, because some members of a new cluster must start first.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lock_protocol::{MemberStatus, Role};
+use lock_protocol::Role;
 use rsm::{Durability, NodeSettings, StartError};
 use wire::Endpoint;
 
@@ -18,47 +18,59 @@ pub(crate) async fn check_settings(node: &NodeSettings, admission: &Admission) -
     if rsm::stored_view(&node.data_dir).is_some() {
         return Ok(());
     }
-    let others = node.members.iter().filter(|(member, ..)| *member != node.member);
-    let answers: FuturesUnordered<_> = others.map(|(_, endpoint, _)| primary(node, endpoint)).collect();
-    let Some((endpoint, status)) = answers.filter_map(std::future::ready).next().await else { return Ok(()) };
-
-    check_durability(node.durability, admission.added.previous_durability, &status)?;
-
-    // As the primary, this member would let every client use the locks that the cluster's rules protect.
-    if admission.access.is_none()
-        && let Some(level) = level(&endpoint, node.tls.as_ref()).await
-        && level.rules_fingerprint != Access::fingerprint(None)
-    {
-        return Err(StartError::Settings(format!(
-            "this member has no access-rules file, but the primary at {endpoint} has one: copy that file to this \
-             host, and set access-rules to its path"
-        )));
-    }
+    let has_rules = admission.access.is_some();
+    tokio::try_join!(check_durability(node, admission.added.previous_durability), check_rules(node, has_rules))?;
     Ok(())
 }
 
-fn check_durability(own: Durability, previous: Option<Durability>, primary: &MemberStatus) -> Result<(), StartError> {
-    match primary.durability.split_once(':').and_then(|(mode, _)| mode.parse().ok()) {
-        Some(mode) if !may_join(own, previous, mode) => Err(StartError::Settings(format!(
-            "this member has the durability {own}, but the primary has {mode}: set durability to {mode}; to change the \
+async fn check_durability(node: &NodeSettings, previous: Option<Durability>) -> Result<(), StartError> {
+    let answers: FuturesUnordered<_> = others(node).map(|endpoint| mode_of_primary(node, endpoint)).collect();
+    match answers.filter_map(std::future::ready).next().await {
+        Some(mode) if !may_join(node.durability, previous, mode) => Err(StartError::Settings(format!(
+            "this member has the durability {}, but the primary has {mode}: set durability to {mode}; to change the \
              cluster's mode, set previous-durability to {mode}, and follow 'Change the durability mode' in \
-             docs/operate/members.md"
+             docs/operate/members.md",
+            node.durability
         ))),
         _ => Ok(()),
     }
 }
 
-/// The address and status of the serving primary that is at this address, or that the member there follows.
-async fn primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<(Endpoint, MemberStatus)> {
-    let ask = async |endpoint: Endpoint| {
-        let (status, name) = probe(&endpoint, node.tls.as_ref(), PROBE_MAX).await?;
-        (status.serving && name.is_none_or(|name| name == node.cluster)).then_some((endpoint, status))
-    };
-    let (endpoint, status) = ask(endpoint.clone()).await?;
-    if status.role == Role::Primary {
-        return Some((endpoint, status));
+/// As the primary, a member without the cluster's rules file would let every client use the locks that it protects.
+async fn check_rules(node: &NodeSettings, has_rules: bool) -> Result<(), StartError> {
+    // A rules file needs TLS.
+    let Some(tls) = &node.tls else { return Ok(()) };
+    if has_rules {
+        return Ok(());
     }
-    // The configuration can lack a primary that was added later.
-    let view = status.view?;
-    ask(view.members.iter().find(|member| member.id == view.primary)?.address.parse().ok()?).await
+    let ask = async |endpoint| (endpoint, level(endpoint, tls).await);
+    let mut answers: FuturesUnordered<_> = others(node).map(ask).collect();
+    while let Some((endpoint, level)) = answers.next().await {
+        if level.is_some_and(|level| level.rules_fingerprint != Access::fingerprint(None)) {
+            return Err(StartError::Settings(format!(
+                "this member has no access-rules file, but the member at {endpoint} has one: copy that file to this \
+                 host, and set access-rules to its path"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn others(node: &NodeSettings) -> impl Iterator<Item = &Endpoint> {
+    node.members.iter().filter(|(member, ..)| *member != node.member).map(|(_, endpoint, _)| endpoint)
+}
+
+/// The mode of the serving primary that is at this address, or that the member there follows.
+async fn mode_of_primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<Durability> {
+    let ask = async |endpoint: &Endpoint| {
+        let (status, name) = probe(endpoint, node.tls.as_ref(), PROBE_MAX).await?;
+        (status.serving && name.is_none_or(|name| name == node.cluster)).then_some(status)
+    };
+    let mut status = ask(endpoint).await?;
+    if status.role != Role::Primary {
+        // The configuration can lack a primary that was added later.
+        let view = status.view?;
+        status = ask(&view.members.iter().find(|member| member.id == view.primary)?.address.parse().ok()?).await?;
+    }
+    status.durability.split_once(':')?.0.parse().ok()
 }

@@ -77,12 +77,12 @@ pub(crate) async fn probe(
 }
 
 /// Returns the level of the member at this address, which includes the fingerprints of its files.
-pub(crate) async fn level(endpoint: &Endpoint, tls: Option<&Tls>) -> Option<Level> {
+pub(crate) async fn level(endpoint: &Endpoint, tls: &Tls) -> Option<Level> {
     type Request = Extended<LockServiceRequest, AddedCall>;
     type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
 
     let ask = async {
-        let transport = wire::transport(connect(endpoint, tls, PROBE_MAX).await?);
+        let transport = wire::transport(connect(endpoint, Some(tls), PROBE_MAX).await?);
         let service = tarpc::client::new::<Request, Response, _>(tarpc::client::Config::default(), transport);
         tokio::select! {
             answer = service.client.call(context::current(), Extended::Added(AddedCall::Level)) => match answer {

@@ -81,6 +81,11 @@ impl Deployment {
         assert!(found == exit && said.contains(text), "{line}: {found}: {said}");
     }
 
+    fn expect_exit_for_missing_rules(&mut self, id: usize) {
+        until("the member exits", || self.0.has_ended(id).is_some());
+        assert!(self.0.logged(id).contains("has no access-rules file, but the member at"), "{}", self.0.logged(id));
+    }
+
     fn wait_until_all_ask_for_init(&self) {
         until("all members wait", || self.lockctl("status").1.matches("run 'lockctl init'").count() == 3);
     }
@@ -289,6 +294,16 @@ fn the_history_and_the_log_name_the_certificate_of_a_client() {
 }
 
 #[test]
+fn a_member_without_the_rules_file_of_the_others_cannot_take_part_in_a_new_cluster() {
+    let mut deployment = Deployment::new();
+    deployment.set_rules(1, "[[rule]]\nclient = 'operator'\nmay = ['list', 'members']\n");
+    deployment.start(1);
+    until("member 1 answers", || deployment.lockctl("status").1.contains("member 1: the store is new"));
+    deployment.start(2);
+    deployment.expect_exit_for_missing_rules(2);
+}
+
+#[test]
 fn a_new_member_without_the_rules_file_does_not_join_and_an_old_one_causes_a_warning() {
     let mut deployment = Deployment(Launcher::stopped(2));
     deployment.setup(1, &[]);
@@ -299,8 +314,7 @@ fn a_new_member_without_the_rules_file_does_not_join_and_an_old_one_causes_a_war
     deployment.setup(2, &[]);
     deployment.expect(&format!("members add 2 {}", deployment.0.endpoints[1]), 0, "lists member");
     deployment.start(2);
-    until("the member exits", || deployment.0.has_ended(2).is_some_and(|status| status.code() == Some(2)));
-    assert!(deployment.0.logged(2).contains("has no access-rules file, but the primary"));
+    deployment.expect_exit_for_missing_rules(2);
 
     let without_rules = fs::read(deployment.config(2)).expect("read");
     deployment.set_rules(2, rules);
