@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lock_protocol::phrases::COUNTDOWN_PAUSED;
 use lock_protocol::{
     About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query, QueryAnswer, Refusal,
     RetainedLocks, Role,
@@ -17,8 +18,6 @@ use crate::shell::connection::line::Service;
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Part of the status of a restored cluster's primary while its countdown is paused, in all versions.
-const COUNTDOWN_PAUSED: &str = "restored from a backup, and waiting for";
 
 /// Opens and closes a connection to one member. Call it after a failure to get the cause as a typed error.
 /// Requires a tokio runtime.

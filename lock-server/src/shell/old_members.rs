@@ -4,13 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lock_protocol::phrases::COUNTDOWN_PAUSED;
 use parking_lot::Mutex;
 use rsm::{Handle, MemberId, Status};
 use tokio::sync::watch;
 use wire::Tls;
 
 use crate::core::restore::members;
-use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, STANDS_STILL, against_removal};
+use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, against_removal};
 use crate::shell::application::Pulse;
 use crate::shell::probe::ask_all;
 
@@ -37,7 +38,7 @@ impl fmt::Display for OldMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ids: Vec<_> = self.ids.iter().map(MemberId::to_string).collect();
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
-        write!(f, "{STANDS_STILL} {members} {}: ", ids.join(", "))?;
+        write!(f, "{COUNTDOWN_PAUSED} {members} {}: ", ids.join(", "))?;
         match &self.running {
             Some(running) => write_advice(f, running),
             None => write!(

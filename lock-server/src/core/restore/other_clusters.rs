@@ -6,12 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use lock_protocol::phrases::COUNTDOWN_PAUSED;
 use lock_protocol::{MemberStatus, Role};
 use rsm::{ClusterId, MemberId, View};
-
-/// Begins the reason that a primary reports while its wait stands still. Only this text shows that state to other
-/// programs, also to those of other versions.
-pub(crate) const STANDS_STILL: &str = "restored from a backup, and waiting for";
 
 /// What a member that belongs to a cluster says about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +52,7 @@ impl Activity {
             return Activity::Presumed;
         }
 
-        let stands_still = primary.waits_for.as_ref().is_some_and(|reason| reason.contains(STANDS_STILL));
+        let stands_still = primary.waits_for.as_ref().is_some_and(|reason| reason.contains(COUNTDOWN_PAUSED));
         if stands_still { Activity::StandsStill } else { Activity::Confirmed }
     }
 }

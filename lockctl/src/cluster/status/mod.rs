@@ -12,6 +12,7 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lock_client::cores::phrases::COUNTDOWN_PAUSED;
 use lock_client::{MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
 use serde::Serialize;
 
@@ -122,13 +123,13 @@ pub(crate) fn is_hidden(member: &ViewMember) -> bool {
 }
 
 /// Whether this is a primary that opens no sessions yet, because its cluster was restored.
-pub(crate) fn waits_after_restore(status: &MemberStatus) -> bool {
+fn waits_after_restore(status: &MemberStatus) -> bool {
     status.waits_for.as_ref().is_some_and(|line| line.contains("restored from a backup"))
 }
 
 /// Whether this is the primary of a restored cluster whose wait stands still.
 fn waits_for_old_members(status: &MemberStatus) -> bool {
-    status.waits_for.as_ref().is_some_and(|line| line.contains("restored from a backup, and waiting for"))
+    status.waits_for.as_ref().is_some_and(|line| line.contains(COUNTDOWN_PAUSED))
 }
 
 /// Whether the process reports the view with this number as its own.
