@@ -1,7 +1,6 @@
 //! The calls that came after [`crate::LockService`].
 //!
-//! Programs implement that trait and match its requests, so it cannot grow. The types here can. Their
-//! calls use the same connections, with the number 100 in the place of a method's number.
+//! They use the same connections, with the number 100 in the place of a method's number.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The settings that came after [`rsm_service::ServeFlags`], which cannot grow without breaking programs.
+//! The settings that `lock-server` has in addition to [`rsm_service::ServeFlags`].
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};

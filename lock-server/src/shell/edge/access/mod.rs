@@ -341,7 +341,7 @@ impl Action {
             Action::List if target.is_empty() => "list all locks; name an allowed prefix".into(),
             Action::List => format!("list '{target}'"),
             Action::ForceRelease if target.is_empty() => "end sessions or force-release all names".into(),
-            Action::ForceRelease => format!("force-release '{target}'"),
+            Action::ForceRelease => format!("force-release '{target}' or delete its mark"),
             Action::Reserve => format!("reserve '{target}'"),
             Action::Members => "initialise or upgrade the cluster, or change its members".into(),
             Action::Promote => "promote a member".into(),
