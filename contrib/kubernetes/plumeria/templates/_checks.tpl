@@ -53,6 +53,14 @@
   {{- fail "backup.schedule needs backup.claimName" -}}
 {{- end -}}
 
+{{- if (.Values.env).LOCK_SERVER_AUTO_INIT -}}
+  {{- if .Values.noBootstrap -}}
+    {{- fail "env.LOCK_SERVER_AUTO_INIT creates a cluster, but noBootstrap forbids that; remove one of them" -}}
+  {{- else if (.Values.backup).schedule -}}
+    {{- fail "remove env.LOCK_SERVER_AUTO_INIT before you set backup.schedule, or the backups of an empty cluster could replace the real ones" -}}
+  {{- end -}}
+{{- end -}}
+
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
   {{- fail "monitoring.alerts needs monitoring.podMonitor, which sets the label that the alerts select" -}}
 {{- end -}}
@@ -171,6 +179,8 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
       {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
     {{- end -}}
   {{- end -}}
+{{- else if and .Release.IsInstall (not $claims) (or $restore.file $restore.withoutBackup) -}}
+  {{- fail "restore.file and restore.withoutBackup have no effect without restore.enabled or restore.survivor; for a new cluster, remove them" -}}
 {{- else if and $isRestoring (not (dig "status" "readyReplicas" 0 $installed)) -}}
   {{- fail (printf "the restore has not finished; see `kubectl logs %s-1 -c restore`" $name) -}}
 {{- end -}}

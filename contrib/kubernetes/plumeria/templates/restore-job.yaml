@@ -47,6 +47,7 @@ spec:
             {{- range $others }}
             - --old-data-dir=/member-{{ . }}/data
             {{- end }}
+            - --add-members
             - --max-lease={{ $restore.maxLease | default "1h" }}
             - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
             {{- with $restore.file }}

@@ -62,6 +62,7 @@ spec:
             - |
               {{- .Files.Get "files/restore.bash" | trim | nindent 14 }}
             - restore
+            - --add-members
             - --max-lease={{ $restore.maxLease | default "1h" }}
             - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
             {{- with $restore.file }}
