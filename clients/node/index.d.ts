@@ -236,7 +236,7 @@ export interface WaitOptions {
   outageGrace?: number;
   /**
    * Checks to turn off for this acquisition. With `no-table`, a fenced callback need not use its transaction. With
-   * `unfinished-work`, the callback may be or return a generator, whose body then runs without the lock.
+   * `unfinished-work`, the callback may be a generator, or return a generator or stream, which runs without the lock.
    */
   allow?: readonly ('no-table' | 'release-before-commit' | 'unfinished-work')[];
 }

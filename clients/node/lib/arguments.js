@@ -1,6 +1,8 @@
 // Checks the arguments of the program, so that each error names the wrong one.
 'use strict';
 
+const { ReadStream } = require('node:fs');
+const { Readable, isReadable } = require('node:stream');
 const { inspect, types } = require('node:util');
 const { InvalidArgumentError } = require('./errors.js');
 
@@ -121,7 +123,29 @@ function checkWork(what, work, options) {
  * @param {unknown} allow
  */
 function checkResult(result, allow) {
-  if (typeof result === 'object' && types.isGeneratorObject(result)) rejectUnfinishedWork('the callback returned a generator', allow);
+  if (typeof result !== 'object' || result === null) return;
+  if (types.isGeneratorObject(result)) rejectUnfinishedWork('the callback returned a generator', allow);
+  if (isUnfinishedStream(result)) rejectUnfinishedWork('the callback returned a stream that has not ended', allow);
+}
+
+/**
+ * Whether a stream has yet to run the application's code, or to read a file. Sockets and HTTP messages, which callbacks
+ * often return, only receive data. They are subclasses of `Readable`, and the body of a `fetch` is a byte stream.
+ * @param {object} value
+ */
+function isUnfinishedStream(value) {
+  if (value instanceof Readable) return value.readable && (value.constructor === Readable || value instanceof ReadStream);
+  return value instanceof ReadableStream && !value.locked && isReadable(Object(value)) && !isByteStream(value);
+}
+
+/** @param {ReadableStream} stream It must not be locked. */
+function isByteStream(stream) {
+  try {
+    stream.getReader({ mode: 'byob' }).releaseLock();
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /**
@@ -131,8 +155,8 @@ function checkResult(result, allow) {
 function rejectUnfinishedWork(problem, allow) {
   if (Array.isArray(allow) && allow.includes('unfinished-work')) return;
   throw new InvalidArgumentError(
-    `${problem}, whose body would run after the lock is released; consume the generator inside an async callback, or ` +
-      "request the lock inside the generator. If its body needs no lock, pass { allow: ['unfinished-work'] }",
+    `${problem}, so its work would run after the lock is released; consume it inside an async callback, or ` +
+      "request the lock inside it. If that work needs no lock, pass { allow: ['unfinished-work'] }",
   );
 }
 

@@ -1,6 +1,9 @@
 // A failure of the program leaves the caller with its lock or with nothing.
 
 import assert from 'node:assert/strict';
+import { createReadStream } from 'node:fs';
+import { createServer as createHttpServer, get } from 'node:http';
+import { Readable } from 'node:stream';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { LockLostError, connect } from 'plumeria';
 import { ONCE, Program, TIMEOUT, cluster, isFree, never, test } from './support.mjs';
@@ -138,7 +141,7 @@ test('a callback for acquire is rejected, and takes no lock', async ({ locks, na
   assert.ok(await isFree(locks, name));
 });
 
-const UNFINISHED = { name: 'InvalidArgumentError', message: /request the lock inside the generator.*allow: \['unfinished-work'\]/ };
+const UNFINISHED = { name: 'InvalidArgumentError', message: /request the lock inside it.*allow: \['unfinished-work'\]/ };
 
 test('a generator function is rejected before it takes a lock, a ticket or a period', async ({ locks, other, name }) => {
   const ticket = await other.request(name, (lock) => lock.transfer({ within: 600_000 }));
@@ -167,6 +170,37 @@ test('a returned generator fails the call unless it is allowed', async ({ locks,
   assert.equal((await (await locks.request(name, { allow }, parts)).next()).value, 1);
   // Other iterators are usually views of finished work.
   assert.deepEqual([...(await locks.request(name, () => [1].values()))], [1]);
+});
+
+test('a returned stream fails the call unless it has ended or is allowed', async ({ locks, name }) => {
+  async function* parts() {
+    yield 1;
+  }
+  /** @type {(() => AsyncIterable<unknown>)[]} */
+  const streams = [() => Readable.from(parts()), () => Object(ReadableStream).from(parts()), () => createReadStream(new URL(import.meta.url))];
+  for (const open of streams) {
+    await assert.rejects(locks.request(name, open), UNFINISHED);
+    await assert.rejects(locks.runOnce(name, { ...ONCE, retry: true }, open), UNFINISHED);
+    assert.equal((await Readable.from(await locks.request(name, { allow: ['unfinished-work'] }, open)).toArray()).length, 1);
+    await locks.request(name, async () => {
+      const stream = open();
+      await Readable.from(stream).toArray();
+      return stream;
+    });
+  }
+});
+
+test('a callback can return a socket, or an HTTP request or response', async ({ locks, name, defer }) => {
+  const server = createHttpServer(async (request, response) => {
+    for (const value of [request, request.socket, response]) await locks.request(name, () => value);
+    response.end('body');
+  });
+  defer(() => server.close().closeAllConnections());
+  await new Promise((resolve) => server.listen(0, '127.0.0.1', () => resolve(undefined)));
+  const url = `http://127.0.0.1:${Object(server.address()).port}`;
+  assert.equal(await (await locks.request(`${name}/get`, () => fetch(url))).text(), 'body');
+  assert.equal(await new Response(await locks.request(`${name}/get`, async () => (await fetch(url)).body)).text(), 'body');
+  assert.equal(String(await (await locks.request(`${name}/get`, () => new Promise((resolve) => get(url, resolve)))).toArray()), 'body');
 });
 
 test('a maximum hold of zero is rejected before it takes a lock, a ticket or a period', async ({ locks, name }) => {
