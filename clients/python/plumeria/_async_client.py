@@ -186,7 +186,7 @@ class AsyncClient(BaseClient):
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:
-                value = has_finished(job, await job(run))
+                value = has_finished(lock, job, await job(run))
             except Exception:
                 await wait_async(run._failed())
                 raise

@@ -194,7 +194,7 @@ class Awaiting(_native.Request, Generic[H]):
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             async with self:
-                return has_finished(function, await function(*args, **kwargs))
+                return has_finished(self, function, await function(*args, **kwargs))
 
         return locked
 

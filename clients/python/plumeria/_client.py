@@ -97,8 +97,8 @@ class Client(BaseClient):
                 client may hold the lock meanwhile, so confirm it before each step, or
                 use a fence. Default: none.
             allow: Checks to disable, if your code is correct despite their error or
-                warning: "release-before-commit", "event-loop", "literal-name" or
-                "no-table".
+                warning: "release-before-commit", "event-loop", "literal-name",
+                "unfinished-work" or "no-table".
             ticket: A ticket from `Held.transfer`. A valid ticket claims the lock ahead
                 of all waiters; otherwise, you wait as usual. `Held.claimed` tells you
                 which happened.
@@ -302,7 +302,7 @@ class Client(BaseClient):
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:
-                value = has_finished(job, job(run))
+                value = has_finished(lock, job, job(run))
             except SystemExit as end_of_job:
                 is_success = end_of_job.code in (0, None)
                 wait(run._succeeded() if is_success else run._failed())

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, ParamSpec, TypeVar
 
+from plumeria._async_locks import AsyncLock
 from plumeria._functions import check_is_coroutine, check_runs_at_once, has_finished
+from plumeria._locks import Lock
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -19,7 +20,7 @@ class LockDecorator:
     def __init__(
         self,
         name: Callable[..., str],
-        lock: Callable[[str], AbstractContextManager[object]],
+        lock: Callable[[str], Lock],
     ) -> None:
         self._name, self._lock = name, lock
 
@@ -28,8 +29,9 @@ class LockDecorator:
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
-            with self._lock(_name_of(self._name, function, args, kwargs)):
-                return has_finished(function, function(*args, **kwargs))
+            lock = self._lock(_name_of(self._name, function, args, kwargs))
+            with lock:
+                return has_finished(lock, function, function(*args, **kwargs))
 
         return locked
 
@@ -40,7 +42,7 @@ class AsyncLockDecorator:
     def __init__(
         self,
         name: Callable[..., str],
-        lock: Callable[[str], AbstractAsyncContextManager[object]],
+        lock: Callable[[str], AsyncLock],
     ) -> None:
         self._name, self._lock = name, lock
 
@@ -51,8 +53,9 @@ class AsyncLockDecorator:
 
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
-            async with self._lock(_name_of(self._name, function, args, kwargs)):
-                return has_finished(function, await function(*args, **kwargs))
+            lock = self._lock(_name_of(self._name, function, args, kwargs))
+            async with lock:
+                return has_finished(lock, function, await function(*args, **kwargs))
 
         return locked
 

@@ -9,6 +9,9 @@ import types
 from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
+from plumeria import _native
+from plumeria._mistakes import UNFINISHED_WORK
+
 R = TypeVar("R")
 
 _UNPROTECTED = (
@@ -18,8 +21,8 @@ _UNPROTECTED = (
 )
 _UNFINISHED = (
     "{!r} returned a future or task that is not done, so its work would continue after "
-    "the release; wait for it before you return, or, if that work needs no lock, use a "
-    "with block and return the future after it"
+    "the release; wait for it before you return, or, if that work needs no lock, pass "
+    'allow=["unfinished-work"] where you take the lock'
 )
 _LAZY = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
 _FUTURES = (concurrent.futures.Future, asyncio.Future)
@@ -51,9 +54,12 @@ def has_run(function: Callable[..., object], result: R) -> R:
     return result
 
 
-def has_finished(function: Callable[..., object], result: R) -> R:
+def has_finished(
+    lock: _native.Request, function: Callable[..., object], result: R
+) -> R:
     """Like `has_run`, but for a critical section, whose work must also have ended."""
-    if isinstance(result, _FUTURES) and not result.done():
+    is_unfinished = isinstance(result, _FUTURES) and not result.done()
+    if is_unfinished and not lock._allowed & UNFINISHED_WORK.bit:
         raise TypeError(_UNFINISHED.format(function))
     return has_run(function, result)
 

@@ -202,7 +202,7 @@ class Blocking(_native.Request, Generic[H]):
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
-                return has_finished(function, function(*args, **kwargs))
+                return has_finished(self, function, function(*args, **kwargs))
 
         return locked
 

@@ -20,7 +20,9 @@ from typing import Literal, NamedTuple
 from plumeria import _native
 from plumeria.errors import InvalidArgument, PlumeriaError
 
-_Name = Literal["no-table", "release-before-commit", "event-loop", "literal-name"]
+_Name = Literal[
+    "no-table", "release-before-commit", "event-loop", "literal-name", "unfinished-work"
+]
 # The argument `allow` of a use.
 Allow = Collection[_Name] | None
 
@@ -36,7 +38,8 @@ NO_TABLE = Kind("no-table", 1)
 _BEFORE_COMMIT = Kind("release-before-commit", 2)
 _EVENT_LOOP = Kind("event-loop", 4)
 _LITERAL_NAME = Kind("literal-name", 8)
-_BITS = dict([NO_TABLE, _BEFORE_COMMIT, _EVENT_LOOP, _LITERAL_NAME])
+UNFINISHED_WORK = Kind("unfinished-work", 16)
+_BITS = dict([NO_TABLE, _BEFORE_COMMIT, _EVENT_LOOP, _LITERAL_NAME, UNFINISHED_WORK])
 
 _BLOCKED_LOOP = (
     "a blocking call of Client has stopped all tasks of an event loop for {:.1f} s; "

@@ -34,6 +34,29 @@ def test_work_that_returns_an_unfinished_future_fails(client, name):
     assert result.status == "ran"
 
 
+def test_unfinished_work_can_be_allowed(cluster, client, name):
+    future, allow = concurrent.futures.Future(), ["unfinished-work"]
+    with pytest.raises(TypeError, match=r'allow=\["unfinished-work"\]'):
+        client.lock(name)(lambda: future)()
+    for lock in (name, lambda: name):
+        assert client.lock(lock, allow=allow)(lambda: future)() is future
+    result = client.run_once(name, lambda run: future, period=3600, allow=allow)
+    assert result.value is future
+
+    async def start(*_):
+        return future
+
+    async def main():
+        async with plumeria.AsyncClient(cluster.endpoints) as locks:
+            for lock in (name, lambda: name):
+                assert await locks.lock(lock, allow=allow)(start)() is future
+            job = f"{name}/async"
+            result = await locks.run_once(job, start, period=3600, allow=allow)
+            assert result.value is future
+
+    asyncio.run(main())
+
+
 def test_importing_fence_names_its_replacement():
     with pytest.raises(ImportError, match=r"with fenced\(db, held\):"):
         from plumeria.sql import fence  # noqa: F401
