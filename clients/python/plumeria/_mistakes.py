@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from plumeria import _native
 from plumeria.errors import InvalidArgument, PlumeriaError
@@ -181,16 +181,24 @@ def check_release(request: _native.Request) -> None:
 
     `acquire` cannot check this, because its caller may release after the commit.
     """
-    # An exception that is on its way rolls back too, and must not be hidden.
-    if sys.exc_info()[0] is None:
+    try:
         _check_outside_atomic(request, _RELEASE_IN_ATOMIC)
+    except UnsafeTransaction:
+        # The caller may catch the error inside the transaction.
+        for connection, depth in _django_transactions():
+            connection.set_rollback(True)
+            # An inner atomic() would only roll back to its savepoint, and clear the
+            # flag. One without a savepoint passes the flag on to the enclosing block.
+            for level in range(1, depth):
+                connection.savepoint_ids[-level] = None
+        raise
 
 
 def _check_outside_atomic(request: _native.Request, problem: str) -> None:
     if request._allowed & _BEFORE_COMMIT.bit or not request._is_exclusive:
         return
     # The outermost acquisition of an rlock decides when it is released.
-    if _is_in_atomic() and not request._would_reenter(threading.get_ident()):
+    if _django_transactions() and not request._would_reenter(threading.get_ident()):
         is_error = request._client.is_strict or not _is_in_eager_task()
         report_transaction(_BEFORE_COMMIT, problem, request._names[0], is_error)
 
@@ -204,14 +212,17 @@ def _is_in_eager_task() -> bool:
     return bool(task and task.request.is_eager and task.app.conf.task_always_eager)
 
 
-def _is_in_atomic() -> bool:
-    """Whether Django has a transaction, other than that of a `TestCase`."""
+def _django_transactions() -> list[tuple[Any, int]]:
+    """Each connection that is inside `atomic()`, and the number of its nested blocks.
+
+    The blocks of a `TestCase` do not count.
+    """
+    transactions = []
     if (db := sys.modules.get("django.db")) is not None:
         # Django can lack its settings, or these attributes before version 4.1.
         with contextlib.suppress(Exception):
-            return any(
-                not block._from_testcase
-                for connection in db.connections.all(initialized_only=True)
-                for block in connection.atomic_blocks
-            )
-    return False
+            for connection in db.connections.all(initialized_only=True):
+                blocks = connection.atomic_blocks
+                if depth := sum(not block._from_testcase for block in blocks):
+                    transactions.append((connection, depth))
+    return transactions

@@ -502,6 +502,7 @@ def test_a_celery_task_cannot_lock_inside_its_django_transaction(shop, broker):
 
 
 IN_ATOMIC = """
+    import contextlib
     import django, pytest, unittest
     from celery import Celery
     from django.conf import settings
@@ -559,16 +560,31 @@ IN_ATOMIC = """
             assert not lock.locked()
             assert not connection.cursor().execute("SELECT * FROM parts").fetchall()
 
-        def test_a_release_after_the_commit_or_an_exception_is_accepted(self):
+        def test_a_release_in_an_exception_handler_rolls_back(self):
+            with rejected() as caught, transaction.atomic():
+                try:
+                    raise KeyError
+                except KeyError:
+                    lock.acquire()
+                    connection.cursor().execute("INSERT INTO parts VALUES (1)")
+                    lock.release()
+            assert isinstance(caught.value.__context__, KeyError)
+            assert not connection.cursor().execute("SELECT * FROM parts").fetchall()
+
+        def test_a_release_rolls_back_even_if_its_error_is_caught(self):
+            for inner in (contextlib.nullcontext(), transaction.atomic()):
+                with transaction.atomic():
+                    lock.acquire()
+                    connection.cursor().execute("INSERT INTO parts VALUES (1)")
+                    with rejected(), inner:
+                        lock.release()
+                assert not connection.cursor().execute("SELECT * FROM parts").fetchall()
+
+        def test_a_release_after_the_commit_is_accepted(self):
             with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
                 lock.acquire()
                 transaction.on_commit(lock.release)
-            with pytest.raises(KeyError), transaction.atomic():
-                lock.acquire()
-                try:
-                    raise KeyError
-                finally:
-                    lock.release()
+            assert not lock.locked()
 
         def test_only_the_eager_mode_of_celery_turns_the_error_into_a_warning(self):
             with transaction.atomic():
@@ -587,7 +603,7 @@ IN_ATOMIC = """
 
 def test_which_locks_a_django_transaction_accepts(script):
     output = script(IN_ATOMIC).finish()
-    assert output[-1] == "6 True", "\n".join(output)
+    assert output[-1] == "8 True", "\n".join(output)
 
 
 def test_gunicorn_with_django(shop):
