@@ -27,6 +27,7 @@ import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Locks in the {@code @Transactional} methods of an application with default settings. */
 @SpringBootTest(classes = Bank.class)
@@ -65,6 +66,11 @@ class TransactionalTest {
         return unchecked(() -> request.use(guard -> runs++));
     }
 
+    private Runnable countJob(String name, Warning... allowed) {
+        var job = client.job(name, Duration.ofDays(366), Duration.ZERO).allow(allowed);
+        return unchecked(() -> job.runOnce(guard -> runs++));
+    }
+
     private void assertRejected(Runnable work) {
         String message = assertThrows(FenceException.class, () -> service.inTransaction(work))
                 .getMessage();
@@ -79,6 +85,36 @@ class TransactionalTest {
         assertEquals(0, runs);
         job.runOnce(guard -> runs++);
         assertEquals(1, runs);
+    }
+
+    @Test
+    void aJobIsRejectedInAnyTransactionThatWouldRollItBack(@Autowired TransactionTemplate template) throws Exception {
+        var job = client.job("joined", Duration.ofDays(366), Duration.ZERO).retryAfterFailure();
+        Runnable run = unchecked(() -> job.runOnce(guard -> runs++));
+        assertRejected(() -> service.inTransaction(run));
+        assertThrows(FenceException.class, () -> template.executeWithoutResult(status -> run.run()));
+        assertRejected(unchecked(() -> {
+            try (var turn = job.begin()) {
+                turn.succeeded();
+            }
+        }));
+        assertEquals(0, runs);
+        run.run();
+        assertEquals(1, runs);
+    }
+
+    @Test
+    void aJobIsAcceptedIfNoCommitOfItsWritesFollows() {
+        service.inReadOnlyTransaction(countJob("reader"));
+        service.inTransaction(() -> service.inTransaction(countJob("allowed", Warning.RELEASE_BEFORE_COMMIT)));
+        service.inTransaction(
+                () -> TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                    @Override
+                    public void afterCommit() {
+                        countJob("after").run();
+                    }
+                }));
+        assertEquals(3, runs);
     }
 
     @Test
@@ -141,6 +177,7 @@ class TransactionalTest {
     void aTestThatRollsBackCanLockWithoutADeclaration() {
         count(client.request("e")).run();
         service.inTransaction(count(client.request("e")));
-        assertEquals(2, runs);
+        service.inTransaction(countJob("test"));
+        assertEquals(3, runs);
     }
 }

@@ -108,8 +108,9 @@ public sealed class Hold permits Guard, Permit {
 
     /**
      * Like {@link LockRequest#allow}, for the rest of this acquisition. Use it in code that has no access to the
-     * request, such as a ShedLock task. In a {@code @Transactional} method, {@link Request#use} and {@link Request#call}
-     * fail before there is a hold, so allow {@link Warning#RELEASE_BEFORE_COMMIT} on their request.
+     * request, such as a ShedLock task. In a {@code @Transactional} method, {@link Request#use},
+     * {@link Request#call} and jobs fail before there is a hold, so allow {@link Warning#RELEASE_BEFORE_COMMIT} on
+     * their request or job.
      *
      * @param warnings the warnings to disable
      */

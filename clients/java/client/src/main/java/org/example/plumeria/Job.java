@@ -185,12 +185,12 @@ public final class Job {
      * @return the closed turn, which reports whether this call ran the job
      * @throws E if the work fails
      * @throws LockLostException if the job's lock was lost during the run
+     * @throws FenceException if this thread has a Spring transaction that could roll the job's writes back
      * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        lock.checkTransaction();
         return run(begin(Use.BLOCK), work);
     }
 
@@ -254,6 +254,7 @@ public final class Job {
      * Like {@link #runOnce}, for work that does not fit in a single callback.
      *
      * @return the turn, which the caller must close
+     * @throws FenceException if this thread has a Spring transaction that could roll the job's writes back
      * @throws UnavailableException if no primary responds
      * @throws InterruptedException if the thread is interrupted
      */
@@ -264,7 +265,11 @@ public final class Job {
     private Turn begin(Use use) throws InterruptedException {
         if (periods == Periods.RECURRING) {
             return current().begin(use);
-        } else if (periods == Periods.REGULAR
+        }
+        if (!Warning.RELEASE_BEFORE_COMMIT.isIn(lock.allowed)) {
+            Mistakes.beforeJob(name);
+        }
+        if (periods == Periods.REGULAR
                 && wasUsed.getAndSet(true)
                 && client.clerk.settings.timeOfDayMs().getAsLong() >= end.toEpochMilli()
                 && !Warning.PAST_PERIOD.isIn(lock.allowed)) {

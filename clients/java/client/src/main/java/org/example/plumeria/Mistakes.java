@@ -47,6 +47,13 @@ final class Mistakes {
         }
     }
 
+    /** Throws if the transaction on this thread could roll back after a job has recorded its success. */
+    static void beforeJob(String name) {
+        if (PROBE != null && PROBE.mayCommit()) {
+            throw new FenceException(name, EARLY_RELEASE);
+        }
+    }
+
     /** The program has released a hold on this thread. Its open transaction, if any, must now roll back. */
     void onReleased(HoldState hold) {
         if (PROBE != null

@@ -19,6 +19,16 @@ public interface TransactionProbe {
     }
 
     /**
+     * Returns whether the open transaction may still commit. The client then rejects a job before it starts, because
+     * the job would record its success before the commit fails.
+     *
+     * @return true if in doubt
+     */
+    default boolean mayCommit() {
+        return isOpen() && !isOfTest();
+    }
+
+    /**
      * Registers an action to run just before the calling thread's open transaction commits.
      *
      * @param action the action; if it throws, the transaction must roll back

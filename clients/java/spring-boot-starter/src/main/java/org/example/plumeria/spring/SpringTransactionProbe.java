@@ -12,6 +12,9 @@ public final class SpringTransactionProbe implements TransactionProbe {
     /** Only plumeria-junit has this class. */
     private static final String DECLARATION = "org.example.plumeria.junit.RolledBackTransaction$Declaration";
 
+    /** Only spring-test has this class. */
+    private static final String TEST_TRANSACTION = "org.springframework.test.context.transaction.TestTransaction";
+
     private static final boolean HAS_TRANSACTIONS = SpringTransactionProbe.class
                     .getClassLoader()
                     .getResource("org/springframework/transaction/support/TransactionSynchronization.class")
@@ -28,6 +31,31 @@ public final class SpringTransactionProbe implements TransactionProbe {
     @Override
     public boolean commitsAfterCaller() {
         return isOpen() && TransactionalMethod.willCommit();
+    }
+
+    @Override
+    public boolean mayCommit() {
+        return commitsAfterCaller() || (isOpen() && !isOfTest() && !isInRolledBackTest() && !isAfterCommit());
+    }
+
+    private static boolean isInRolledBackTest() {
+        try {
+            Class<?> test = Class.forName(TEST_TRANSACTION);
+            return (boolean) test.getMethod("isActive").invoke(null)
+                    && (boolean) test.getMethod("isFlaggedForRollback").invoke(null);
+        } catch (ReflectiveOperationException e) {
+            return false;
+        }
+    }
+
+    /** Spring still reports an active transaction during {@code afterCommit}, so only the stack shows that phase. */
+    private static boolean isAfterCommit() {
+        return StackWalker.getInstance()
+                .walk(frames -> frames.filter(
+                                frame -> frame.getClassName().startsWith("org.springframework.transaction."))
+                        .findFirst())
+                .filter(frame -> frame.getMethodName().equals("invokeAfterCommit"))
+                .isPresent();
     }
 
     @Override
