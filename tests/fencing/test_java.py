@@ -29,4 +29,4 @@ def test_the_fence_for_jdbc_holds_in_postgresql_and_mariadb():
             )
     except servers.Missing as missing:
         pytest.skip(str(missing))
-    assert "Tests run: 20, Failures: 0, Errors: 0" in result.stdout, result.stdout
+    assert "Tests run: 23, Failures: 0, Errors: 0" in result.stdout, result.stdout

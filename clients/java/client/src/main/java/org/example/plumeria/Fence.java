@@ -41,7 +41,7 @@ public final class Fence {
     private static final String ABORTED =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error leave the block, or put the statement into a savepoint";
 
-    /** The marks of all transactions whose work is running. Two databases can use the same one. */
+    /** The marks of all transactions whose work is running. Only those of PostgreSQL identify a transaction. */
     private static final Queue<String> OPEN_MARKS = new ConcurrentLinkedQueue<>();
 
     /** Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked. */
@@ -352,11 +352,20 @@ public final class Fence {
      */
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
-        // Pools and frameworks wrap a connection in many proxies, so only the database can identify its transaction.
-        if (connection.getAutoCommit() || !db.hasAnyMark(OPEN_MARKS)) {
+        if (connection.getAutoCommit() || !isFenced(db, connection)) {
             throw new FenceException(hold.name(), UNFENCED);
         }
         new FenceRows(hold, others).present(db);
+    }
+
+    /** Pools and frameworks wrap a connection in many proxies, so its identity does not reveal its transaction. */
+    private static boolean isFenced(FenceConnection db, Connection connection) throws SQLException {
+        if (db.dialect == Dialect.POSTGRESQL) {
+            String id = db.value(FenceSql.POSTGRESQL_CHECK);
+            return id != null && OPEN_MARKS.contains(id);
+        }
+        // The other databases could only test the fence's savepoint by releasing it, along with all later ones.
+        return FenceAttempts.isInTransaction() || FenceGate.isProxy(connection);
     }
 
     private static FenceConnection inTransaction(Connection connection, Hold hold) throws SQLException {

@@ -6,7 +6,6 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLRecoverableException;
 import java.sql.Statement;
-import java.util.Collection;
 import org.jspecify.annotations.Nullable;
 
 /** A JDBC connection, with the handling of transactions that differs between the databases. */
@@ -91,30 +90,6 @@ final class FenceConnection {
         if (dialect == Dialect.POSTGRESQL) {
             return id.equals(value(FenceSql.POSTGRESQL_CHECK));
         }
-        boolean isOpen = releaseSavepoint();
-        if (!isOpen) {
-            // SQLite's driver needs a transaction for the rollback that follows, and a savepoint begins one.
-            mark();
-        }
-        return isOpen;
-    }
-
-    /** Like {@link #hasMark} for one of several transactions, but keeps the mark. */
-    boolean hasAnyMark(Collection<String> ids) throws SQLException {
-        if (dialect == Dialect.POSTGRESQL) {
-            String id = value(FenceSql.POSTGRESQL_CHECK);
-            return id != null && ids.contains(id);
-        }
-        // Neither database can list its savepoints.
-        boolean isOpen = releaseSavepoint();
-        if (isOpen) {
-            execute(FenceSql.SET_SAVEPOINT);
-        }
-        return isOpen;
-    }
-
-    /** Returns false if the transaction has no savepoint of the fence. */
-    private boolean releaseSavepoint() throws SQLException {
         try {
             execute(FenceSql.RELEASE_SAVEPOINT);
             return true;
@@ -123,6 +98,8 @@ final class FenceConnection {
             if (!e.toString().contains("plumeria_fenced")) {
                 throw e;
             }
+            // SQLite's driver needs a transaction for the rollback that follows, and a savepoint begins one.
+            mark();
             return false;
         }
     }

@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
@@ -47,6 +48,9 @@ final class FenceGate {
         }
     };
 
+    /** Distinguishes the proxies of a gate from all others. */
+    private interface Handler extends InvocationHandler {}
+
     private final Connection connection;
     private final String name;
     /** The target of each call that is under way. It is boxed, because a pool's proxy may not equal itself. */
@@ -58,6 +62,11 @@ final class FenceGate {
     FenceGate(Connection target, String name) throws SQLException {
         this.name = name;
         connection = (Connection) wrap(target, null);
+    }
+
+    /** Whether a gate has given this connection to a fenced block. */
+    static boolean isProxy(Connection connection) {
+        return Proxy.isProxyClass(connection.getClass()) && Proxy.getInvocationHandler(connection) instanceof Handler;
     }
 
     /** Runs the block. An attempt to commit fails it, even if a framework wraps or swallows the error. */
@@ -110,7 +119,7 @@ final class FenceGate {
         }
         boolean canWrite = !(target instanceof DatabaseMetaData);
         Class<?> type = target.getClass();
-        return Proxy.newProxyInstance(type.getClassLoader(), INTERFACES.get(type), (proxy, method, arguments) -> {
+        Handler handler = (proxy, method, arguments) -> {
             if (method.getName().equals("equals")) {
                 return proxy == arguments[0];
             } else if (origin == null && method.getName().equals("close")) {
@@ -136,7 +145,8 @@ final class FenceGate {
             boolean leadsBack =
                     result instanceof Statement || result instanceof ResultSet || result instanceof DatabaseMetaData;
             return result != null && leadsBack && returned.isInterface() ? wrap(result, proxy) : result;
-        });
+        };
+        return Proxy.newProxyInstance(type.getClassLoader(), INTERFACES.get(type), handler);
     }
 
     private void checkOpen() {

@@ -13,9 +13,11 @@ import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.sql.Statement;
 import java.util.Arrays;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.stream.Stream;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
@@ -213,8 +215,11 @@ class FenceTest {
             assertRejected.run(plain);
             plain.rollback();
             Fence.run(fenced, first, tx -> {
-                assertRejected.run(plain);
-                plain.rollback();
+                // Only PostgreSQL can identify the transaction of a connection.
+                if (url.contains("postgresql")) {
+                    assertRejected.run(plain);
+                    plain.rollback();
+                }
                 Fence.enter(tx, second);
                 // A framework can pass another object for the same transaction.
                 Fence.enter(fenced, second);
@@ -222,6 +227,30 @@ class FenceTest {
             assertRejected.run(fenced);
             String query = "SELECT written FROM plumeria_fences WHERE name = 'second'";
             assertEquals(String.valueOf(second.token()), new FenceConnection(fenced).value(query));
+        }
+    }
+
+    @ParameterizedTest
+    @MethodSource("databases")
+    void aSecondLockKeepsTheSavepointsOfTheWork(String url, Plumeria client) throws Exception {
+        try (Connection db = DriverManager.getConnection(url);
+                Guard outer = client.acquire("outer");
+                Guard undone = client.acquire("undone")) {
+            Fence.createTable(db);
+            Fence.run(db, outer, tx -> {
+                Savepoint savepoint = tx.setSavepoint();
+                Fence.enter(tx, undone);
+                // The work can share its connection with another thread.
+                var task = new FutureTask<>(() -> {
+                    Fence.enter(tx, undone);
+                    return true;
+                });
+                new Thread(task).start();
+                task.get();
+                tx.rollback(savepoint);
+            });
+            String query = "SELECT COUNT(*) FROM plumeria_fences WHERE name IN ('outer', 'undone')";
+            assertEquals("1", new FenceConnection(db).value(query));
         }
     }
 }
