@@ -147,12 +147,14 @@ impl Client {
         self.with_grace(Duration::ZERO).acquire_permit(name, size, max_hold, wait)
     }
 
-    /// See [`Sessions::run_once`].
+    /// See [`Sessions::run_once`]. A period from `every` needs `run_once_for(.., true)` instead, which waits for its
+    /// start.
     pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
         self.run_once_for(job, Purpose::Guard, false)
     }
 
-    /// Like [`Client::run_once`], also for a block or a regular job.
+    /// Like [`Client::run_once`], also for a block or a regular job. `is_regular` must be true for a period from
+    /// `every`.
     pub fn run_once_for(
         &self,
         job: Job,

@@ -13,6 +13,8 @@ const ROUNDING: Duration = Duration::from_micros(1);
 
 /// The period that a call counts towards now. Periods count from `offset` after the start of 1970 in UTC.
 ///
+/// The period may not have begun yet, so run its job with `run_once_for(.., true)`, which waits for its start.
+///
 /// # Errors
 /// The length is out of range.
 pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {

@@ -42,7 +42,7 @@ test_calls.py uses these lines for the other public calls of a fence:
     create [SCHEMA]   Create the table of the fences.
     set NAME          Like `begin`, under a new set: NAME/a exclusive and NAME/b shared.
     permit NAME       Like `begin`, under a new permit of a semaphore with one slot.
-    fence             Make the deprecated call, which fences the open transaction.
+    fence             Add the lock to the open transaction, which must be a fenced one.
     test              Like `enclose`, and declare that a test rolls it back.
 
 `OLDEST` and `oldest(adapter)` give the drivers with the oldest supported libraries.

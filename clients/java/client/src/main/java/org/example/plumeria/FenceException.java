@@ -1,8 +1,8 @@
 package org.example.plumeria;
 
 /**
- * Thrown when a fence or lock cannot protect the transaction, or a fence has seen a higher token than a valid lock's. Retrying will not
- * help.
+ * Thrown when a fence or lock cannot protect the transaction, or a fence has seen a higher token than a valid lock's.
+ * Retrying will not help.
  */
 public final class FenceException extends PlumeriaException {
     private static final long serialVersionUID = 1;

@@ -5,7 +5,7 @@ package org.example.plumeria;
  * cause an exception, except for {@link #NO_TABLE}.
  */
 public enum Warning {
-    /** Fenced work did not use any table in its transaction. Only a {@linkplain Builder#strict strict} client throws. */
+    /** Fenced work used no table in its transaction. Only a {@linkplain Builder#strict strict} client throws. */
     NO_TABLE,
     /** An exclusive lock is released before the enclosing transaction commits. */
     RELEASE_BEFORE_COMMIT,
