@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
 from plumeria._async_locks import AsyncLock
-from plumeria._functions import check_is_coroutine, check_runs_at_once, has_finished
+from plumeria._functions import check_can_decorate, check_is_coroutine, has_finished
 from plumeria._locks import Lock
 
 P = ParamSpec("P")
@@ -25,7 +25,7 @@ class LockDecorator:
         self._name, self._lock = name, lock
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
-        check_runs_at_once(function)
+        check_can_decorate(function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:

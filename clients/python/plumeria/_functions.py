@@ -25,6 +25,7 @@ _UNFINISHED = (
     'allow=["unfinished-work"] where you take the lock'
 )
 _LAZY = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
+_TASK_QUEUES = {"celery", "dramatiq"}
 _FUTURES = (concurrent.futures.Future, asyncio.Future)
 
 
@@ -36,6 +37,18 @@ def check_runs_at_once(function: Callable[..., object]) -> None:
         or inspect.isasyncgenfunction(function)
     ):
         raise TypeError(_UNPROTECTED.format(function))
+
+
+def check_can_decorate(function: Callable[..., object]) -> None:
+    """Also refuses a registered task, which its workers would call without the lock."""
+    # The type of Celery's proxy is enough; isinstance() would finalize its application.
+    packages = {kind.__module__.partition(".")[0] for kind in type(function).__mro__}
+    if packages & _TASK_QUEUES:
+        raise TypeError(
+            "workers would run this task without the lock; "
+            "write the lock's decorator below the task's decorator"
+        )
+    check_runs_at_once(function)
 
 
 def has_run(function: Callable[..., object], result: R) -> R:

@@ -12,7 +12,7 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._exit import all_sessions
-from plumeria._functions import check_runs_at_once, has_finished
+from plumeria._functions import check_can_decorate, has_finished
 from plumeria._mistakes import (
     check_block,
     check_no_template,
@@ -196,7 +196,7 @@ class Blocking(_native.Request, Generic[H]):
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a function so that each call runs under the lock."""
-        check_runs_at_once(function)
+        check_can_decorate(function)
         check_no_template(self, function)
 
         @functools.wraps(function)

@@ -212,6 +212,20 @@ def test_celery_children_that_end_after_each_task_leave_no_lock(shop, broker):
         shop.await_free_lock()
 
 
+def test_a_lock_decorator_above_that_of_celery_is_rejected(client, name):
+    celery = importlib.import_module("celery")
+    app = celery.Celery(set_as_current=False)
+
+    def work():
+        return 7
+
+    for task in (app.task(work), celery.shared_task(work)):
+        for decorator in (client.lock(name), client.lock(lambda: name)):
+            with pytest.raises(TypeError, match="below the task's decorator"):
+                decorator(task)
+    assert app.task(client.lock(name)(work), name="locked")() == 7
+
+
 def test_celery_with_prefork(shop, broker):
     send = start_celery(shop, broker, "--pool=prefork --concurrency=3")
     assert [result() for result in [send() for _ in range(12)]] == [None] * 12
