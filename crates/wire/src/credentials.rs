@@ -34,9 +34,9 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Whether the text is meant as a line, even if it is damaged.
+    /// Whether the text is meant as a line, even if it is damaged or follows other text, such as `NAME=`.
     pub fn is_line(text: &str) -> bool {
-        unwrapped(text).starts_with(PREFIX)
+        unwrapped(text).contains(PREFIX)
     }
 
     /// Returns the line, which contains the private key.

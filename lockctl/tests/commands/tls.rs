@@ -239,6 +239,8 @@ fn any_certificate_is_packed_into_a_line_and_no_flag_accepts_a_private_key() {
         let (exit, text) = said(&mut lockctl("", &[&["--credentials", &line], command].concat()));
         assert!(exit == Some(2) && text.contains("LOCK_CREDENTIALS") && !text.contains(&line[10..30]), "{text}");
     }
+    let (exit, text) = said(&mut lockctl("", &["--credentials", "LOCK_CREDENTIALS=plc1_SECRET", "status"]));
+    assert!(exit == Some(2) && text.contains("takes a path") && !text.contains("SECRET"), "{text}");
     let key = read("member.key");
     let secret = key.lines().nth(1).expect("a line of base64");
     for flag in ["--credentials", "--tls-key", "--tls-cert", "--tls-ca", "--config"] {
