@@ -34,7 +34,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         // This frees a lock that a dead session retains until its recovery or lock delay has ended.
         client.force_kept(name.as_str(), token).await?
     } else {
-        force(&client, ForceRelease { name: name.clone(), token, now }).await?
+        force(&client, ForceRelease { name: name.clone(), token, now }).await.map_err(failure)?
     };
 
     // An error of the output is returned last, so that it hides neither a failure nor a warning.
@@ -96,6 +96,14 @@ async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant
     Ok(if_supported(client.force_permit(force).await)?.unwrap_or_default())
 }
 
+/// Omits the usual advice to run `lockctl status` from a refusal, which is about the holder and names its own remedy.
+fn failure(error: QueryError) -> Failure {
+    match error {
+        QueryError::Refused(_) if !error.is_unsupported() => Failure::new(exit::UNAVAILABLE, error),
+        _ => error.into(),
+    }
+}
+
 /// A line for each session that lost the lock.
 fn text(name: &LockName, ended: &[ForcedGrant], layout: Layout) -> String {
     let line = |ended: &ForcedGrant| {
@@ -115,6 +123,13 @@ mod tests {
     use lock_client::SessionId;
 
     use super::*;
+
+    #[test]
+    fn a_refusal_ends_with_its_own_remedy() {
+        let refusal = failure(QueryError::Refused("run 'lockctl end-session 3' instead".into()));
+        assert!(refusal.exit == 69 && refusal.line.ends_with("instead"), "{refusal:?}");
+        assert!(failure(QueryError::Closed).line.contains("'lockctl status'"));
+    }
 
     #[test]
     fn each_session_that_lost_the_lock_has_a_line_that_says_when_the_lock_is_free() {
