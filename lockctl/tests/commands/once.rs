@@ -78,14 +78,22 @@ pub(crate) fn just_before_period(length: Duration) -> SystemTime {
 
 #[test]
 fn a_call_just_before_a_period_waits_for_it_and_counts_towards_it() {
+    let cases: [(&str, &[&str]); 2] =
+        [("plain", &["--once-per", "10s"]), ("hasty", &["--once-per", "10s", "--wait", "1ms"])];
+    check_early_calls(Duration::from_secs(10), &cases);
+}
+
+#[test]
+#[ignore = "waits for up to a minute; tests/scripts/long runs it"]
+fn a_call_just_before_a_scheduled_start_waits_for_it_and_counts_towards_it() {
+    check_early_calls(Duration::from_secs(60), &[("scheduled", &["--schedule", "TZ=UTC * * * * *"])]);
+}
+
+/// Calls each job, given by its name and options, just before a period of this length.
+fn check_early_calls(length: Duration, jobs: &[(&str, &[&str])]) {
     let (server, _client) = Server::serving();
-    let start = just_before_period(Duration::from_secs(60));
-    let cases: [(&str, &[&str]); 3] = [
-        ("plain", &["--once-per", "1m"]),
-        ("hasty", &["--once-per", "1m", "--wait", "1ms"]),
-        ("scheduled", &["--schedule", "TZ=UTC * * * * *"]),
-    ];
-    program::in_parallel(&cases, |(name, options)| {
+    let start = just_before_period(length);
+    program::in_parallel(jobs, |(name, options)| {
         let line = [&["run"], options, &[name, "--", "sh", "-c", "echo $LOCK_PERIOD; date -u +%FT%T.%NZ"]].concat();
         let (exit, stdout, stderr) = output(&server.endpoint, &line);
         let times: Vec<_> = stdout.lines().map(|line| humantime::parse_rfc3339(line).expect("a time")).collect();
