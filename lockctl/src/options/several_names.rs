@@ -1,7 +1,8 @@
 //! Command lines of `run` with several lock names.
 //!
 //! `flock` needs no `--`, so in a line such as `lockctl run a kubectl exec db -- rm -r cache`, the dashes can belong to
-//! the command. Only `--all` confirms that every word before them is a lock.
+//! the command. Only `--all` confirms that every word before them is a lock. It must precede the second name,
+//! because it can belong to the command, too, as in `lockctl run a git add --all -- file`.
 
 use std::ffi::OsString;
 
@@ -11,20 +12,29 @@ use lock_client::secret;
 use crate::options::arguments::{Action, Arguments};
 use crate::output::text::shell_word;
 
-/// Returns the error for several names without `--all`, which shows both ways to correct the `arguments`.
-pub(crate) fn explain(arguments: &[OsString]) -> String {
-    let with = |word: &str, position: Option<usize>| {
-        let mut words = arguments.to_vec();
-        words.insert(position.unwrap_or(words.len()), word.into());
+/// Rejects the `arguments` of a run with several names unless `--all` precedes the second one. `has_all` says whether
+/// the parser has found that flag anywhere.
+///
+/// The error shows both ways to correct the line. It omits all words after the second name, because they can be the
+/// arguments of a command, such as a password.
+pub(crate) fn check(arguments: &[OsString], has_all: bool) -> Result<(), String> {
+    let Some(second) = second_name(arguments) else { return Ok(()) };
+    if has_all && arguments[..second].contains(&"--all".into()) {
+        return Ok(());
+    }
+
+    let with = |word: &str, position: usize| {
+        let mut words = arguments[..=second].to_vec();
+        words.insert(position, word.into());
         command_line(&words)
     };
-    let after_run = (1..arguments.len()).find(|end| count_names(&arguments[..*end]).is_some());
-    format!(
-        "every word before '--' is a lock name, and several names require --all; to take one lock, write: {}; to take \
-         all of them, write: {}",
-        with("--", second_name(arguments)),
+    let after_run = (1..second).find(|end| count_names(&arguments[..*end]).is_some()).unwrap_or(second);
+    Err(format!(
+        "every word before '--' is a lock name, and several names require --all before them; to take one lock, write: \
+         {} ...; to take all of them, write: {} ...",
+        with("--", second),
         with("--all", after_run)
-    )
+    ))
 }
 
 /// The position of the second lock name, if the `arguments` begin like a call of `run` that has one.
@@ -42,7 +52,7 @@ fn count_names(beginning: &[OsString]) -> Option<usize> {
     Some(run.complete().map_or(0, |()| run.names.len()))
 }
 
-/// The `arguments` as a line to paste into a shell.
+/// The `arguments` as they are typed in a shell.
 fn command_line(arguments: &[OsString]) -> String {
     let words = arguments.iter().skip(1).map(|word| shell_word(secret::shown(&word.to_string_lossy())));
     format!("lockctl {}", words.collect::<Vec<_>>().join(" "))
@@ -53,22 +63,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_corrected_lines_keep_all_options_and_hide_secrets() {
+    fn the_corrected_lines_keep_the_options_and_omit_the_arguments_of_the_command() {
         for (typed, one, all) in [
-            ("run a env -- x", "run a -- env -- x", "run --all a env -- x"),
-            (
-                "--name run run --wait 1s a b -- x",
-                "--name run run --wait 1s a -- b -- x",
-                "--name run run --all --wait",
-            ),
-            ("run a --try b -- $x", "run a --try -- b -- '$x'", "run --all a --try b -- '$x'"),
-            ("run -- -a b -- x", "run -- -a -- b -- x", "run --all -- -a b -- x"),
-            ("run a b -- psql user:toast@db", "run a -- b -- psql '<not shown", "run --all a b -- psql '<not shown"),
+            ("run a env -- toast", "run a -- env", "run --all a env"),
+            ("run a login toast -- x", "run a -- login", "run --all a login"),
+            ("run a git add --all -- x", "run a -- git", "run --all a git"),
+            ("--name run run a b -- x", "--name run run a -- b", "--name run run --all a b"),
+            ("run a --try $b -- x", "run a --try -- '$b'", "run --all a --try '$b'"),
+            ("run -- --all b -- x", "run -- --all -- b", "run --all -- --all b"),
+            ("run a me:toast@db -- x", "run a -- '<not shown: it can be a secret>'", "secret>'"),
         ] {
             let arguments: Vec<OsString> = ["lockctl"].into_iter().chain(typed.split(' ')).map(Into::into).collect();
-            let text = explain(&arguments);
-            assert!(text.contains(&format!("one lock, write: lockctl {one}")), "{text}");
-            assert!(text.contains(&format!("all of them, write: lockctl {all}")) && !text.contains("toast"), "{text}");
+            let text = check(&arguments, typed.contains("add --all")).expect_err(typed);
+            assert!(text.contains(&format!("one lock, write: lockctl {one} ...;")), "{text}");
+            assert!(text.ends_with(&format!("{all} ...")) && !text.contains("toast"), "{text}");
         }
     }
 }

@@ -60,8 +60,8 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
 
     let mut request = LockRequest::new(&options.names, &options.how)?;
     // This comes after the checks of the options that allow only one name, for which `--all` is no remedy.
-    if options.names.len() > 1 && !options.all && options.any.is_empty() {
-        return Err(Failure::usage(several_names::explain(&std::env::args_os().collect::<Vec<_>>())));
+    if options.names.len() > 1 && options.any.is_empty() {
+        several_names::check(&std::env::args_os().collect::<Vec<_>>(), options.all).map_err(Failure::usage)?;
     }
     // Without `--wait`, a scheduled job is skipped if its lock is in use.
     if once.is_some() && request.limit == WaitLimit::None {

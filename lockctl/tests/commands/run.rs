@@ -683,11 +683,19 @@ fn a_command_with_its_own_dashes_is_not_mistaken_for_lock_names() {
     for start in ["run", "run --quiet", "run --"] {
         let (exit, stdout, stderr) = run(&format!("{start} migrate kubectl exec db -- echo ran"));
         assert_eq!((exit, stdout.as_str()), (2, ""), "{start}: {stderr}");
-        assert!(stderr.contains(&format!("lockctl {start} migrate -- kubectl exec db -- echo ran;")), "{stderr}");
+        assert!(stderr.contains(&format!("lockctl {start} migrate -- kubectl ...;")), "{stderr}");
+        assert!(!stderr.contains("exec") && !stderr.contains("echo"), "{stderr}");
 
         let (_, corrected) = stderr.trim_end().rsplit_once("write: lockctl ").expect("a line with --all");
-        assert_eq!(run(corrected), (0, "ran\n".to_owned(), String::new()), "{corrected}");
+        let corrected = corrected.replace("...", "exec db -- echo ran");
+        assert_eq!(run(&corrected), (0, "ran\n".to_owned(), String::new()), "{corrected}");
     }
+    for line in ["run repo git add --all -- echo ran", "run repo git --all -- echo ran"] {
+        let (exit, stdout, stderr) = run(line);
+        assert!(exit == 2 && stdout.is_empty() && stderr.ends_with("lockctl run --all repo git ...\n"), "{stderr}");
+    }
+    assert_eq!(run("run repo git --any a -- true").0, 2);
+    assert_eq!(run("run a --all b -- true").0, 0);
     assert_eq!(run("run --all a -- true").0, 0);
     assert_eq!(run("run --all --any a --any b -- true").0, 2);
 }
