@@ -20,7 +20,7 @@ use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
 use crate::run::core::forwarding::Forwarding;
-use crate::run::core::interruptions::{Exit, Interruptions, Origin, asks_to_end, is_ctrl_c};
+use crate::run::core::interruptions::{Interruptions, Origin, asks_to_end, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::core::sigterms::{Recipients, Sigterms};
 use crate::run::ending::Ending;
@@ -78,6 +78,7 @@ pub(super) async fn supervise(
         daemons: Daemons::default(),
         interruptions: Interruptions::default(),
         sigterms: Sigterms::default(),
+        has_lingered: false,
         wants_terminal: false,
         // The command starts stopped. The loop continues it if the lease allows that.
         due_resume: Some(Resume::Group),
@@ -168,6 +169,8 @@ struct Supervisor<'a> {
     daemons: Daemons,
     interruptions: Interruptions,
     sigterms: Sigterms,
+    /// A process has outlived the first one.
+    has_lingered: bool,
     /// The command is stopped until it has the terminal.
     wants_terminal: bool,
     /// A continuation that waits until the command may run.
@@ -219,6 +222,14 @@ impl Supervisor<'_> {
                 () = tokio::time::sleep(wait) => {}
             }
         }
+
+        // A signal that has killed the last worker can still be on its way to this loop (P7).
+        if self.has_lingered && self.interruptions.status() == Some(exit::OK) {
+            let deadline = Instant::now() + SIGNAL_DELAY;
+            while let Ok(request) = tokio::time::timeout_at(deadline.into(), signals.next()).await {
+                self.on_request(request);
+            }
+        }
         Ok(())
     }
 
@@ -256,6 +267,7 @@ impl Supervisor<'_> {
 
         let found = self.command.search();
         let (spared, lingering) = self.on_search(found.descendants);
+        self.has_lingered |= !lingering.is_empty();
         self.complete_sigterm(&lingering);
         // The search is incomplete if a process that may belong to the command was unreadable.
         if !found.is_complete || !lingering.is_empty() {
@@ -306,16 +318,14 @@ impl Supervisor<'_> {
 
     /// Passes a forwarded SIGTERM on to the lingering processes that it has missed (P5).
     fn complete_sigterm(&mut self, rest: &[Descendant]) {
-        // The run can still succeed if they finish by themselves (P7).
-        if self.countdown.awaits_work() && self.interruptions.status() == Some(exit::OK) {
+        // They get the linger time to finish their work (P7).
+        if self.countdown.awaits_work() {
             return;
         }
         let missed = self.sigterms.select_missed(rest);
         if !missed.is_empty() && self.countdown.may_run(self.held.valid_for()) {
             self.reports.missed_sigterm(&missed);
-            for it in missed.iter().rev() {
-                it.process.signal(Signal::TERM);
-            }
+            self.command.terminate(rest, &missed);
             self.sigterms.on_sent(&missed);
         }
     }
@@ -389,7 +399,7 @@ impl Supervisor<'_> {
             self.unrenewed_at = Some(Instant::now());
         }
         if self.countdown.has_cut_work_short() {
-            self.interruptions.on_work_cut_short(Exit::UNFINISHED);
+            self.interruptions.on_work_terminated();
         }
         match step {
             Step::Pause => {
@@ -476,12 +486,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Records a signal in the core. Then forwards it, unless the command has it from the terminal.
+    /// Records a signal in the core. Then forwards it, unless the command has it from the terminal or P7 holds it
+    /// back.
     fn on_signal(&mut self, signal: Signal, origin: Origin) {
         let (now, all) = (self.now(), self.command.search().descendants);
         self.interruptions.on_signal(signal, origin);
         if self.countdown.awaits_work() {
-            self.interruptions.on_work_cut_short(Exit::by_signal(signal.as_raw()));
+            self.interruptions.on_work_signalled(signal);
         }
         if asks_to_end(signal) {
             self.countdown.on_stop_signal(now);
@@ -505,11 +516,14 @@ impl Supervisor<'_> {
             return;
         }
         let recipients = self.recipients(signal);
-        self.command.forward(signal, recipients);
         if signal == Signal::TERM {
             self.countdown.on_sigterm(now);
+            if self.countdown.awaits_work() {
+                return;
+            }
             self.sigterms.on_forwarded(&all, recipients);
         }
+        self.command.forward(signal, recipients);
         // A stopped process sees the signal only when it continues.
         self.resume_soon(Resume::Group);
     }

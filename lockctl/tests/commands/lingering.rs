@@ -10,9 +10,9 @@ use crate::http::caller::Process;
 use crate::program::{Lines, exit_of, in_parallel, lockctl, output, pid_in, runs, signal, until};
 use crate::server::Server;
 
-/// Leaves a worker, which ignores SIGTERM and completes a copy once the file `end` exists.
+/// Leaves a worker, which completes a copy once the file `end` exists.
 const BACKUP: &str = "echo $$ > first; echo data | \
-    tee >(trap '' TERM; echo $BASHPID > worker; until [ -e end ]; do sleep 0.05; done; cat > copy) > /dev/null";
+    tee >(echo $BASHPID > worker; until [ -e end ]; do sleep 0.05; done; cat > copy) > /dev/null";
 
 struct Backup {
     lockctl: Process,
@@ -42,10 +42,10 @@ impl Backup {
         assert!(line.contains("waiting up to 1h") && line.contains(&self.pid("worker").to_string()), "{line}");
     }
 
-    /// Lets the worker finish, and checks that the run succeeds with a complete copy.
-    fn finish(mut self) {
+    /// Lets the worker finish, and checks that the run ends with this status and a complete copy.
+    fn finish(mut self, status: i32) {
         fs::write(self.dir.path().join("end"), "").expect("written");
-        assert_eq!(exit_of(&mut self.lockctl.0), Some(0));
+        assert_eq!(exit_of(&mut self.lockctl.0), Some(status));
         assert_eq!(fs::read_to_string(self.dir.path().join("copy")).expect("a copy"), "data\n");
     }
 
@@ -68,7 +68,7 @@ fn p7_a_slow_compressor_is_listed_and_finishes_under_the_lock() {
     let backup = Backup::start(&server, "--once-per 1d", BACKUP);
     backup.await_report();
     assert_eq!(output(&server.endpoint, &["run", "--try", "a", "--", "true"]).0, 75);
-    backup.finish();
+    backup.finish(0);
     assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], "succeeded");
 }
 
@@ -94,16 +94,39 @@ fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
 #[test]
 fn p7_a_worker_that_finishes_soon_after_a_graceful_stop_keeps_the_success() {
     let (server, _client) = Server::serving();
-    let backup = Backup::start(&server, "", &graceful().replace("trap '' TERM; ", ""));
+    let backup = Backup::start(&server, "", &graceful());
     signal(&backup.lockctl.0, Signal::TERM);
     let first = backup.pid("first");
     until("the script has exited", || !runs(first));
-    backup.finish();
+    backup.finish(0);
+}
+
+#[test]
+fn p7_sigterm_during_the_wait_lets_the_worker_finish_but_leaves_no_success() {
+    let (server, _client) = Server::serving();
+    let backup = Backup::start(&server, "", &BACKUP.replace("cat >", "sleep 1; cat >"));
+    backup.await_report();
+    signal(&backup.lockctl.0, Signal::TERM);
+    backup.finish(143);
+}
+
+#[test]
+fn p7_sigterm_to_all_processes_as_from_systemd_leaves_no_success() {
+    // The end of the worker overtakes the signal only in some runs.
+    in_parallel(&[(); 7], |()| {
+        let (server, _client) = Server::serving();
+        let mut backup = Backup::start(&server, "", "sleep 600 & echo $! > worker");
+        backup.await_report();
+        let worker = backup.pid("worker").unsigned_abs();
+        signal(&backup.lockctl.0, Signal::TERM);
+        test_cluster::signal(worker, Signal::TERM);
+        assert_eq!(backup.exit(), Some(143));
+    });
 }
 
 #[test]
 fn p7_no_interruption_of_the_wait_leaves_a_success() {
-    let cases = [("", Some(Signal::TERM), 143), ("", Some(Signal::USR1), 138), ("--max-hold 8s", None, 76)];
+    let cases = [("", Some(Signal::TERM), 70), ("", Some(Signal::USR1), 138), ("--max-hold 8s", None, 76)];
     in_parallel(&cases, |(options, with, status)| {
         let (server, _client) = Server::serving();
         let mut backup = Backup::start(&server, &format!("--grace 100ms --once-per 1d {options}"), BACKUP);

@@ -21,8 +21,6 @@ pub(crate) struct Exit {
 }
 
 impl Exit {
-    pub(crate) const UNFINISHED: Exit = Exit { status: exit::UNFINISHED, is_by_signal: false };
-
     pub(crate) fn by_signal(number: i32) -> Self {
         Exit { status: exit::SIGNAL.saturating_add(number.try_into().unwrap_or(u8::MAX)), is_by_signal: true }
     }
@@ -64,10 +62,18 @@ impl Interruptions {
         }
     }
 
-    /// Records that work which the run had to await was cut short, so that a success becomes this failure (P7).
-    pub(crate) fn on_work_cut_short(&mut self, failure: Exit) {
+    /// A signal has come while the run awaits work. It spoils the success even if `lockctl` holds it back, because a
+    /// sender such as systemd signals the workers, too, and a killed worker looks like a finished one (P7).
+    pub(crate) fn on_work_signalled(&mut self, signal: Signal) {
         if self.status() == Some(exit::OK) {
-            self.exit = Some(failure);
+            self.exit = Some(Exit::by_signal(signal.as_raw()));
+        }
+    }
+
+    /// `lockctl` has terminated the work that the run awaits, perhaps after it has held back a SIGTERM (P7).
+    pub(crate) fn on_work_terminated(&mut self) {
+        if self.status() == Some(exit::OK) || self.exit == Some(Exit::by_signal(Signal::TERM.as_raw())) {
+            self.exit = Some(Exit { status: exit::UNFINISHED, is_by_signal: false });
         }
     }
 

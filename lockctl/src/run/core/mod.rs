@@ -55,9 +55,11 @@
 //!   second SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
 //! - **P6.** A terminal signal that makes the command fail also reaches the caller of `lockctl`. If the command dies by
 //!   Ctrl-C, so does `lockctl`, because bash stops a script only then. ([`interruptions`])
-//! - **P7.** A run whose work was cut short is no success. The processes that linger after a successful first process
-//!   count as its work, unless `--linger` is given. So the run fails if they get any signal from `lockctl`, and a
-//!   SIGTERM that has missed them is held back until the linger time is over. ([`linger`], [`interruptions`])
+//! - **P7.** The processes that linger after a successful first process count as its work, unless `--linger` is given.
+//!   The run fails if `lockctl` terminates them, or gets a signal while it waits for them. As an exception to P5,
+//!   SIGTERM is held back until the linger time is over. If a signal has reached the whole group while the first
+//!   process ran, that process's exit code decides, even if the signal has killed a worker. ([`linger`],
+//!   [`interruptions`])
 
 pub(super) mod countdown;
 pub(super) mod daemons;
