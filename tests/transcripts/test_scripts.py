@@ -58,18 +58,13 @@ def test_the_manual_shows_no_shebang_line_with_lockctl_because_a_shell_would_ign
 @pytest.mark.parametrize("shell", ["sh", "bash", "busybox"])
 def test_a_script_re_executes_itself_once_under_the_lock(shell: str, tmp_path: Path) -> None:
     (tmp_path / "sh").symlink_to(shutil.which(shell) or pytest.skip(f"no {shell}"))
-    for script in (sample("LOCKED"), f"{translation('LOCKED')}\n{WORK}"):
+    for script in (sample("exec lockctl"), f"{translation('exec lockctl')}\n{WORK}"):
         assert run(script, tmp_path, "sh", "-eu") == (3, ARGUMENTS)
-    assert run(sample("LOCKED"), tmp_path) == (3, ARGUMENTS)
+    assert run(sample("exec lockctl"), tmp_path) == (3, ARGUMENTS)
 
 
-def test_a_script_takes_its_lock_although_it_has_inherited_the_variables_of_an_earlier_run(tmp_path: Path) -> None:
-    inherited = ["env", "LOCK_NAME=deploy", "LOCK_TOKEN=1", "LOCKED=deploy:0"]
-    assert run(sample("LOCKED"), tmp_path, *inherited) == (3, ARGUMENTS)
-
-
-def test_a_script_does_not_run_under_a_shared_hold_of_its_lock(tmp_path: Path) -> None:
-    assert run(sample("LOCKED"), tmp_path, "lockctl", "run", "--shared", "deploy", "--") == (75, [])
+def test_a_script_runs_under_the_lock_of_its_caller(tmp_path: Path) -> None:
+    assert run(sample("exec lockctl"), tmp_path, "lockctl", "run", "deploy", "--") == (3, ARGUMENTS)
 
 
 def test_parallel_calls_of_an_exported_function_take_turns(tmp_path: Path) -> None:

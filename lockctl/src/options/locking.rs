@@ -167,8 +167,8 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL when lockctl terminates the command [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// How long the command's remaining processes may run after the first one exits. lockctl then terminates them,
-    /// and with this flag keeps the exit code [default: 1h after a success, otherwise 5s]
+    /// How long the command's remaining processes may run after the first one exits. With this flag, lockctl keeps
+    /// the command's exit code, even 0, if it then has to terminate them [default: 1h after a success, otherwise 5s]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) linger: Option<Duration>,
     /// Forward all signals to the command's process group, so that SIGTERM also interrupts the current step of a
@@ -191,7 +191,7 @@ pub(crate) struct Run {
     /// Name of the lock, semaphore or job. Several lock names require --all
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,
-    /// Take all of the named locks, atomically
+    /// Take all of the named locks, atomically. Write this flag before the names
     #[arg(long)]
     pub(crate) all: bool,
     /// Take the first free lock out of several. Repeat the flag for each lock

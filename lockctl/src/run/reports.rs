@@ -77,7 +77,8 @@ impl Reports {
         if !processes.is_empty() {
             say(&format!(
                 "the command has exited, but left {} running: waiting up to 1h, with the lock held; start a server or \
-                 helper with 'setsid -f', or pass --linger 0 to terminate it",
+                 helper with 'setsid -f PROGRAM >/dev/null 2>&1', or pass --linger 0, which terminates such processes \
+                 and keeps the command's exit code even if their work is unfinished",
                 names(processes)
             ));
         }
@@ -98,7 +99,8 @@ impl Reports {
             ),
             Cause::Leftovers => (
                 "ending the processes that the command had left running",
-                "; to let them finish, raise --linger, and start a server with 'setsid -f'",
+                "; start a server with 'setsid -f PROGRAM >/dev/null 2>&1', or wait longer with --linger, which keeps \
+                 the command's exit code even if work is terminated",
             ),
             Cause::MaxHold => ("the maximum hold is over", ""),
             Cause::Lease | Cause::NoPause | Cause::Sigterm => ("the lease is not renewed", " before the lock is lost"),
@@ -116,7 +118,10 @@ impl Reports {
     pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command has ended in an outage", ""),
-            Cause::Leftovers => ("processes have outlasted the command", "; to let them finish, raise --linger"),
+            Cause::Leftovers => (
+                "processes have outlasted the command",
+                "; wait longer with --linger, which keeps the command's exit code even if work is terminated",
+            ),
             _ if held.valid_for() > KILL_MARGIN => ("the grace is over", ""),
             Cause::Sigterm => ("the pause is cut short", ""),
             Cause::MaxHold => ("the maximum hold is over", ""),
