@@ -166,7 +166,12 @@ fn calls_in(line: &str) -> Vec<Vec<String>> {
             // Every second part stands between quotes, so it is one argument.
             let parts = text.split(['\'', '"']).zip([' ', '\''].into_iter().cycle());
             let values = parts.flat_map(|(part, separator)| part.split(separator)).filter(|word| !word.is_empty());
-            calls.push([program].into_iter().chain(values).map(str::to_owned).collect());
+            let mut call: Vec<_> = [program].into_iter().chain(values).map(str::to_owned).collect();
+            // After a second lock name, `lockctl run` assumes that `--help` belongs to a command.
+            if let Some(flag) = call.iter().position(|word| word == "--all") {
+                call.truncate(flag + 2);
+            }
+            calls.push(call);
         }
     }
     calls
