@@ -64,7 +64,7 @@ pub(crate) fn lock_value(text: &str) -> Result<LockValue, String> {
 }
 
 pub(crate) fn process(text: &str) -> Result<Pid, String> {
-    processes::pid(text).ok_or_else(|| "write the number of a process".to_owned())
+    processes::pid(text).ok_or_else(|| "write a process id, such as $$ in a script or $$PPID in a Makefile".to_owned())
 }
 
 pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
