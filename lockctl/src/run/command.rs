@@ -5,6 +5,8 @@
 //! then, the kernel does not reuse the group's number, so a signal never reaches an unrelated
 //! process.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -165,7 +167,7 @@ impl RunningCommand {
     /// Sends SIGTERM to the `selected` ones among `all` processes.
     pub(super) fn terminate(&self, all: &[Descendant], selected: &[&Descendant]) {
         let is_in_group = |it: &Descendant| it.process.group == Some(self.group());
-        let (inside, outside): (Vec<&Descendant>, Vec<_>) = selected.iter().partition(|it| is_in_group(it));
+        let (inside, mut outside): (Vec<&Descendant>, Vec<_>) = selected.iter().partition(|it| is_in_group(it));
         let is_whole_group_selected = inside.len() == all.iter().filter(|it| is_in_group(it)).count();
         if is_whole_group_selected {
             // This also reaches the processes that have started since the search.
@@ -175,7 +177,14 @@ impl RunningCommand {
                 it.process.signal(Signal::TERM);
             }
         }
-        for it in outside.iter().rev() {
+        // The innermost group comes first. Within a group, parents come first, because a shell that saw its step die
+        // would start the next one.
+        let mut ranks = HashMap::new();
+        for (rank, it) in outside.iter().enumerate() {
+            ranks.entry(it.process.group).or_insert(rank);
+        }
+        outside.sort_by_key(|it| Reverse(ranks[&it.process.group]));
+        for it in outside {
             it.process.signal(Signal::TERM);
         }
     }

@@ -99,10 +99,10 @@ fn p5_a_worker_gets_sigterm_when_its_server_has_died_by_it() {
 #[test]
 fn p5_a_subshell_starts_no_further_step_when_its_script_has_died_by_sigterm() {
     let cluster = Cluster::start(1);
-    let script = "exec bash -c '(echo $BASHPID > worker; sleep 100; echo next); echo'";
-    // The order of the signals matters only in some runs.
-    for _ in 0..40 {
-        let mut served = serve(&cluster, &[], script);
+    // The order of the signals matters only in some runs. With `-m`, the subshell has a process group of its own.
+    for flags in ["-c", "-mc"].repeat(40) {
+        let script = format!("exec bash {flags} '(echo $BASHPID > worker; sleep 100; echo next); echo'");
+        let mut served = serve(&cluster, &[], &script);
         signal(&served.lockctl.0, Signal::TERM);
         assert_eq!((exit_of(&mut served.lockctl.0), served.lines.next()), (Some(143), None));
     }
