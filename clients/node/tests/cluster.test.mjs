@@ -44,7 +44,7 @@ test('a member with TLS serves only what its rules allow', async ({ open, defer 
   writeFileSync(`${cwd}/rules.toml`, '[[rule]]\nclient = "me"\nprefix = "mine/"\nmay = ["acquire"]\n');
   const endpoints = await freeEndpoint();
   const flags = `--tls-cert=tls/member-1.crt --tls-key=tls/member-1.key --tls-ca=tls/ca.crt --access-rules=rules.toml
-    --id=1 --cluster=1=${endpoints} --data-dir=data --allow-volatile`;
+    --id=1 --cluster=1=${endpoints} --data-dir=data --allow-volatile --auto-init`;
   const member = spawn('lock-server', flags.split(/\s+/), { cwd, stdio: 'ignore' });
   defer(() => member.kill('SIGKILL'));
   const locks = await open({ endpoints, tls: { cert: `${cwd}/tls/me.crt`, key: `${cwd}/tls/me.key`, ca: `${cwd}/tls/ca.crt` } });

@@ -74,6 +74,7 @@ def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatc
     flags = "--tls-cert=tls/member-1.crt --tls-key=tls/member-1.key --tls-ca=tls/ca.crt"
     flags += " --name=my_cluster"
     flags += f" --id=1 --cluster=1={endpoint} --data-dir=data --allow-volatile"
+    flags += " --auto-init"
     member = subprocess.Popen(
         ["lock-server", *flags.split(), "--access-rules=rules.toml"]
     )

@@ -249,6 +249,7 @@ class ClusterTest {
                         "--cluster=1=" + address,
                         "--name=" + name,
                         "--data-dir=data",
+                        "--auto-init",
                         "--allow-volatile",
                         "--log-mib=4",
                         "--tls-cert=tls/member-1.crt",
