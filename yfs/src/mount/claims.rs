@@ -18,12 +18,14 @@
 use std::time::{Duration, Instant};
 
 use lock_client::Mode;
+use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use super::handles::HandleId;
 use super::held::Held;
-use super::session::Session;
-use crate::model::inode::{Ino, Name};
+use super::names::New;
+use super::session::{Session, can_write};
+use crate::model::inode::{Ino, Inode, Name};
 use crate::model::ranges::RangeLock;
 
 /// Longest wait for the end of another mount's claim. The kernel reports the end of a handle only after `close` has
@@ -32,34 +34,63 @@ const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// Pause between two attempts in this time.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// End of the name of SQLite's coordination file. The rest is the name of the database.
+/// End of the name of SQLite's coordination file. The rest is the name of the database, which SQLite creates first.
+/// Without that database, it is an ordinary file.
 const SQLITE_SUFFIX: &[u8] = b"-shm";
 /// LMDB's coordination file and database, if they have their own directory.
 const LMDB_LOCK: &[u8] = b"lock.mdb";
 const LMDB_DATA: &[u8] = b"data.mdb";
 /// Like [`SQLITE_SUFFIX`], for LMDB with `MDB_NOSUBDIR`. Ordinary lock files have such names too, and must work across
-/// mounts. So such a file is claimed only when it is mapped.
+/// mounts. So such a file is claimed only when it is mapped, which the mount cannot tell from `sendfile`. It needs no
+/// database beside it, because LMDB maps it before it creates a new database.
 const LMDB_SUFFIX: &[u8] = b"-lock";
 
 impl Session {
     /// Opens a file. Fails with `BUSY` if that needs a claim, and another mount uses the file.
     pub(super) async fn open_file(&self, ino: Ino, can_write: bool) -> Result<HandleId, Errno> {
+        // The kernel looks a name up before each `open`, so the last known name is the one in use.
+        let entry = self.losses.paths.lock().entry(ino).map(|(dir, name)| (dir, name.clone()));
+        let is_coordination_file = match entry {
+            Some((dir, name)) if can_write => self.is_coordination_file(dir, &name).await?,
+            _ => false,
+        };
         let held = self.hold(ino, Mode::Shared).await?;
-        if !(can_write && self.needs_claim(&held)) {
+        if !(is_coordination_file || can_write && is_claimed(&held)) {
             return self.open(&held, can_write);
         }
         drop(held);
         self.open_claimed(&self.hold_for_claim(ino).await?)
     }
 
-    /// Whether a writable handle of this file needs a claim from the start.
-    pub(super) fn needs_claim(&self, held: &Held) -> bool {
-        let is_claimed = held.cache().ranges.0.iter().any(RangeLock::is_claim);
-        is_claimed || self.name_of(held.ino()).is_some_and(|name| name.ends_with(SQLITE_SUFFIX) || name == LMDB_LOCK)
+    /// Creates and opens a file, with these flags of `open`: see [`Session::create_or_find`].
+    pub(super) async fn open_new(
+        &self,
+        dir: Ino,
+        name: &Name,
+        new: New,
+        flags: i32,
+    ) -> Result<(Ino, Inode, HandleId), Errno> {
+        let needs_claim = can_write(flags) && self.is_coordination_file(dir, name).await?;
+        let held = self.create_or_find(dir, name, new, flags, needs_claim).await?;
+        let handle = if needs_claim { self.open_claimed(&held)? } else { self.open(&held, can_write(flags))? };
+        Ok((held.ino(), held.inode(), handle))
+    }
+
+    /// Whether a writable handle with this name needs a claim from the start. The caller must hold no inode.
+    pub(super) async fn is_coordination_file(&self, dir: Ino, name: &Name) -> Result<bool, Errno> {
+        let Some(database) = name.strip_suffix(SQLITE_SUFFIX) else { return Ok(name == LMDB_LOCK) };
+        let held = match self.hold_directory(dir, Mode::Shared).await {
+            // An open file can outlast its directory, and be opened again through `/proc`.
+            Err(Errno::STALE) => return Ok(false),
+            held => held?,
+        };
+        let entry = self.entry(&held, &name.slice_ref(database)).await?;
+        held.check()?;
+        Ok(entry.is_some_and(|entry| FileType::from_raw_mode(entry.kind) == FileType::RegularFile))
     }
 
     /// Opens a file for writing, with a claim. It must be held exclusively, and have no locks of other mounts.
-    pub(super) fn open_claimed(&self, held: &Held) -> Result<HandleId, Errno> {
+    fn open_claimed(&self, held: &Held) -> Result<HandleId, Errno> {
         let handle = self.open(held, true)?;
         if let Err(error) = self.add_claim(held, handle) {
             self.handles.release(handle);
@@ -74,7 +105,7 @@ impl Session {
     /// A failure kills the process with SIGBUS. But LMDB's first process maps the file under an exclusive lock, so
     /// those on other mounts already fail when they open or lock it.
     pub(super) async fn claim_if_mapped(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
-        let has_suffix = self.name_of(ino).is_some_and(|name| name.ends_with(LMDB_SUFFIX));
+        let has_suffix = self.losses.paths.lock().entry(ino).is_some_and(|(_, name)| name.ends_with(LMDB_SUFFIX));
         if !has_suffix || !self.handles.can_write(handle) || self.lock_owners.lock().has_claim(ino, handle) {
             return Ok(());
         }
@@ -135,11 +166,11 @@ impl Session {
         );
         Errno::BUSY
     }
+}
 
-    /// The last known name of a file. The kernel looks a name up before each `open`.
-    fn name_of(&self, ino: Ino) -> Option<Name> {
-        self.losses.paths.lock().entry(ino).map(|(_, name)| name.clone())
-    }
+/// Whether a file has a claim. Each further writable handle then needs one too, whatever its name.
+pub(super) fn is_claimed(held: &Held) -> bool {
+    held.cache().ranges.0.iter().any(RangeLock::is_claim)
 }
 
 /// The name of the database that belongs to a coordination file in the same directory.

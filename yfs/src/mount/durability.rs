@@ -38,7 +38,8 @@ impl Mount {
     ) -> Result<(Ino, Inode, HandleId), Errno> {
         let (name, new) = (&name, &new);
         let create = |session: Arc<Session>| async move {
-            let held = session.create_or_find(dir, name, new.clone(), flags).await?;
+            let needs_claim = can_write(flags) && session.is_coordination_file(dir, name).await?;
+            let held = session.create_or_find(dir, name, new.clone(), flags, needs_claim).await?;
             // The file stays usable if another mount removes its name before it is open.
             session.open_files.look_up(&held, Reference::NotAdded).map(|()| held.ino())
         };

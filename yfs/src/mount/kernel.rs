@@ -167,7 +167,7 @@ impl Filesystem for FileSystem {
             return self.answer(thread, reply, async move |mount| mount.create_stored(thread, arguments, flags).await);
         }
         self.serve(request, reply, arguments, move |session, (dir, name, new)| async move {
-            session.open_created(&session.create_or_find(dir, &name, new, flags).await?, flags)
+            session.open_new(dir, &name, new, flags).await
         });
     }
 

@@ -7,6 +7,7 @@ use lock_client::Mode;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
+use super::claims::is_claimed;
 use super::edit::Edit;
 use super::held::Held;
 use super::kernel_cache::Attributes;
@@ -110,7 +111,14 @@ impl Session {
     /// The kernel checks no permissions after this request. So an existing file is accepted only if it belongs to the
     /// caller. For others it returns `STALE`, after which the kernel looks the name up again and checks them. It
     /// does the same for a file that needs a claim, which only a plain `open` waits for.
-    pub(crate) async fn create_or_find(&self, dir: Ino, name: &Name, new: New, flags: i32) -> Result<Held, Errno> {
+    pub(super) async fn create_or_find(
+        &self,
+        dir: Ino,
+        name: &Name,
+        new: New,
+        flags: i32,
+        needs_claim: bool,
+    ) -> Result<Held, Errno> {
         let must_be_new = flags & libc::O_EXCL != 0;
         let truncates = flags & libc::O_TRUNC != 0;
         loop {
@@ -128,7 +136,7 @@ impl Session {
                 held => held?,
             };
             self.losses.paths.lock().add(dir, name.clone(), ino);
-            if !is_own_plain_file(&held.inode(), new.uid) || self.needs_claim(&held) {
+            if !is_own_plain_file(&held.inode(), new.uid) || needs_claim || is_claimed(&held) {
                 return Err(Errno::STALE);
             }
 

@@ -386,13 +386,6 @@ impl Session {
         Ok(self.handles.open(held.ino(), can_write))
     }
 
-    /// A program opens the file that `create_or_find` has returned, with these flags of `open`.
-    pub(super) fn open_created(&self, held: &Held, flags: i32) -> Result<(Ino, Inode, HandleId), Errno> {
-        let is_claimed = can_write(flags) && self.needs_claim(held);
-        let handle = if is_claimed { self.open_claimed(held)? } else { self.open(held, can_write(flags))? };
-        Ok((held.ino(), held.inode(), handle))
-    }
-
     /// The last record in the log that changes an inode, or 0.
     pub(crate) fn last_record(&self, ino: Ino) -> RecordNumber {
         self.nodes.lock().get(&ino).map_or(0, |node| node.last_record.load(Ordering::Acquire))

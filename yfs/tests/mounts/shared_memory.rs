@@ -103,8 +103,9 @@ fn a_database_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
     let (first, second) = (cluster.mount(1), Mount::start(&cluster, "second", &[]));
     for database in DATABASES {
         let Some(mut holder) = database.open(&first) else { return };
-        assert_eq!(holder.run(INCREMENT), 0);
+        // The database is new, so this shows that its first open claims it.
         database.assert_rejected(&second.dir);
+        assert_eq!(holder.run(INCREMENT), 0);
         let reason = format!("/{} is in use on another mount", database.coordination_file);
         wait_until("the log says why", || second.log().contains(&reason));
 
@@ -156,6 +157,7 @@ fn processes_on_one_mount_lose_no_commit_while_another_mount_copies_their_files(
 #[test]
 fn a_claim_covers_each_name_of_its_file_and_no_ordinary_lock_file() {
     with_mounts("names", |[first, second]| {
+        fs::write(second.join("db"), "").expect("created");
         let holder = open(&first.join("db-shm"));
         holder.write_all_at(b"text", 0).expect("written");
         assert_eq!(code(File::create(second.join("db-shm"))), Some(libc::EBUSY));
@@ -174,6 +176,17 @@ fn a_claim_covers_each_name_of_its_file_and_no_ordinary_lock_file() {
         assert_eq!(flock(&rival, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
         fcntl_lock(&holder, FlockOperation::LockExclusive).expect("locked");
         assert_eq!(fcntl_lock(&rival, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
+    });
+}
+
+#[test]
+fn a_file_with_the_suffix_of_sqlite_is_ordinary_without_a_database_beside_it() {
+    with_mounts("no-database", |[first, second]| {
+        fs::create_dir(first.join("directory")).expect("created");
+        for name in ["backup-shm", "directory-shm", "-shm"] {
+            let _holders = [open(&first.join(name)), open(&first.join(name))];
+            assert_eq!(open_for_writing(&second.join(name)), None, "{name}");
+        }
     });
 }
 
