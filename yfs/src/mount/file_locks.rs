@@ -263,6 +263,8 @@ impl Session {
     pub(super) fn end_file_locks(&self, ino: Ino, adopter: Option<MountId>) {
         let path = self.losses.paths.lock().of(ino);
         let is_lost = |local: &LocalOwner| Some(local.owner.mount) != adopter;
+        // No new job can find a file without a name, so its lock keeps none out.
+        let has_name = !self.open_files.is_unnamed(ino);
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
         for local in owners.on_file(ino) {
@@ -273,7 +275,7 @@ impl Session {
             } else {
                 tracing::error!("process {} cannot use its lock on {path}, which still excludes others", local.pid);
             }
-            if is_lost(local) && local.owner.kind == Kind::File {
+            if is_lost(local) && local.owner.kind == Kind::File && local.has_write_lock && has_name {
                 self.losses.add_flock(local.handle, &path);
             }
             if !local.has_ended {

@@ -19,10 +19,10 @@
 //! protect any other file, also one that does not exist yet, such as the WAL of a database. The process is *barred*.
 //! It can still look up names, unlock and close. Requests for pages are not affected, because all processes share them.
 //!
-//! A lock of `flock` has no such process, because it usually protects the work of children. If one is lost, the whole
-//! mount rejects changes until its handle is closed: see `losses.rs`.
+//! A lock of `flock` has no such process, because it usually protects the work of children. If an exclusive one is
+//! lost, the whole mount rejects changes: see `losses.rs`.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -50,8 +50,8 @@ struct Table {
     is_new_to_root: bool,
     ended_ranges: Vec<EndedRange>,
     barred: Vec<BarredProcess>,
-    /// Open handles whose lock of `flock` another mount may have taken.
-    lost_flocks: HashSet<HandleId>,
+    /// Open handles whose exclusive lock of `flock` another mount may have taken, with the paths of their files.
+    lost_flocks: HashMap<HandleId, String>,
 }
 
 /// The locks of `fcntl` that one owner had on a file when the session ended.
@@ -146,15 +146,21 @@ impl Handles {
     }
 
     /// Notes that the lock of `flock` on a handle no longer excludes other mounts.
-    pub(super) fn on_flock_lost(&self, id: HandleId) {
+    pub(super) fn on_flock_lost(&self, id: HandleId, path: &str) {
         let mut table = self.0.lock();
         if table.open.contains_key(&id) {
-            table.lost_flocks.insert(id);
+            table.lost_flocks.insert(id, path.to_owned());
         }
     }
 
-    pub(super) fn has_lost_flock(&self) -> bool {
-        !self.0.lock().lost_flocks.is_empty()
+    /// A program has unlocked `flock` on a handle, so it no longer relies on that lock.
+    pub(super) fn on_flock_unlocked(&self, id: HandleId) {
+        self.0.lock().lost_flocks.remove(&id);
+    }
+
+    /// The paths of the files with a lost lock of `flock`.
+    pub(super) fn lost_flocks(&self) -> BTreeSet<String> {
+        self.0.lock().lost_flocks.values().cloned().collect()
     }
 
     /// Lets the present handles of a file fail, as if each of them had lost a lock.
@@ -252,9 +258,10 @@ impl Handles {
         }
     }
 
-    /// Ends the reports of the root directory. Other files still report their losses to the programs that use them.
+    /// Ends the reports for the whole mount. Files still report their losses to the programs that use them.
     pub(super) fn on_acknowledged(&self) {
         let mut table = self.0.lock();
+        table.lost_flocks.clear();
         table.is_new_to_root = false;
         table.unreported.remove(&Ino::ROOT);
         // A handle that was open during the loss may have made the lost change.

@@ -7,8 +7,9 @@
 //! **Until then, each `fsync` of the mount fails, and so does each `fsync` and read of an affected file.** Several
 //! programs can have lost work, and a report to one of them does not reach the others.
 //!
-//! **Nor does a change succeed while a lost lock of `flock` is still open.** The job in `flock lockfile job` never uses
-//! the locked file, so it would otherwise overwrite the work of the next holder. Any process may be such a job.
+//! **A lost exclusive lock of `flock` is listed and stops changes too.** The job in `flock lockfile job` never uses the
+//! locked file, so it would otherwise overwrite the work of the next holder. Any process may be such a job. No data is
+//! gone, so `fsync` still works, and this loss also ends when the holder unlocks or closes the file.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -32,7 +33,8 @@ pub(crate) const PAGE_BYTES: usize = 64 << 10;
 /// What a mount does after a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OnLoss {
-    /// Reject changes until you run 'yfs losses --acknowledge', or until the locked file is closed
+    /// Reject changes until you run 'yfs losses --acknowledge'. A lost lock also clears when its file is unlocked or
+    /// closed
     Refuse,
     /// Keep accepting changes
     Continue,
@@ -155,17 +157,20 @@ impl Losses {
         self.state.lock().count
     }
 
-    /// Notes that a handle has lost its lock of `flock` on the file at `path`.
+    /// Notes that a handle has lost its exclusive lock of `flock` on the file at `path`.
     pub(super) fn add_flock(&self, handle: HandleId, path: &str) {
-        self.handles.on_flock_lost(handle);
+        self.handles.on_flock_lost(handle, path);
         if self.on_loss == OnLoss::Refuse {
-            tracing::error!("this mount refuses changes until the processes that have lost their lock close {path}");
+            tracing::error!(
+                "this mount refuses changes until {path} is unlocked or closed, or until 'yfs losses --acknowledge {}'",
+                self.directory
+            );
         }
     }
 
     /// Fails if the mount refuses changes.
     pub(super) fn check_change(&self) -> Result<(), Errno> {
-        if self.on_loss == OnLoss::Refuse && self.handles.has_lost_flock() {
+        if self.on_loss == OnLoss::Refuse && !self.handles.lost_flocks().is_empty() {
             return Err(Errno::ROFS);
         }
         self.check_write_back()
@@ -186,7 +191,13 @@ impl Losses {
 
     /// A page of the list, for the user with this id. Only root may see the paths of all users.
     pub(super) fn page(&self, number: usize, uid: u32) -> Result<Vec<u8>, Errno> {
-        let page = self.state.lock().list.as_bytes().chunks(PAGE_BYTES).nth(number).unwrap_or_default().to_vec();
+        let mut list = self.state.lock().list.clone();
+        for path in self.handles.lost_flocks() {
+            if !list.lines().any(|listed| listed == path) {
+                list.extend([&path, "\n"]);
+            }
+        }
+        let page = list.as_bytes().chunks(PAGE_BYTES).nth(number).unwrap_or_default().to_vec();
         if uid == 0 { Ok(page) } else { Err(Errno::PERM) }
     }
 
@@ -196,11 +207,12 @@ impl Losses {
             return Err(Errno::PERM);
         }
         let mut state = self.state.lock();
-        self.handles.on_acknowledged();
-        state.affected.clear();
-        if !std::mem::take(&mut state.list).is_empty() {
+        if !state.list.is_empty() || !self.handles.lost_flocks().is_empty() {
             tracing::warn!("an operator has acknowledged the lost changes");
         }
+        self.handles.on_acknowledged();
+        state.affected.clear();
+        state.list = String::new();
         Ok(())
     }
 }

@@ -83,7 +83,10 @@ impl OpenFiles {
         if !has_name && !table.inodes.contains_key(&held.ino()) {
             return Err(Errno::STALE);
         }
-        add(table.inodes.entry(held.ino()).or_default());
+        let used = table.inodes.entry(held.ino()).or_default();
+        // The name returns if its removal is lost with a session.
+        used.is_unnamed &= !has_name;
+        add(used);
         Ok(())
     }
 
@@ -105,6 +108,11 @@ impl OpenFiles {
     pub(crate) fn before_last_unlink(&self, ino: Ino) {
         self.table.lock().inodes.entry(ino).or_default().is_unnamed = true;
         self.note(ino);
+    }
+
+    /// Whether this mount has removed the last name of an inode in use.
+    pub(super) fn is_unnamed(&self, ino: Ino) -> bool {
+        self.table.lock().inodes.get(&ino).is_some_and(|used| used.is_unnamed)
     }
 
     pub(crate) fn is_used(&self, ino: Ino) -> bool {

@@ -14,7 +14,7 @@ use super::keeper::Mount;
 use super::session::Session;
 use crate::model::inode::Ino;
 use crate::model::limits::OPERATION_TIMEOUT;
-use crate::model::ranges::Owner;
+use crate::model::ranges::{Kind, Owner};
 
 /// Pause before an interrupted operation runs again.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
@@ -154,7 +154,11 @@ impl Mount {
     /// calls this at each close.
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         let owner = self.lock_owners.lock().owner(ino, range);
-        self.unlock(ino, owner.as_slice(), range.start, range.end).await
+        self.unlock(ino, owner.as_slice(), range.start, range.end).await?;
+        if range.kind == Kind::File {
+            self.handles.on_flock_unlocked(range.handle);
+        }
+        Ok(())
     }
 
     /// No program repeats an unlock, so this waits until the servers are back, or until the mount stops.

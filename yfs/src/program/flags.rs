@@ -43,7 +43,7 @@ pub(super) enum Command {
     Mount(MountFlags),
     /// Show the store's members and all mounts
     Status(StatusFlags),
-    /// List the files whose changes were lost by a mount on this host
+    /// List the files whose changes or exclusive flock locks were lost by a mount on this host
     ///
     /// Exits with code 1 if there are any. The mount then rejects changes until you pass --acknowledge.
     Losses(LossesFlags),
@@ -253,7 +253,7 @@ pub(super) struct MountFlags {
     /// wait at least 30s
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = outage_grace)]
     pub(super) outage_grace: Duration,
-    /// What to do after the mount loses changes or a flock lock
+    /// What to do after the mount loses changes or an exclusive flock lock
     #[arg(long, value_name = "ACTION", default_value = "refuse")]
     pub(super) errors: OnLoss,
     /// Comma-separated options, as for mount(8)

@@ -131,7 +131,7 @@ fn y14_a_conflict_ends_only_the_locks_of_its_file() {
     assert_eq!([&untouched, &read, &late].map(|file| code(file.write_at(b"x", 0))), [None; 3]);
     assert_eq!(["own/untouched", "read", "own/late", "changed"].map(rival_locks), [Err(Errno::AGAIN); 4]);
     assert_eq!(fs::read(cluster.mount(1).join("own/data")).expect("read"), b"text");
-    assert_eq!(losses(&mount.dir, &[]).0, Some(0));
+    assert_eq!(losses(&mount.dir, &[]), (Some(1), "/late-taken\n/taken\n".into()));
     drop((untouched, read, late, changed));
     names.into_iter().for_each(|name| wait_until("the lock is free", || rival_locks(name).is_ok()));
 }
@@ -199,11 +199,86 @@ fn a_job_that_has_lost_its_flock_cannot_overwrite_the_work_of_the_next_holder() 
     wait_for_session(&mount);
     assert_eq!(bystander.run("pages[0] = 2; pages.flush()"), 0);
     assert!(!succeeds(late));
-    assert!(mount.log().contains("refuses changes until the processes that have lost their lock close /own/lockfile"));
+    assert!(mount.log().contains("refuses changes until /own/lockfile is unlocked or closed"));
 
     wait_until("the mount accepts changes", || fs::write(own.join("other"), "").is_ok());
     assert!(succeeds(increment(&own)));
     assert_eq!(fs::read_to_string(own.join("counter")).expect("read"), "2\n");
+}
+
+#[test]
+fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let [taken, removed] = ["taken", "removed"].map(|name| open(&mount.dir.join(name)));
+    [&taken, &removed].into_iter().try_for_each(try_lock).expect("locked");
+    sync(&mount);
+    outlast_lease(&cluster, &mount, |other| {
+        try_lock(&open(&other.join("taken"))).expect("locked");
+        fs::remove_file(other.join("removed")).and_then(|()| File::open(other)?.sync_all()).expect("removed");
+    });
+    wait_for_session(&mount);
+    let change = || code(fs::write(mount.dir.join("own/other"), ""));
+    assert_eq!(losses(&mount.dir, &[]), (Some(1), "/removed\n/taken\n".into()));
+
+    assert_eq!(flock(&removed, FlockOperation::Unlock), Err(Errno::IO));
+    assert_eq!(change(), Some(libc::EROFS));
+    assert_eq!(losses(&mount.dir, &["--acknowledge"]), (Some(0), "/taken\n".into()));
+    assert_eq!((change(), losses(&mount.dir, &[])), (None, (Some(0), String::new())));
+    assert_eq!(code(taken.write_at(b"x", 0)), Some(libc::EIO));
+}
+
+/// Locks `own/lockfile` and runs `before`. Then runs `meanwhile` on another mount's path of it, during an outage.
+/// Checks that the lock has ended, and that the mount accepts changes after `after`.
+fn assert_writable_after_lost_flock(
+    lock: FlockOperation,
+    before: impl FnOnce(&Path),
+    meanwhile: impl FnOnce(&Path),
+    after: impl FnOnce(&File),
+) {
+    let Some(cluster) = Cluster::small() else { return };
+    let mount = start(&cluster, &[]);
+    let path = mount.dir.join("own/lockfile");
+    let file = open(&path);
+    flock(&file, lock).expect("locked");
+    before(&path);
+    sync(&mount);
+    outlast_lease(&cluster, &mount, |other| meanwhile(&other.join("own/lockfile")));
+    wait_for_session(&mount);
+    assert!(mount.log().contains("has lost its lock on /own/lockfile"));
+    after(&file);
+    assert_eq!(code(fs::write(mount.dir.join("own/other"), "")), None);
+    assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
+}
+
+fn take_lock(path: &Path) {
+    try_lock(&open(path)).expect("locked");
+}
+
+#[test]
+fn a_lost_flock_stops_no_change_after_its_unlock() {
+    let unlock = |file: &File| assert_eq!(flock(file, FlockOperation::Unlock), Err(Errno::IO));
+    assert_writable_after_lost_flock(FlockOperation::LockExclusive, |_| {}, take_lock, unlock);
+}
+
+#[test]
+fn a_lost_flock_stops_no_change_if_it_was_shared() {
+    assert_writable_after_lost_flock(FlockOperation::LockShared, |_| {}, take_lock, |_| {});
+}
+
+#[test]
+fn a_lost_flock_stops_no_change_if_its_mount_had_unlinked_the_file() {
+    let unlink = |path: &Path| fs::remove_file(path).expect("removed");
+    assert_writable_after_lost_flock(FlockOperation::LockExclusive, unlink, |_| {}, |_| {});
+}
+
+#[test]
+fn a_lost_flock_stops_no_change_if_its_mount_had_replaced_the_file() {
+    let replace = |path: &Path| {
+        let new = path.with_extension("new");
+        fs::write(&new, "").and_then(|()| fs::rename(new, path)).expect("replaced");
+    };
+    assert_writable_after_lost_flock(FlockOperation::LockExclusive, replace, |_| {}, |_| {});
 }
 
 #[test]

@@ -295,8 +295,6 @@ fn pages_of_a_file_whose_lock_has_ended_are_a_loss_and_erase_no_change_of_the_ne
     let mut lost: Vec<&str> = lost.lines().collect();
     lost.sort_unstable();
     assert_eq!((status, lost), (Some(0), vec!["/other", "/posix", "/same"]));
-    assert_eq!(run("other_map.close(); same_map.close(); [os.close(file) for file in other + same]"), 0);
-    wait_until("no lost lock of flock is open", || fs::write(mount.dir.join("own/later"), "").is_ok());
 
     assert_eq!([run("os.ftruncate(posix[1], 0)"), run("os.posix_fallocate(posix[1], 0, 8192)")], [libc::EIO; 2]);
     // A system call gets an error where the program would get SIGBUS.
