@@ -3,12 +3,17 @@
 //! Views in the labs shrink and grow. These views do not, because a member that is down stays
 //! listed.
 
+use std::time::Duration;
+
 use rsm::BreakPoint;
 
 use super::agreement::view;
 use super::cluster::Blow;
 use super::failure::{Checked, wrong};
 use super::stage::{Programs, Stage, Way};
+
+/// Several ticks. A primary can still hand over to a member that it has heard within the last tick.
+const SILENCE: Duration = Duration::from_millis(100);
 
 /// Scenario 0: the members start.
 pub(super) async fn members_start(programs: Programs, way: Way) -> Checked<()> {
@@ -115,6 +120,7 @@ pub(super) async fn voters_restart_after_accept(programs: Programs, way: Way) ->
 async fn voted_value_is_decided(programs: &Programs, way: Way, restart_voters: bool) -> Checked<()> {
     let mut stage = Stage::quiet(programs, way, 4).await?;
     stage.stop(2).await?;
+    tokio::time::sleep(SILENCE).await;
     stage.serves().await?;
     stage.cluster.arm(1, BreakPoint::BetweenAcceptAndDecide)?;
     stage.cluster.settle(&view(1, [1])).await?;
