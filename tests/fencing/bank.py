@@ -231,7 +231,7 @@ class Bank:
         self.locks.lose_all_data()
         self.locks.restore(f"--max-lease={LEASE}s")
         self.locks.start()
-        self.locks.add_other_members()
+        self.locks.wait_until_all_are_in_sync()
         self.counts["lost clusters"] += 1
 
     def step(self) -> int:

@@ -274,19 +274,9 @@ class LockCluster(Members):
         command = ["lock-server", "restore", *self.flags(member), *flags]
         _prepare(command, self.directory / "log")
 
-    def add_other_members(self) -> None:
-        for member, address in list(self.addresses.items())[1:]:
-            self._add(member, address)
-
-    def _add(self, member: int, address: str) -> None:
-        def is_added() -> bool:
-            return self.lockctl("members", "add", str(member), address).returncode == 0
-
-        def is_in_sync() -> bool:
-            return f"{member} of {member} members in sync" in self.lockctl("status").stdout
-
-        until(is_added, f"the addition of member {member}")
-        until(is_in_sync, f"the copy of member {member}")
+    def wait_until_all_are_in_sync(self) -> None:
+        in_sync = f"{len(self.addresses)} of {len(self.addresses)} members in sync"
+        until(lambda: in_sync in self.lockctl("status").stdout, "all members to be in sync")
 
     def lockctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["lockctl", f"--endpoints={self.endpoints}", *arguments]
