@@ -130,8 +130,8 @@ impl LockClient {
     /// # Ok(()) }
     /// ```
     ///
-    /// A run holds the exclusive lock of the same name, so runs never overlap. The call uses exactly the period that you
-    /// pass, so if a scheduler starts it, take the period from the scheduled time instead of the clock.
+    /// A run holds the exclusive lock of the same name, so runs never overlap. The call uses exactly the period that
+    /// you pass, so if a scheduler starts it, take the period from the scheduled time instead of the clock.
     ///
     /// # Errors
     /// See [`OnceError`]. The caller must not run the job.
