@@ -39,7 +39,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests of upgrades build earlier versions.
+          # The tests of upgrades build the previous version.
           fetch-depth: 0
       - name: Install Rust
         run: |

@@ -21,7 +21,9 @@ class Holder:
         self.name, self.flags = name, flags
         command = [version.lockctl, f"--connect-timeout={TIMEOUT}s", "run", f"--lease={lease}"]
         command += [f"--wait={TIMEOUT}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
-        self.process = subprocess.Popen(command, env=cluster.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.process = subprocess.Popen(
+            command, cwd=cluster.directory, env=cluster.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
         assert self.process.stdout
         line = self.process.stdout.readline()
         assert line, f"{name} was not granted"
@@ -72,40 +74,43 @@ class Load:
 
 
 class Holdings:
-    """The locks, permits and marks that the cluster must never forget."""
+    """The locks, permits, marks and reservations that the cluster must never forget."""
 
     def __init__(self, cluster: Cluster, lease: str = "5m") -> None:
         """The default lease outlasts each outage."""
         self.cluster, self.lease = cluster, lease
         self.holders: list[Holder] = []
         self.jobs: set[str] = set()
+        # The tokens of the locks that no process of this test holds.
+        self.unattended: dict[str, list[int]] = {}
 
     def hold(self, version: Version, name: str, *flags: str) -> None:
         self.holders.append(Holder(self.cluster, version, name, flags, self.lease))
 
     def use_features(self, version: Version, prefix: str) -> None:
-        """Uses each feature of this version that leaves something in the replicated state."""
-        if version.has("--once-per"):
-            assert self.cluster.ask("run", "--once-per=24h", f"{prefix}/job", "--", "echo", version=version) == "\n"
-            self.jobs.add(f"{prefix}/job")
-        if version.has("--limit"):
-            self.hold(version, f"{prefix}/permit", "--limit=1")
-        if version.has("--value"):
-            self.hold(version, f"{prefix}/leader", "--value=here")
+        """Uses each feature below level 7 that leaves something in the replicated state."""
+        assert self.cluster.ask("run", "--once-per=24h", f"{prefix}/job", "--", "echo", version=version) == "\n"
+        self.jobs.add(f"{prefix}/job")
+        self.hold(version, f"{prefix}/permit", "--limit=1")
+        self.hold(version, f"{prefix}/leader", "--value=here")
         self.hold(version, f"{prefix}/lock")
 
+    def reserve(self, version: Version, name: str) -> None:
+        reservation = json.loads(self.cluster.ask("reserve", name, "--as=ann", "--forever", "--json", version=version))
+        self.unattended[name] = [reservation["token"]]
+
+    def tokens(self) -> dict[str, list[int]]:
+        rows = [row for listing in ("locks", "semaphores") for row in json.loads(self.cluster.ask(listing, "--json"))]
+        return {row["name"]: [it["token"] for it in row["holders"]] for row in rows}
+
     def check(self) -> None:
-        """Reads the listings, because a client's request could turn on a feature."""
-        rows = json.loads(self.cluster.ask("locks", "--json"))
-        if any("--limit=1" in holder.flags for holder in self.holders):
-            rows += json.loads(self.cluster.ask("semaphores", "--json"))
-        tokens = {row["name"]: [it["token"] for it in row["holders"]] for row in rows}
+        tokens = self.tokens()
+        for name, held in (self.unattended | {holder.name: [holder.token] for holder in self.holders}).items():
+            assert tokens.get(name) == held, f"the cluster forgot {name}: it has {tokens}"
         for holder in self.holders:
-            assert tokens.get(holder.name) == [holder.token], f"the cluster forgot {holder.name}: it has {tokens}"
             assert holder.process.poll() is None, f"the holder of {holder.name} has ended"
-        if self.jobs:
-            marks = {row["name"] for row in json.loads(self.cluster.ask("marks", "--json"))}
-            assert self.jobs <= marks, f"the cluster forgot the marks of {self.jobs - marks}"
+        marks = {row["name"] for row in json.loads(self.cluster.ask("marks", "--json"))}
+        assert self.jobs <= marks, f"the cluster forgot the marks of {self.jobs - marks}"
 
     def hand_over(self) -> None:
         """Another client gets each lock only after its release, and with a greater token."""

@@ -1,4 +1,4 @@
-"""Restores the backup file and the data directory of an earlier version with this one."""
+"""Restores the backup file and the data directory of the previous version with this one."""
 
 import json
 import shutil
@@ -39,9 +39,7 @@ def names(cluster, listing):
 
 @pytest.mark.parametrize("source", ["file", "directory"])
 def test_a_restore_keeps_marks_and_reservations_and_continues_the_tokens(cluster, holdings, old, new, source):
-    reservations = {"reserved"} if old.has("--as ") else set()
-    for name in reservations:
-        cluster.ask("reserve", name, "--as=ann", "--forever", version=old)
+    holdings.reserve(old, "reserved")
     cluster.ask("snapshot", "save", "backup", version=old)
     cluster.settle()
 
@@ -58,7 +56,7 @@ def test_a_restore_keeps_marks_and_reservations_and_continues_the_tokens(cluster
     until(cluster.status, "the end of the restore's wait")
 
     assert names(cluster, "marks") == holdings.jobs
-    assert names(cluster, "reservations") == reservations
+    assert names(cluster, "reservations") == {"reserved"}
     for holder in holdings.holders:
         token = cluster.ask("run", *holder.flags, holder.name, "--", "printenv", "LOCK_TOKEN")
         assert int(token) > holder.token
