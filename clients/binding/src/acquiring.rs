@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_client::{LockName, PermitSize, Ticket};
 use plumeria::engine::{Sessions, WaitLimits};
 
-use crate::v2::{Error, Held, Job, Purpose, Request, Turn, Wait};
+use crate::{Error, Held, Job, Purpose, Request, Turn, Wait};
 
 /// One call of a client, with the outage grace of its use.
 pub struct Acquiring {

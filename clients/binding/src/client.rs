@@ -10,7 +10,7 @@ use plumeria::listener;
 
 use crate::acquiring::Acquiring;
 use crate::revocations;
-use crate::v2::{
+use crate::{
     Error, Events, Held, Job, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Turn, Wait, Watch,
 };
 
@@ -104,7 +104,7 @@ impl Client {
         self.sessions().end_grant(name, token)
     }
 
-    /// The calls that begin a use, with this outage grace. Check it with [`crate::v2::outage_grace`] first.
+    /// The calls that begin a use, with this outage grace. Check it with [`crate::outage_grace`] first.
     #[doc(hidden)]
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace }

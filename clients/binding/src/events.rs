@@ -2,7 +2,7 @@
 
 use plumeria::engine::{Listener, Queue};
 
-use crate::v2::{Event, EventKind};
+use crate::{Event, EventKind};
 
 /// Most events that wait. A language that does not take them loses the oldest ones.
 const EVENTS_MAX: usize = 256;

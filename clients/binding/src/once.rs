@@ -6,7 +6,7 @@ use lock_client::Period;
 use lock_client::cores::period_of_call;
 use plumeria::engine;
 
-use crate::v2::{Error, Held};
+use crate::{Error, Held};
 
 /// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
 const ROUNDING: Duration = Duration::from_micros(1);

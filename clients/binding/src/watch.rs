@@ -6,7 +6,7 @@ use lock_client::{LockChange, WatchedLock};
 use plumeria::engine::{self, Watching};
 use tokio::sync::Mutex;
 
-use crate::v2::{Error, ErrorKind, ProcessLocal};
+use crate::{Error, ErrorKind, ProcessLocal};
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
+use lock_binding::{self as binding, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 use lock_client::blocking::thread_waker;
 use lock_client::{LockName, PermitSize, Ticket};
 use napi_derive::napi;
@@ -24,7 +24,7 @@ const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 #[napi]
 pub struct Client {
-    client: v2::Client,
+    client: binding::Client,
     has_revoke_hook: bool,
     pending: Pending,
     held: Table<Held>,
@@ -39,7 +39,7 @@ impl Client {
     pub fn new(operations: &Operations, arguments: Arguments) -> napi::Result<Self, Code> {
         Ok(Client {
             has_revoke_hook: arguments.has_revoke_hook,
-            client: v2::Client::new(arguments.settings().map_err(thrown)?),
+            client: binding::Client::new(arguments.settings().map_err(thrown)?),
             pending: operations.pending.clone(),
             held: Table::new(),
             watches: Table::new(),

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::v2::{Error, ErrorKind, Mutex};
+use lock_binding::{Error, ErrorKind, Mutex};
 use napi::bindgen_prelude::{Function, ToNapiValue};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status, Unknown};

@@ -2,7 +2,7 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::v2::{Error, Event, Held, Turn, Update, listener};
+use lock_binding::{Error, Event, Held, Turn, Update, listener};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi_derive::napi;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_binding::v2::{Error, Options, Settings, between, duration, every};
+use lock_binding::{Error, Options, Settings, between, duration, every};
 use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, Period};
 use napi_derive::napi;
 

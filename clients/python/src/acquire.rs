@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::TryFutureExt;
-use lock_binding::v2::{self as binding, Job, Purpose, Turn, Wait, between, duration, every};
+use lock_binding::{self as binding, Job, Purpose, Turn, Wait, between, duration, every};
 use lock_client::{LockName, Mode, Period};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;

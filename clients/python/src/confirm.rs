@@ -1,7 +1,7 @@
 //! Confirming a use that has an outage grace (C14).
 
 use futures::FutureExt;
-use lock_binding::v2::Error;
+use lock_binding::Error;
 use lock_client::LockName;
 use pyo3::prelude::*;
 

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use lock_binding::v2::{Mutex, ProcessLocal};
+use lock_binding::{Mutex, ProcessLocal};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 

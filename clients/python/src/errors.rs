@@ -1,6 +1,6 @@
 //! The exception classes of `plumeria.errors`.
 
-use lock_binding::v2::{Error, ErrorKind};
+use lock_binding::{Error, ErrorKind};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 

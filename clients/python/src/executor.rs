@@ -7,7 +7,7 @@ use std::thread;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::{BoxFuture, RemoteHandle};
 use futures::{FutureExt, StreamExt};
-use lock_binding::v2::{Mutex, ProcessLocal};
+use lock_binding::{Mutex, ProcessLocal};
 use lock_client::blocking::block_on;
 
 static SHARED: LazyLock<Mutex<ProcessLocal<Weak<Executor>>>> =

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use futures::FutureExt;
-use lock_binding::v2::{self as binding, Error};
+use lock_binding::{self as binding, Error};
 use lock_client::Mode;
 use pyo3::prelude::*;
 

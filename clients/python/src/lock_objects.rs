@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_binding::v2::{self as binding, duration};
+use lock_binding::{self as binding, duration};
 use lock_client::{LockName, Mode, PermitSize, Ticket};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::v2::{Error, Mutex, ProcessLocal};
+use lock_binding::{Error, Mutex, ProcessLocal};
 use lock_client::blocking::thread_waker;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;

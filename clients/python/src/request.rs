@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_binding::v2::{self as binding, Mutex, duration, outage_grace};
+use lock_binding::{self as binding, Mutex, duration, outage_grace};
 use lock_client::{LockName, Mode, Ticket};
 use pyo3::prelude::*;
 

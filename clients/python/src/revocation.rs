@@ -1,7 +1,7 @@
 //! The locks that wait for the program's revoke hook.
 
 use futures::FutureExt;
-use lock_binding::v2::{Mutex, PendingRevocation, ProcessLocal};
+use lock_binding::{Mutex, PendingRevocation, ProcessLocal};
 use lock_client::Mode;
 use pyo3::prelude::*;
 
@@ -9,7 +9,7 @@ use crate::operation::Operation;
 
 /// The queue of one client in one process. It does not keep the client alive.
 #[pyclass(frozen, module = "plumeria._native")]
-pub(crate) struct Revocations(pub(crate) ProcessLocal<lock_binding::v2::Revocations>);
+pub(crate) struct Revocations(pub(crate) ProcessLocal<lock_binding::Revocations>);
 
 #[pymethods]
 impl Revocations {

@@ -1,6 +1,6 @@
 //! Ending a hold with a transfer (C13).
 
-use lock_binding::v2::duration;
+use lock_binding::duration;
 use lock_client::LockName;
 use pyo3::prelude::*;
 

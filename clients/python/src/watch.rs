@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::RemoteHandle;
 use futures::lock::Mutex;
-use lock_binding::v2::{self as binding, Error, ProcessLocal, Update};
+use lock_binding::{self as binding, Error, ProcessLocal, Update};
 use lock_client::{Mode, Waiter, WatchedHolder, WatchedLock};
 use pyo3::prelude::*;
 
