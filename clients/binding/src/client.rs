@@ -4,15 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_client::{LockName, PermitSize, Ticket, WatchedLock};
+use lock_client::{LockName, WatchedLock};
 use plumeria::engine::{CurrentUses, Queue, Sessions, Watching};
 use plumeria::listener;
 
 use crate::acquiring::Acquiring;
 use crate::revocations;
-use crate::{
-    Error, Events, Held, Job, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Turn, Wait, Watch,
-};
+use crate::{Error, Events, Held, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Watch};
 
 /// A client. The other language must not fork while it is inside a method of this type.
 pub struct Client {
@@ -85,12 +83,7 @@ impl Client {
     }
 
     /// See [`Sessions::acquire_cached`].
-    pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
-        self.acquire_cached_for(request, Purpose::Guard)
-    }
-
-    /// Like [`Client::acquire_cached`], also for a block.
-    pub fn acquire_cached_for(&self, request: &Request, purpose: Purpose) -> Option<Held> {
+    pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         self.local.lock().get()?.sessions.acquire_cached(request, purpose)
     }
 
@@ -108,60 +101,6 @@ impl Client {
     #[doc(hidden)]
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace }
-    }
-
-    /// See [`Sessions::acquire`].
-    pub fn acquire(&self, request: Request, wait: Wait) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
-        self.acquire_for(request, Purpose::Guard, wait)
-    }
-
-    /// Like [`Client::acquire`], also for a block.
-    pub fn acquire_for(
-        &self,
-        request: Request,
-        purpose: Purpose,
-        wait: Wait,
-    ) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
-        self.with_grace(Duration::ZERO).acquire(request, None, purpose, wait)
-    }
-
-    /// See [`Sessions::claim`].
-    pub fn claim(
-        &self,
-        ticket: Ticket,
-        max_hold: Option<Duration>,
-        purpose: Purpose,
-        wait: Wait,
-    ) -> impl Future<Output = Result<Held, Error>> + use<> {
-        self.with_grace(Duration::ZERO).claim(ticket, max_hold, purpose, wait)
-    }
-
-    /// See [`Sessions::acquire_permit`].
-    pub fn acquire_permit(
-        &self,
-        name: LockName,
-        size: PermitSize,
-        max_hold: Option<Duration>,
-        wait: Wait,
-    ) -> impl Future<Output = Result<Held, Error>> + use<> {
-        self.with_grace(Duration::ZERO).acquire_permit(name, size, max_hold, wait)
-    }
-
-    /// See [`Sessions::run_once`]. A period from `every` needs `run_once_for(.., true)` instead, which waits for its
-    /// start.
-    pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
-        self.run_once_for(job, Purpose::Guard, false)
-    }
-
-    /// Like [`Client::run_once`], also for a block or a regular job. `is_regular` must be true for a period from
-    /// `every`.
-    pub fn run_once_for(
-        &self,
-        job: Job,
-        purpose: Purpose,
-        is_regular: bool,
-    ) -> impl Future<Output = Result<Turn, Error>> + use<> {
-        self.with_grace(Duration::ZERO).run_once(job, purpose, is_regular)
     }
 
     /// See [`Sessions::inspect`].

@@ -99,7 +99,7 @@ impl Client {
         purpose: u32,
     ) -> Option<f64> {
         let request = Request { locks: vec![Request::lock(&name, is_shared).ok()?], cache, max_hold: None };
-        let held = self.client.acquire_cached_for(&request, purpose_of(purpose))?;
+        let held = self.client.acquire_cached(&request, purpose_of(purpose))?;
         let token = held.peek_token() as f64;
         self.held.insert(key, held);
         Some(token)

@@ -89,9 +89,9 @@ pub(crate) fn take(
     }
 
     // The fast path need not find out whether this block is nested in a stale critical section. If a stale critical
-    // section is in the way, `acquire_cached_for` returns `None`, and the slow path decides.
+    // section is in the way, `acquire_cached` returns `None`, and the slow path decides.
     let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
-    let Some(lock) = client.client.acquire_cached_for(&request.request, purpose) else { return Ok(None) };
+    let Some(lock) = client.client.acquire_cached(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
     add(this, empty.clone_ref(py), None, caller, block)?;
     Ok(Some(empty))
