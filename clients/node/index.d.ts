@@ -127,8 +127,8 @@ export interface Client extends AsyncDisposable {
    * @throws {LockTimeoutError} The `timeout` expired.
    * @throws {UnavailableError} No primary responded.
    */
-  request<T>(name: string, callback: Block<Lock, T>): Promise<T>;
-  request<T>(name: string, options: LockOptions & Waits, callback: Block<Lock, T>): Promise<T>;
+  request<T>(name: string, callback: Callback<Lock, T>): Promise<T>;
+  request<T>(name: string, options: LockOptions & Waits, callback: Callback<Lock, T>): Promise<T>;
   request<T>(name: string, options: LockOptions, callback: Callback<Lock | null, T>): Promise<T>;
 
   /** Like `request`, but holds the lock until you call `release` or its `using` declaration goes out of scope. */
@@ -158,8 +158,8 @@ export interface Client extends AsyncDisposable {
    * @throws {TicketSpentError} The ticket has been used or has expired.
    * @throws {InvalidArgumentError} The ticket is damaged or belongs to another cluster.
    */
-  claim<T>(ticket: string, callback: Block<Lock, T>): Promise<T>;
-  claim<T>(ticket: string, options: WaitOptions, callback: Block<Lock, T>): Promise<T>;
+  claim<T>(ticket: string, callback: Callback<Lock, T>): Promise<T>;
+  claim<T>(ticket: string, options: WaitOptions, callback: Callback<Lock, T>): Promise<T>;
   /** Without a callback, the lock is held until you call `release`, as with `acquire`. */
   claim(ticket: string, options?: WaitOptions): Promise<Lock>;
 
@@ -167,11 +167,9 @@ export interface Client extends AsyncDisposable {
    * Frees a lock parked by {@link Lock.transfer}. Returns false if the ticket has been used or has expired. This does
    * not stop a queued job.
    *
-   * The method is optional only so that test doubles can omit it. Call it as `locks.cancelTicket!(ticket)`.
-   *
    * @throws {UnavailableError} No primary responded. The lock is freed at its deadline.
    */
-  cancelTicket?(ticket: string): Promise<boolean>;
+  cancelTicket(ticket: string): Promise<boolean>;
 
   /**
    * Returns a semaphore that allows at most `limit` units across all holders. A lock with the same name is unrelated.
@@ -209,12 +207,6 @@ export interface Client extends AsyncDisposable {
 }
 
 export type Callback<H, T> = (held: H) => T | PromiseLike<T>;
-
-/**
- * A callback whose argument certainly has `confirm`. With `& object`, the compiler still accepts a test double that takes a
- * {@link Callback}. Mocks get their types from a method's last overload, so that one must not use this type.
- */
-type Block<H, T> = Callback<H & Required<Pick<Held, 'confirm'>>, T> & object;
 
 export type LockMode = 'exclusive' | 'shared';
 
@@ -304,13 +296,10 @@ export interface Held extends Disposable {
    * Waits while the lock is suspended, keeping the process alive; see {@link WaitOptions.outageGrace}. If the lock is
    * valid, no request is sent. `signal` aborts only this wait.
    *
-   * The method is optional only so that test doubles can omit it. Call it as `lock.confirm!()`, except in the callback
-   * of `claim`, or of a `request` without `ifAvailable`.
-   *
    * @throws {LockLostError} The lock has been lost.
    * @throws {UnavailableError} The call would have to wait inside a fenced transaction.
    */
-  confirm?(options?: { signal?: AbortSignal }): Promise<void>;
+  confirm(options?: { signal?: AbortSignal }): Promise<void>;
   /** Resolves when the lock is lost or released. All calls share one promise, which keeps the process alive. */
   lost(): Promise<void>;
   /**
@@ -351,8 +340,8 @@ export interface TransferOptions {
 export interface Semaphore {
   readonly name: string;
   readonly limit: number;
-  request<T>(callback: Block<Permit, T>): Promise<T>;
-  request<T>(options: PermitOptions & Waits, callback: Block<Permit, T>): Promise<T>;
+  request<T>(callback: Callback<Permit, T>): Promise<T>;
+  request<T>(options: PermitOptions & Waits, callback: Callback<Permit, T>): Promise<T>;
   request<T>(options: PermitOptions, callback: Callback<Permit | null, T>): Promise<T>;
   acquire(options?: PermitOptions & Waits): Promise<Permit>;
   acquire(options: PermitOptions): Promise<Permit | null>;

@@ -165,7 +165,7 @@ test('a transaction never waits for an outage while it is open', async (t) => {
       await untilThereAre("wait_event_type = 'Lock'", 3);
       await cluster.stopMember(1);
       await witness.lost();
-      const calls = [lock.confirm?.(), lock.transfer({ within: 9000 }), lock.publish('')];
+      const calls = [lock.confirm(), lock.transfer({ within: 9000 }), lock.publish('')];
       await Promise.all(calls.map((call) => assert.rejects(async () => call, UnavailableError)));
     });
     await untilThereAre("state = 'idle in transaction' AND query LIKE 'UPDATE orders%'", 1);
@@ -183,7 +183,7 @@ test('a transaction never waits for an outage while it is open', async (t) => {
     await beforeBlock;
   });
   assert.equal(await items(), before + 4);
-  await seen.confirm?.();
+  await seen.confirm();
   await fenced(pool, seen, nothing);
 });
 

@@ -136,7 +136,7 @@ const COMMANDS = {
 
   signal: async (id) => `signal ${use(id).signal.aborted}`,
 
-  confirm: async (id) => (await use(id).confirm?.().then(() => 'confirmed')) ?? 'unsupported',
+  confirm: async (id) => await use(id).confirm().then(() => 'confirmed'),
 
   async grace(_id, ms) {
     outageGrace = Number(ms) || undefined;
@@ -180,7 +180,7 @@ const COMMANDS = {
   },
 
   async cancel(_id, ticket) {
-    return `cancelled ${await (await client).cancelTicket?.(ticket)}`;
+    return `cancelled ${await (await client).cancelTicket(ticket)}`;
   },
 
   async once(_id, name, period) {

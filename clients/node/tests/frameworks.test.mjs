@@ -158,12 +158,14 @@ for (const [framework, server] of Object.entries({
   });
 }
 
-test('the compiler knows the names of a set, and that only test doubles lack confirm', async () => {
+test('the compiler knows the names of a set, and that every lock has confirm', async () => {
   const text = `
     import type { Callback, Client, Lock, LockOptions, SetOptions } from 'plumeria';
-    declare const locks: Client, names: string[], options: SetOptions, double: Omit<Lock, 'confirm'>;
+    declare const locks: Client, names: string[], options: SetOptions, double: Lock;
     await locks.request('a', { outageGrace: 1000 }, (lock) => lock.confirm());
     await locks.semaphore('a', 1).request((permit) => permit.confirm());
+    await (await locks.acquire('a')).confirm();
+    await locks.cancelTicket('ticket');
     jest.spyOn(locks, 'request').mockImplementation(async (_name, _options, work) => work(double));
     declare function request<T>(name: string, work: Callback<Lock, T>): Promise<T>;
     declare function request<T>(name: string, options: LockOptions, work: Callback<Lock, T>): Promise<T>;

@@ -7,9 +7,6 @@ import { ONCE, TIMEOUT, cluster, never, test } from './support.mjs';
 
 const GRACE = { outageGrace: 3_600_000 };
 
-/** @type {(lock: import('plumeria').Lock, options?: { signal: AbortSignal }) => Promise<void>} */
-const confirm = async (lock, options) => await lock.confirm?.(options);
-
 /**
  * Stops the cluster until the test ends, and waits until the uses of this client are suspended.
  * @param {import('plumeria').Client} locks
@@ -44,16 +41,16 @@ test('an abort ends only the wait of confirm, and a failed callback does not wai
   await assert.rejects(failing, (error) => error instanceof LockLostError && error.cause instanceof RangeError);
   assert.throws(() => lock.check(), /is suspended/);
   const controller = new AbortController();
-  const aborted = confirm(lock, { signal: controller.signal });
+  const aborted = lock.confirm({ signal: controller.signal });
   controller.abort();
   await assert.rejects(aborted, { name: 'AbortError' });
   await assert.rejects(lock.publish(''), /may be incomplete/);
 
-  await Promise.all([confirm(lock), end()]);
+  await Promise.all([lock.confirm(), end()]);
   assert(!lock.signal.aborted);
   await lock.publish('');
   lock.release();
-  await assert.rejects(confirm(lock), { reason: 'released' });
+  await assert.rejects(lock.confirm(), { reason: 'released' });
 });
 
 test('confirm and the end of a callback keep the process alive until the outage ends', async (context) => {
