@@ -181,14 +181,6 @@ final class Link {
         return connection.close(why);
     }
 
-    boolean knows(Call<?> call) {
-        return connection.knows(call);
-    }
-
-    boolean knowsTickets() {
-        return connection.knowsTickets();
-    }
-
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
         long id = expect(call, onAnswer, onRefusal);
         if (isPrompt) {
@@ -259,9 +251,6 @@ final class Link {
             if (batch.isEmpty()) {
                 return;
             }
-            if (!knowsTickets() && batch.removeIf(this::refuseIfTicket) && batch.isEmpty()) {
-                continue;
-            }
             submissions.add(batch);
             long sent = clerk.now;
             send(
@@ -277,16 +266,6 @@ final class Link {
                         onRefusal(refusal);
                     });
         }
-    }
-
-    /** Answers a transfer or claim for an old member, which would close the connection. */
-    private boolean refuseIfTicket(Outbox.Entry entry) {
-        boolean hasTicket = entry.request.command().hasTicket();
-        if (hasTicket) {
-            session.outbox.onOutcome(entry, Transfer.TOO_OLD);
-            clerk.settle();
-        }
-        return hasTicket;
     }
 
     private void onOutcomes(List<Outbox.Entry> batch, List<Outcome> outcomes, long sent) {
@@ -403,9 +382,6 @@ final class Link {
         Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall, 0);
         lastKeepAlive = clerk.now;
         Call<Renewed> call = Call.renewWaits(session.id, ++session.stamp, session.outbox.floor());
-        if (!knows(call)) {
-            call = Call.renew(session.id, session.stamp, session.outbox.floor());
-        }
         keepAlives.put(sendKeepAlive(call, answer -> onRenewed(renewed, answer)), clerk.now);
     }
 

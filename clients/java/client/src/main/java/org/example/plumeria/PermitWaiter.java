@@ -27,7 +27,6 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     private boolean mustRelease;
 
     private boolean isPending;
-    private @Nullable Promise<Boolean> enabling;
     Due due = Due.NONE;
 
     PermitWaiter(Semaphore semaphore, @Nullable Duration maxHold) {
@@ -54,9 +53,6 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     void leave() {
         mustRelease = true;
         clerk.leavingPermits.add(this);
-        if (enabling != null) {
-            enabling.cancel();
-        }
         settle();
     }
 
@@ -103,7 +99,6 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
             clerk.greatestToken = Math.max(clerk.greatestToken, token);
             grant(new Permit(this, token, slot));
         }
-        Session session = clerk.session;
         if (result.isDone() && number == 0) {
             clerk.permits.remove(this);
             clerk.leavingPermits.remove(this);
@@ -112,30 +107,9 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
                 waiter.settle();
             }
             triesBehind.clear();
-        } else if (session != null && !session.hasPermits) {
-            enable(session);
         }
         Due kind = number == 0 ? Due.ASKING : mustRelease ? Due.FREEING : Due.REPEATING;
-        due = clerk.setDue(this, due, session != null && session.hasPermits && needsRequest() ? kind : Due.NONE);
-    }
-
-    /** The first permit of a session waits until the primary has checked that all members know semaphores. */
-    private void enable(Session session) {
-        if (enabling != null) {
-            return;
-        }
-        Promise<Boolean> answer = clerk.queries.start(name, Call.enablePermits(name), false);
-        enabling = answer;
-        answer.onDone(() -> {
-            enabling = null;
-            RuntimeException refusal = answer.failure();
-            if (refusal != null) {
-                fail(refusal);
-            } else {
-                session.hasPermits = true;
-                settle();
-            }
-        });
+        due = clerk.setDue(this, due, needsRequest() ? kind : Due.NONE);
     }
 
     private boolean needsRequest() {

@@ -1,6 +1,5 @@
 package org.example.plumeria;
 
-import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -40,17 +39,13 @@ final class Queries {
     }
 
     void send(Link link) {
-        List<Query<?>> unknown = new ArrayList<>();
         for (Iterator<Query<?>> queries = unsent.iterator(); queries.hasNext() && sent.size() - fetches < SENT_MAX; ) {
             Query<?> query = queries.next();
-            if (!link.knows(query.call)) {
-                unknown.add(query);
-            } else if (!query.isFetch || fetches < FETCHES_MAX) {
+            if (!query.isFetch || fetches < FETCHES_MAX) {
                 queries.remove();
                 query.send(link);
             }
         }
-        unknown.forEach(Query::fallBack);
     }
 
     void onLinkEnded() {
@@ -81,10 +76,6 @@ final class Queries {
             sent.add(this);
             fetches += isFetch ? 1 : 0;
             id = link.send(call, !isFetch, answer::complete, refusal -> onRefusal(link, refusal));
-        }
-
-        void fallBack() {
-            answer.complete(call.fallback());
         }
 
         private void onRefusal(Link link, Refusal refusal) {

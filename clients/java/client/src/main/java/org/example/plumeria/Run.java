@@ -1,7 +1,6 @@
 package org.example.plumeria;
 
 import java.time.Instant;
-import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.example.plumeria.wire.Answers;
 import org.example.plumeria.wire.Answers.Written;
@@ -9,7 +8,7 @@ import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Call.RunOutcome;
 import org.jspecify.annotations.Nullable;
 
-/** Records a job's run in the cluster. While a member has an older version, a run has a mark but no outcome. */
+/** Records a job's run in the cluster. */
 final class Run {
     final Guard guard;
     private final Clerk clerk;
@@ -36,9 +35,10 @@ final class Run {
 
     /** Returns the mark of another run, or null if the period belongs to this one (L35). */
     Answers.@Nullable Mark begin() throws InterruptedException {
-        Optional<Written> begun = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess));
-        isOpen.set(begun.isPresent());
-        Written written = begun.isPresent() ? begun.get() : mark(write, marksOnSuccess);
+        Written written = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess))
+                .orElseThrow(() -> new RefusedException(
+                        write.name(), "the cluster cannot record runs yet; upgrade all members, and start them"));
+        isOpen.set(true);
         Answers.Mark other = guard.checked(written).taken();
         // After an outage, this answer can come before the renewal.
         if (other == null && guard.state.outage != null) {
@@ -62,7 +62,8 @@ final class Run {
         if (!marksOnSuccess) {
             report(RunOutcome.SUCCEEDED);
         } else if (!hasSucceeded && (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED)))) {
-            guard.checked(mark(guard.nextWrite(), false));
+            // The run has another outcome already, or the cluster no longer stores it.
+            guard.checked(guard.ask(Call.setMark(guard.nextWrite(), fromMs, untilMs, startedMs, false)));
         }
         // The program can go on under a manual guard that is still valid.
         if (!hasSucceeded && wasValid && (state.use != Use.BARE || !state.isValid())) {
@@ -91,9 +92,5 @@ final class Run {
 
     private Call<Boolean> end(RunOutcome outcome) {
         return Call.endRun(write, outcome, clerk.settings.timeOfDayMs().getAsLong());
-    }
-
-    private Written mark(Call.Write numbered, boolean onlyChecks) throws InterruptedException {
-        return guard.ask(Call.setMark(numbered, fromMs, untilMs, startedMs, onlyChecks));
     }
 }

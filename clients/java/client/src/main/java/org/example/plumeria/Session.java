@@ -25,8 +25,6 @@ final class Session {
     boolean hasBegun;
     /** Whether a test ends the session. No renewal resumes it then. */
     boolean isAbandoned;
-    /** Whether the primary has allowed permits. */
-    boolean hasPermits;
 
     Session(long id, BigInteger nonce, UUID cluster, Lease lease) {
         this.id = id;

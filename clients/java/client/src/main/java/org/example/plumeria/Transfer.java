@@ -7,10 +7,6 @@ import org.jspecify.annotations.Nullable;
 
 /** Replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13). */
 final class Transfer {
-    /** Takes the place of the answer of a member that does not know tickets. */
-    static final Outcome TOO_OLD = new Outcome(
-            Outcome.Kind.DENIED, 0, false, 0, "passing a lock needs servers of version 0.1.4 or later", null);
-
     private final Clerk clerk;
     private final Guard guard;
     private final LocalLock lock;
@@ -52,10 +48,6 @@ final class Transfer {
 
     private Session begin() {
         guard.state.checkNotLost("");
-        Link link = clerk.link;
-        if (link != null && !link.knowsTickets()) {
-            throw RefusedException.of(lock.name, TOO_OLD);
-        }
         clerk.openSession().transfers.put(lock, this);
         lock.giveUp();
         guard.state.isFinished = true;

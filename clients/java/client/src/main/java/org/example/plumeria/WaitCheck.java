@@ -1,7 +1,6 @@
 package org.example.plumeria;
 
 import java.util.ArrayList;
-import java.util.Comparator;
 import java.util.List;
 import org.example.plumeria.wire.Answers.SessionWaits;
 import org.example.plumeria.wire.Call;
@@ -10,11 +9,6 @@ import org.jspecify.annotations.Nullable;
 
 /** Compares the queued acquires with those of a link's primary, so that a lost notice does no harm (L11). */
 final class WaitCheck {
-    /** If the member cannot list waits, the client repeats at most this many acquires in each interval. */
-    private static final int ROUND_MAX = 256;
-
-    private static final long ROUND_INTERVAL = 3 * Clerk.SECOND;
-
     /** A lock or a permit. */
     interface Acquire {
         /** Number of the acquire if the primary has queued it, or else 0. */
@@ -32,10 +26,6 @@ final class WaitCheck {
     private boolean isDue = true;
 
     private boolean isAsked;
-    /** Monotonic time of the next round. */
-    private long nextRound;
-    /** Position of the acquire that had the last turn. */
-    private int turn;
 
     WaitCheck(Clerk clerk, Link link, long session) {
         call = Call.listWaits(session);
@@ -54,15 +44,11 @@ final class WaitCheck {
 
     /** Monotonic time at which the check needs a tick. */
     long nextDue() {
-        return clerk.waiters.isEmpty()
-                ? Long.MAX_VALUE
-                : !link.knows(call) ? nextRound : isDue ? clerk.now : Long.MAX_VALUE;
+        return isDue && !clerk.waiters.isEmpty() ? clerk.now : Long.MAX_VALUE;
     }
 
     void onTick() {
-        if (!link.knows(call)) {
-            repeatRound();
-        } else if (isDue && !isAsked) {
+        if (isDue && !isAsked) {
             isDue = false;
             isAsked = !clerk.waiters.isEmpty() && !queued().isEmpty();
             if (isAsked) {
@@ -84,23 +70,6 @@ final class WaitCheck {
         isDue = true;
         clerk.ticker.soon();
         link.onRefusal(refusal);
-    }
-
-    /** Half of a round are the oldest acquires, which a semaphore grants first. The others take turns. */
-    private void repeatRound() {
-        if (clerk.now < nextRound) {
-            return;
-        }
-        List<Acquire> all = queued();
-        all.sort(Comparator.comparingLong(Acquire::queuedNumber));
-        int oldest = isDue || all.size() <= ROUND_MAX ? all.size() : ROUND_MAX / 2;
-        all.subList(0, oldest).forEach(Acquire::askAgain);
-        for (int count = oldest; count < Math.min(ROUND_MAX, all.size()); count++) {
-            turn = (turn + 1) % (all.size() - oldest);
-            all.get(oldest + turn).askAgain();
-        }
-        isDue = false;
-        nextRound = clerk.now + ROUND_INTERVAL;
     }
 
     private List<Acquire> queued() {

@@ -36,7 +36,7 @@ import org.junit.jupiter.api.Test;
 
 /** The pool and its errands, with members that the tests play. A call is one byte, and its answer is a number. */
 class ErrandTest {
-    private static final byte[] WELCOME = ("PLUMERIA\1\0\0" + "\1".repeat(24) + "\4\0\4\0\0\0").getBytes(US_ASCII);
+    private static final byte[] WELCOME = ("PLUMERIA\1\0\0" + "\1".repeat(24) + "\4\0\12\0\0\0").getBytes(US_ASCII);
     private static final int HELLO_BYTES = 51;
     private static final long LONG = DEADLINE.toNanos();
 

@@ -21,7 +21,7 @@ public final class Answers {
             long spreadMs,
             boolean isCrowded,
             @Nullable Long waitsVersion) {
-        static Renewed read(Decoder in, boolean hasVersion) throws ProtocolException {
+        static Renewed read(Decoder in) throws ProtocolException {
             Decoder.require(in.number() == 1, "it renews another number of sessions");
             in.number();
             Refusal refusal = in.optional(Refusal::read);
@@ -34,9 +34,8 @@ public final class Answers {
             }
             long spreadMs = in.number();
             boolean isCrowded = in.flag();
-            Decoder.require(!hasVersion || in.number() == 1, "it has another number of versions");
-            return new Renewed(
-                    refusal, notices, hasMore, spreadMs, isCrowded, hasVersion ? in.optional(Decoder::number) : null);
+            Decoder.require(in.number() == 1, "it has another number of versions");
+            return new Renewed(refusal, notices, hasMore, spreadMs, isCrowded, in.optional(Decoder::number));
         }
     }
 

@@ -42,11 +42,6 @@ public final class Call<T> {
     }
 
     private static final int STATUS = 5;
-    /** This call and all later ones need {@link #TEAM_REVISION}. */
-    private static final int RENEW_WAITS = 27;
-
-    private static final int TEAM_REVISION = 6;
-    static final int TRANSFER_REVISION = 7;
     private static final int DEADLINE_S = 3600;
     /** The id of the trace and that of the span. */
     private static final int TRACE_BYTES = 17;
@@ -54,26 +49,11 @@ public final class Call<T> {
     private final int number;
     private final Consumer<Encoder> arguments;
     private final Decoder.Reader<T> reader;
-    private final @Nullable T fallback;
 
     private Call(int number, Consumer<Encoder> arguments, Decoder.Reader<T> reader) {
-        this(number, arguments, reader, null);
-    }
-
-    private Call(int number, Consumer<Encoder> arguments, Decoder.Reader<T> reader, @Nullable T fallback) {
-        this.fallback = fallback;
         this.number = number;
         this.arguments = arguments;
         this.reader = reader;
-    }
-
-    boolean isKnownIn(int revision) {
-        return number < RENEW_WAITS || revision >= TEAM_REVISION;
-    }
-
-    /** Takes the place of the answer if the member does not know this call about a run. */
-    public T fallback() {
-        return Objects.requireNonNull(fallback);
     }
 
     public byte[] frame(long id) {
@@ -131,13 +111,8 @@ public final class Call<T> {
                 in -> in.list(Decoder::flag).equals(List.of(true)));
     }
 
-    public static Call<Renewed> renew(long session, long stamp, long floor) {
-        return new Call<>(
-                25, out -> out.number(1).number(session).number(stamp).number(floor), in -> Renewed.read(in, false));
-    }
-
     public static Call<Renewed> renewWaits(long session, long stamp, long floor) {
-        return new Call<>(RENEW_WAITS, renew(session, stamp, floor).arguments, in -> Renewed.read(in, true));
+        return new Call<>(27, out -> out.number(1).number(session).number(stamp).number(floor), Renewed::read);
     }
 
     public static Call<SessionWaits> listWaits(long session) {
@@ -197,10 +172,6 @@ public final class Call<T> {
         return new Call<>(STATUS, out -> {}, Status::read);
     }
 
-    public static Call<Boolean> enablePermits(String name) {
-        return new Call<>(17, out -> out.text(name), in -> true);
-    }
-
     public static Call<Written> publish(Write write, String value) {
         return new Call<>(14, out -> write.to(out).text(value), Written::readPublished);
     }
@@ -223,8 +194,7 @@ public final class Call<T> {
         return new Call<>(
                 28,
                 mark.andThen(out -> out.flag(false).flag(marksOnSuccess).flag(true)),
-                in -> Optional.ofNullable(in.optional(Written::readBegun)),
-                Optional.empty());
+                in -> Optional.ofNullable(in.optional(Written::readBegun)));
     }
 
     /** Ends the run that began with this write. The answer says whether the outcome is stored. */
@@ -239,7 +209,7 @@ public final class Call<T> {
             }
             out.number(endedMs);
         };
-        return new Call<>(29, arguments, Decoder::flag, false);
+        return new Call<>(29, arguments, Decoder::flag);
     }
 
     public static Call<Page> readLocks(String prefix, @Nullable String after, int limit, boolean watches) {

@@ -58,7 +58,7 @@ public final class Command {
                 false, acquire(name, true).writer, out -> out.number(1).raw(secret));
     }
 
-    public boolean hasTicket() {
+    boolean hasTicket() {
         return ticketUse != null;
     }
 

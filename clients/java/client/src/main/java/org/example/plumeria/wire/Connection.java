@@ -36,7 +36,9 @@ public final class Connection {
     private static final byte[] START = "PLUMERIA\1\0".getBytes(US_ASCII);
     private static final int HELLO_BYTES = 51;
     private static final int WELCOME_BYTES = 37;
-    private static final int REVISION = 4;
+    /** The oldest wire revision that has all calls of this client. */
+    private static final int REVISION_MIN = 10;
+
     private static final int PROBE_SECONDS = 15;
     private static final int BODY_MAX_BYTES = 4 << 20;
 
@@ -48,7 +50,6 @@ public final class Connection {
     private OutputStream out = OutputStream.nullOutputStream();
     private UUID cluster = NO_CLUSTER;
     private long member;
-    private int revision;
     private long lastId;
     /** The value of {@code System.nanoTime} when bytes last arrived. */
     private volatile long lastHeard = System.nanoTime();
@@ -136,23 +137,12 @@ public final class Connection {
         if (welcome.get(10) != 0) {
             throw new ProtocolException(new String(rest, UTF_8));
         }
-        if (rest.length >= Integer.BYTES) {
-            revision = ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt();
-        }
-        if (revision < REVISION) {
-            throw new ProtocolException("it runs a version before 0.1.2: upgrade the members");
+        boolean hasRevision = rest.length >= Integer.BYTES;
+        if (!hasRevision || ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt() < REVISION_MIN) {
+            throw new ProtocolException("it runs a version before 0.1.7; upgrade the members before their clients");
         }
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
         member = welcome.getLong(27);
-    }
-
-    /** A member closes the connection at a call that it does not know. */
-    public boolean knows(Call<?> call) {
-        return call.isKnownIn(revision);
-    }
-
-    public boolean knowsTickets() {
-        return revision >= Call.TRANSFER_REVISION;
     }
 
     /** Time since the member last sent anything, even a part of a frame, in ns. */

@@ -53,7 +53,6 @@ class VectorsTest {
     private static final Map<String, Call<?>> CALLS = Map.ofEntries(
             Map.entry("open_with", Call.open(NONCE, 15000, "indexer", "höst", 70000, 200)),
             Map.entry("attach", Call.attach(7, NONCE)),
-            Map.entry("renew", Call.renew(7, 9, 128)),
             Map.entry("renew_waits", Call.renewWaits(7, 9, 128)),
             Map.entry("list_waits", Call.listWaits(7)),
             Map.entry("begin_run", Call.beginRun(WRITE, 1800000000000L, 1800003600000L, 1800000000123L, true)),
@@ -64,7 +63,6 @@ class VectorsTest {
             Map.entry("submit", submission()),
             Map.entry("transfer", alone(Command.transfer("a", TOKEN, SECRET, 600_000))),
             Map.entry("claim", alone(Command.claim("a", SECRET))),
-            Map.entry("enable_permits", Call.enablePermits("a")),
             Map.entry("fetch_notices", Call.fetchNotices()),
             Map.entry("publish", Call.publish(WRITE, "10.0.0.7:80")),
             Map.entry("set_mark", Call.setMark(WRITE, 1800000000000L, 1800003600000L, 1800000000123L, true)),
@@ -106,6 +104,8 @@ class VectorsTest {
                         HexFormat.of().parseHex(line.substring(line.indexOf(' ') + 1)));
             }
         }
+        // Members answer these calls, but this client does not make them.
+        vectors.keySet().removeIf(name -> name.matches("(call|answer)/(renew|enable_permits)(/.*)?"));
     }
 
     private static Call<?> callOf(String vector) {
@@ -137,12 +137,8 @@ class VectorsTest {
     void eachCallHasItsBytesAndEachAnswerItsMeaning() throws IOException {
         CALLS.forEach((name, call) -> assertArrayEquals(vectors.remove("call/" + name), call.frame(300), name));
         assertEquals(new Opened(7, 15000), answer("open_with"));
-        assertEquals(
-                List.of(true, false, true, true),
-                List.of(answer("attach"), answer("attach/ended"), answer("close"), answer("enable_permits")));
+        assertEquals(List.of(true, false, true), List.of(answer("attach"), answer("attach/ended"), answer("close")));
         Notice forced = new Notice(Notice.Kind.FORCED, "a", 0, TOKEN, false, 0);
-        assertEquals(new Renewed(null, List.of(forced), true, 1500, true, null), answer("renew"));
-        assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew/ended")).refusal().kind);
         assertRefused("close/not_primary", Refusal.Kind.NOT_PRIMARY, "10.0.0.2:7101");
         assertRefused("close/no_hint", Refusal.Kind.NOT_PRIMARY, "");
         assertRefused("close/view_changing", Refusal.Kind.VIEW_CHANGING, "");
@@ -256,7 +252,7 @@ class VectorsTest {
     void aDamagedWelcomeOrLengthGivesAnAnswerOrAnIOException() throws Exception {
         Random random = new Random(Long.getLong("fuzz.seed", 1));
         ByteBuffer good = ByteBuffer.allocate(50).put("PLUMERIA\1\0".getBytes(StandardCharsets.US_ASCII));
-        good.put(35, (byte) 4).put(37, (byte) 4).put(41, vectors.get("answer/close"));
+        good.put(35, (byte) 4).put(37, (byte) 10).put(41, vectors.get("answer/close"));
         int answered = 0;
         try (ServerSocket server = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
             for (int round = 0; round < 500; round++) {

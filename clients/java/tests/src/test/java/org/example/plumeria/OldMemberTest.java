@@ -1,0 +1,70 @@
+package org.example.plumeria;
+
+import static java.nio.charset.StandardCharsets.US_ASCII;
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.inThread;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.time.Duration;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+/** The test plays a member with wire revision 9. */
+class OldMemberTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster(1);
+
+    private static final byte[] WELCOME = ("PLUMERIA\1\0\0" + "\1".repeat(24) + "\4\0\11\0\0\0").getBytes(US_ASCII);
+    private static final int HELLO_BYTES = 51;
+
+    private ServerSocket listener;
+    private String address;
+
+    @BeforeEach
+    @SuppressWarnings("FutureReturnValueIgnored") // The thread ends with the listener.
+    void listen() throws IOException {
+        listener = new ServerSocket(0, 8, InetAddress.getAllByName("127.0.0.1")[0]);
+        address = "127.0.0.1:" + listener.getLocalPort();
+        inThread(() -> {
+            while (true) {
+                try (Socket socket = listener.accept()) {
+                    socket.getInputStream().readNBytes(HELLO_BYTES);
+                    socket.getOutputStream().write(WELCOME);
+                }
+            }
+        });
+    }
+
+    @AfterEach
+    void close() throws IOException {
+        listener.close();
+    }
+
+    @Test
+    void theErrorSaysHowToUpgrade() {
+        Builder builder = Plumeria.builder().endpoints(address).connectTimeout(Duration.ofSeconds(3));
+        try (Plumeria client = builder.build()) {
+            String message = assertThrows(UnavailableException.class, () -> client.acquire("a"))
+                    .getMessage();
+            assertTrue(message.contains(address + ": it runs a version before 0.1.7; upgrade the members"), message);
+        }
+    }
+
+    @Test
+    void theClientGoesOnToANewMember() throws Exception {
+        try (Plumeria client = Plumeria.builder()
+                        .endpoints(address, cluster.endpoints())
+                        .build();
+                Guard guard = client.acquire("a", DEADLINE)) {
+            assertTrue(guard.isValid());
+        }
+    }
+}
