@@ -351,9 +351,6 @@ func refusalIn(name string, outcome wire.Outcome) error {
 	case wire.LimitReached:
 		return &Error{Name: name, Kind: ErrLimit, Reason: outcome.Text}
 	case wire.Denied:
-		if outcome == tooOldForTickets {
-			return &Error{Name: name, Kind: ErrTooOld, Reason: outcome.Text}
-		}
 		return &Error{Name: name, Kind: ErrDenied, Reason: outcome.Text}
 	}
 	return nil

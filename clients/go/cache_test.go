@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -72,10 +73,12 @@ func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 }
 
 func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
-	n := network{revision: 5, filter: func(method byte, answer []byte) []byte {
-		// In this revision, the flag is the last byte of a renewal.
-		if method == 25 && answer[0] == 0 {
-			answer[len(answer)-1] = 1
+	n := network{filter: func(method byte, answer []byte) []byte {
+		// The flag follows the only session, which has a stamp and no notices, and a spread of 0.
+		if method == renewCall && answer[0] == 0 {
+			_, sessionBytes := binary.Uvarint(answer[2:])
+			_, stampBytes := binary.Uvarint(answer[3+sessionBytes:])
+			answer[6+sessionBytes+stampBytes] = 1
 		}
 		return answer
 	}}

@@ -12,19 +12,14 @@ import (
 const callPause = 50 * time.Millisecond
 
 // call asks the primary until it answers, or until ctx or the session ends. The call must be safe to
-// repeat. The answer is the zero value if the primary does not know the call.
+// repeat.
 func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 	return callWith(ctx, s, false, func(bool) wire.Call[T] { return c })
 }
 
 // query is like call, but gives up if no primary answers for a while.
 func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
-	return queryFor(ctx, s, 0, c)
-}
-
-// queryFor is like query, and waits for at least this time.
-func queryFor[T any](ctx context.Context, s *session, least time.Duration, c wire.Call[T]) (T, error) {
-	limited, cancel := context.WithTimeout(ctx, longer(s.answerTimeout(), least))
+	limited, cancel := context.WithTimeout(ctx, s.answerTimeout())
 	defer cancel()
 	answer, err := call(limited, s, c)
 	if errors.Is(err, ErrUnavailable) {
@@ -60,8 +55,6 @@ func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(i
 			case <-s.context.Done():
 			}
 			continue
-		case !build(false).IsKnownTo(k.conn.Welcome):
-			return nothing, nil
 		}
 		answer, err := callOnce(ctx, k, isFetch, build)
 		var refusal *wire.Refusal

@@ -84,16 +84,16 @@ func welcome(code, rest string) string {
 
 func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 	c := commonCluster(t)
-	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x03\x00\x00\x00"))}
+	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x09\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
-	expect(t, err, ErrTooOld, old[1]+": it has revision 3 of the protocol, and the Go library needs 4: upgrade it")
+	expect(t, err, ErrTooOld, old[1]+": it runs a version older than 0.1.7 (wire revision 9, needed 10): stop all")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 
 func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	t.Parallel()
 	causes := map[string]string{
-		answering(t, strings.Replace(welcome("\x00", "\x04\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "it has not joined a cluster",
+		answering(t, strings.Replace(welcome("\x00", "\x0a\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "it has not joined a cluster",
 
 		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
 		answering(t, ""):                                     "it does not answer",
@@ -101,7 +101,7 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it speaks version 2",
 		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
 
-		answering(t, welcome("\x00", "\x04\x00\x00\x00")+"\xff\xff\xff\xff"): "malformed message",
+		answering(t, welcome("\x00", "\x0a\x00\x00\x00")+"\xff\xff\xff\xff"): "malformed message",
 	}
 	config := Config{Lease: 4 * time.Second, ConnectTimeout: 2 * time.Second}
 	for endpoint := range causes {

@@ -47,7 +47,7 @@ func queuedClient(t *testing.T, lease time.Duration, endpoints ...string) (*Clie
 
 func admit(t *testing.T, socket net.Conn) {
 	must(io.ReadFull(socket, make([]byte, 51)))(t)
-	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 24)+"\x04\x00\x04\x00\x00\x00"))(t)
+	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 24)+"\x04\x00\x0a\x00\x00\x00"))(t)
 }
 
 // searching runs a search whose greeting has no answer but its error.

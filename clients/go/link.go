@@ -213,11 +213,7 @@ func (k *link) keepAlive() {
 	s.pace.lastKeepAlive = sent.mono
 	k.keepAlives = append(k.keepAlives, &sent)
 	stamp := s.pace.stamp
-	call := wire.RenewWaits(s.id, stamp, s.outbox.floor())
-	if !call.IsKnownTo(k.conn.Welcome) {
-		call = wire.Renew(s.id, stamp, s.outbox.floor())
-	}
-	send(k, call, func(renewed wire.Renewed, refusal *wire.Refusal) {
+	send(k, wire.Renew(s.id, stamp, s.outbox.floor()), func(renewed wire.Renewed, refusal *wire.Refusal) {
 		k.keepAlives = without(k.keepAlives, &sent)
 		if refusal == nil {
 			refusal = renewed.Refusal

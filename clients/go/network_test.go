@@ -23,8 +23,6 @@ type network struct {
 	mu      sync.Mutex
 	isCut   bool
 	sockets []net.Conn
-	// Replaces the revision in each welcome, unless it is 0.
-	revision byte
 	// Can change the answer to a call, which begins after the number of the call. Nil ends the connection.
 	filter func(method byte, answer []byte) []byte
 }
@@ -82,16 +80,10 @@ type filteredSocket struct {
 	net.Conn
 	network *network
 	next    io.Reader
-	// Bytes read so far, until the welcome has ended.
-	count int
 }
 
 func (s *filteredSocket) Read(buffer []byte) (int, error) {
 	if n, err := s.next.Read(buffer); n > 0 || err != io.EOF {
-		if at := welcomeBytes - 4 - s.count; s.network.revision != 0 && at >= 0 && at < n {
-			buffer[at] = s.network.revision
-		}
-		s.count += n
 		return n, err
 	}
 	frame, err := readFrame(s.Conn)

@@ -230,7 +230,7 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	return Period{time.UnixMilli(start), time.UnixMilli(start + length)}, nil
 }
 
-// runRecord stores a run in the cluster. While a member has an older version, a run has a mark but no outcome.
+// runRecord stores a run in the cluster.
 type runRecord struct {
 	guard   *Guard
 	job     Job
@@ -247,12 +247,12 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	}
 	period, retries := r.job.Period, r.job.RetryAfterFailure
 	answer, err := ask(ctx, r.guard.hold, wire.BeginRun(r.write, period.Start, period.End, r.started, retries))
-	if r.isOpen = answer != nil; err == nil && !r.isOpen {
-		answer, err = r.mark(ctx, retries)
-	}
 	if err != nil {
 		return nil, err
+	} else if answer == nil {
+		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "upgrade all members to record runs"}
 	}
+	r.isOpen = true
 	if taken := answer.Taken; taken != nil {
 		return &Mark{Process(taken.Process), Period{taken.From, taken.Until}, taken.Started, taken.Token}, nil
 	}
@@ -286,11 +286,12 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 	if r.write, err = r.guard.beginWrite(); err != nil {
 		return err
 	}
-	answer, err := r.mark(ctx, false)
+	// The cluster no longer has this run, or has stored another outcome for it.
+	answer, err := ask(ctx, r.guard.hold, wire.SetMark(r.write, r.job.Period.Start, r.job.Period.End, r.started))
 	if err != nil {
 		return err
 	}
-	return r.guard.writeError(*answer)
+	return r.guard.writeError(answer)
 }
 
 // fail reports a failure, unless the run has an outcome. The wait ends before the lease. Otherwise the release
@@ -311,10 +312,4 @@ func (r *runRecord) report(ctx context.Context, hasSucceeded bool) bool {
 	ended := time.Unix(0, int64(r.guard.session.config.clock().wall))
 	isStored, err := ask(ctx, r.guard.hold, wire.EndRun(r.write, hasSucceeded, ended))
 	return err == nil && isStored
-}
-
-func (r *runRecord) mark(ctx context.Context, onlyChecks bool) (*wire.Written, error) {
-	period := r.job.Period
-	answer, err := ask(ctx, r.guard.hold, wire.SetMark(r.write, period.Start, period.End, r.started, onlyChecks))
-	return &answer, err
 }

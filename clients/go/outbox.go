@@ -187,11 +187,6 @@ func (k *link) submit() (written []chan struct{}) {
 		if len(sent.requests) == 0 {
 			break
 		}
-		if k.conn.Revision < wire.RevisionTransfers {
-			if sent.requests = refuseTickets(sent.requests); len(sent.requests) == 0 {
-				continue
-			}
-		}
 		requests := make([]wire.Request, len(sent.requests))
 		for i, r := range sent.requests {
 			requests[i] = r.Request

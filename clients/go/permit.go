@@ -4,8 +4,7 @@ import "example.org/plumeria/clients/go/internal/wire"
 
 // permits are the permits that a session holds, waits for or releases.
 type permits struct {
-	areEnabled bool
-	all        map[*permit]struct{}
+	all map[*permit]struct{}
 	// Those that were abandoned, and whose release has no answer yet.
 	leaving  map[*permit]struct{}
 	byNumber map[uint64]*permit

@@ -1,17 +1,6 @@
 package plumeria
 
-import (
-	"sort"
-	"time"
-
-	"example.org/plumeria/clients/go/internal/wire"
-)
-
-// If the member cannot list waits, the client repeats at most this many queued acquires in this interval.
-const (
-	roundMax      = 256
-	roundInterval = 3 * time.Second
-)
+import "example.org/plumeria/clients/go/internal/wire"
 
 // waitCheck compares the session's queued acquires with those of the primary, so that a lost notice does
 // no harm (L11). It belongs to one link.
@@ -20,15 +9,11 @@ type waitCheck struct {
 	checked *uint64
 	// Whether a list is needed, and whether a call for one is unanswered.
 	isDue, isAsked bool
-	// Monotonic time of the next round, and the position of the acquire that had the last turn.
-	nextRound time.Duration
-	turn      int
 }
 
 // queuedAcquire belongs to a lock or to a permit.
 type queuedAcquire struct {
 	number uint64
-	name   string
 	owner  interface{ askAgain() }
 }
 
@@ -49,12 +34,12 @@ func (s *session) queued() (all []queuedAcquire) {
 	}
 	for _, l := range s.locks {
 		if l.place.number != 0 {
-			all = append(all, queuedAcquire{l.place.number, l.name, l})
+			all = append(all, queuedAcquire{l.place.number, l})
 		}
 	}
 	for number, p := range s.permits.byNumber {
 		if p.wasQueued && p.token == 0 && !p.mustRelease {
-			all = append(all, queuedAcquire{number, p.name, p})
+			all = append(all, queuedAcquire{number, p})
 		}
 	}
 	return all
@@ -67,13 +52,9 @@ func (k *link) onWaitsVersion(version *uint64) {
 	}
 }
 
-// checkWaits does the check or round that is due.
+// checkWaits does the check if it is due.
 func (k *link) checkWaits() {
 	s, c := k.session, &k.waits
-	if k.conn.Revision < wire.RevisionTeams {
-		k.repeatRound()
-		return
-	}
 	if !c.isDue || c.isAsked {
 		return
 	}
@@ -94,29 +75,4 @@ func (k *link) checkWaits() {
 			}
 		}
 	})
-}
-
-// repeatRound repeats all acquires on a new link. Later, half of a round are the oldest ones, which a
-// semaphore grants first. The others take turns.
-func (k *link) repeatRound() {
-	s, c := k.session, &k.waits
-	if s.now.mono < c.nextRound {
-		return
-	}
-	all := s.queued()
-	sort.Slice(all, func(i, j int) bool {
-		return all[i].number < all[j].number || all[i].number == all[j].number && all[i].name < all[j].name
-	})
-	var others []queuedAcquire
-	if !c.isDue && len(all) > roundMax {
-		all, others = all[:roundMax/2], all[roundMax/2:]
-	}
-	c.isDue, c.nextRound = false, s.now.mono+roundInterval
-	for _, acquire := range all {
-		acquire.owner.askAgain()
-	}
-	for i := 0; others != nil && i < roundMax/2; i++ {
-		c.turn = (c.turn + 1) % len(others)
-		others[c.turn].owner.askAgain()
-	}
 }

@@ -36,8 +36,8 @@ func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testin
 	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
 	client := c.connect(t, Config{Dial: n.dial})
 	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
-	waitForPermits(t, client, name, roundMax+1)
-	untilQueuedPermits(t, client, roundMax+1)
+	waitForPermits(t, client, name, 10)
+	untilQueuedPermits(t, client, 10)
 	counts := counted(n)
 	n.reset(false)
 	eventually(t, "two renewals without a list", func() bool {
@@ -46,39 +46,6 @@ func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testin
 		return lists > 0 && counts[waitsCall].Load() == lists
 	})
 	equal(t, counts[submitCall].Load(), 0)
-}
-
-func TestL11WithAnOlderMemberALostNoticeDoesNoHarmAndJobsRunOnce(t *testing.T) {
-	c, name := commonCluster(t), t.Name()
-	n := network{revision: 5, filter: func(method byte, answer []byte) []byte {
-		if method > noticesCall {
-			t.Errorf("the member does not know call %d", method)
-		}
-		return withoutNotices(method, answer)
-	}}
-	client := c.connect(t, Config{Dial: n.dial})
-	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
-	first := waitForPermits(t, client, name, 1)
-	untilQueuedPermits(t, client, 1)
-	waitForPermits(t, client, name, roundMax)
-	untilQueuedPermits(t, client, roundMax+1)
-	check(t, permit.Release())
-	must(first.get())(t)
-
-	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}, RetryAfterFailure: true}
-	for _, runs := range []bool{true, false} {
-		equal(t, must(client.RunJob(limited(t), job, func(context.Context, Run) error { return nil }))(t).Ran, runs)
-	}
-}
-
-func TestL11WithAnOlderMemberALongLeaseDoesNotDelayTheNextRound(t *testing.T) {
-	c, name, n := commonCluster(t), t.Name(), network{revision: 5, filter: withoutNotices}
-	permit := must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
-	client := c.connect(t, Config{Dial: n.dial, Lease: time.Hour})
-	waiter := waitForPermits(t, client, name, 1)
-	untilQueuedPermits(t, client, 1)
-	check(t, permit.Release())
-	must(waiter.get())(t)
 }
 
 func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {

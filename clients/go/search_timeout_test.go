@@ -103,17 +103,16 @@ func TestC6AJobRepeatsTheReportOfItsSuccessUntilItsGuardIsLost(t *testing.T) {
 func TestASessionThatOpensLateHasAFreshLease(t *testing.T) {
 	var clock shiftedClock
 	var renewals atomic.Int32
-	const firstRenewCall = 25
 	n := network{filter: func(method byte, answer []byte) []byte {
 		if method == openCall {
 			clock.mono.Add(int64(50 * time.Minute))
-		} else if method == firstRenewCall {
+		} else if method == renewCall {
 			renewals.Add(1)
 		}
 		return answer
 	}}
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, Dial: n.dial, clock: clock.read})
-	equal(t, renewals.Load(), 1)
+	equal(t, renewals.Load() >= 1, true)
 	until(t, "", client, func(s *session) bool {
 		equal(t, s.lease.left(s.now) > 50*time.Minute, true)
 		return true

@@ -4,8 +4,6 @@ import (
 	"context"
 	"math"
 	"time"
-
-	"example.org/plumeria/clients/go/internal/wire"
 )
 
 // Semaphore allows several holders at once. Semaphore names are separate from lock names. Waiters are served in order,
@@ -106,9 +104,6 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 	o.beginTry(m.client)
 	timeout := func() time.Duration { return o.searchTimeout(ctx, m.client) }
 	return observeWait(ctx, m.client, &o, KindPermit, []string{m.name}, timeout, func(s *session) (*Permit, error) {
-		if err := s.enablePermits(ctx, m.name, o); err != nil {
-			return nil, err
-		}
 		flushed := s.lockOfHook(ctx)
 		s.enter()
 		defer s.mu.Unlock()
@@ -124,29 +119,4 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 		own.handOut(own)
 		return own, nil
 	})
-}
-
-// enablePermits checks once for each session that all members know semaphores (L36).
-func (s *session) enablePermits(ctx context.Context, name string, o options) error {
-	s.enter()
-	isEnabled, graceLeft := s.permits.areEnabled, o.triesUntil-s.now.mono
-	s.mu.Unlock()
-	if isEnabled {
-		return nil
-	}
-	var err error
-	if o.isTry {
-		_, err = queryFor(ctx, s, graceLeft, wire.EnablePermits(name))
-	} else {
-		_, err = call(ctx, s, wire.EnablePermits(name))
-	}
-	if failure, ok := err.(*Error); ok && failure.Kind == ErrInvalid {
-		return &Error{Name: name, Kind: ErrTooOld, Reason: failure.Reason}
-	} else if err != nil {
-		return err
-	}
-	s.enter()
-	defer s.mu.Unlock()
-	s.permits.areEnabled = true
-	return nil
 }

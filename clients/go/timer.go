@@ -57,10 +57,6 @@ func (s *session) rest() time.Duration {
 			return 0
 		}
 		rest = shorter(rest, shorter(k.nextKeepAlive(), k.nextStatus())-now)
-		// Only a link to a member that cannot list waits has rounds (L11).
-		if s.waiting > 0 && k.waits.nextRound != 0 {
-			rest = shorter(rest, k.waits.nextRound-now)
-		}
 		if until := k.untilSilent(); until > 0 {
 			rest = shorter(rest, until)
 		}

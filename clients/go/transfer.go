@@ -14,11 +14,7 @@ import (
 // Longest time for which the cluster parks a lock.
 const transferMax = time.Hour
 
-var (
-	errTransferred error = &Error{Kind: ErrReleased, Reason: "the program has called Transfer"}
-	// Takes the place of the answer of a member that does not know tickets.
-	tooOldForTickets = wire.Outcome{Kind: wire.Denied, Text: "passing a lock needs servers of version 0.1.4 or later"}
-)
+var errTransferred error = &Error{Kind: ErrReleased, Reason: "the program has called Transfer"}
 
 // transfer replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13).
 type transfer struct {
@@ -98,7 +94,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 }
 
 func (h *hold) checkTransfer(within time.Duration) error {
-	switch k := h.session.link; {
+	switch {
 	case within < time.Millisecond || within > transferMax:
 		return invalid("a lock can be parked for 1 ms to 1 h, not for %v", within)
 	case len(h.locks) > 1 || h.mode(0) == Shared:
@@ -107,8 +103,6 @@ func (h *hold) checkTransfer(within time.Duration) error {
 		return invalid("a fake guard cannot be transferred; use a cluster of plumeriatest.Start")
 	case h.isJob:
 		return invalid("the lock of a run-once job cannot be transferred")
-	case h.err == nil && k != nil && k.conn.Revision < wire.RevisionTransfers:
-		return refusalIn(h.name, tooOldForTickets)
 	}
 	return h.usability(false)
 }
@@ -141,19 +135,4 @@ func (l *lock) transfer(t *transfer) *request {
 		}
 		t.end(err)
 	})
-}
-
-// refuseTickets answers the transfers and claims for an old member, which would close the connection. It
-// returns the other requests.
-func refuseTickets(batch []*request) []*request {
-	others := batch[:0]
-	for _, r := range batch {
-		if r.Command.Ticket == nil {
-			others = append(others, r)
-		} else {
-			r.isAnswered = true
-			r.answered(r.Number, tooOldForTickets)
-		}
-	}
-	return others
 }

@@ -57,23 +57,11 @@ func Start(t testing.TB, members int) *Cluster {
 
 // New starts a cluster and waits until it is available. Use it in TestMain, and call [Cluster.Stop] afterwards.
 func New(members int) (*Cluster, error) {
-	cluster, err := start(members, "--control")
-	if err != nil && strings.Contains(err.Error(), "'--control'") {
-		// An older server. cat ends when this process closes its pipe or dies, and the cluster ends with cat.
-		if cluster, err = start(members, "--exec", `echo "$LOCK_ENDPOINTS"; exec cat`); err == nil {
-			cluster.answers = nil
-		}
-	}
-	return cluster, err
-}
-
-func start(members int, flags ...string) (*Cluster, error) {
 	program := os.Getenv("PLUMERIA_SERVER")
 	if program == "" {
 		program = "lock-server"
 	}
-	process := exec.Command(program, "dev", "--base-port=0", fmt.Sprint("--replicas=", members), "--restart")
-	process.Args = append(process.Args, flags...)
+	process := exec.Command(program, "dev", "--base-port=0", fmt.Sprint("--replicas=", members), "--restart", "--control")
 	var messages bytes.Buffer
 	process.Stderr = &messages
 	input, err := process.StdinPipe()
@@ -130,9 +118,6 @@ func (c *Cluster) StartMember(t testing.TB, member int) {
 func (c *Cluster) control(command string, member int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.answers == nil {
-		return errors.New(`upgrade lock-server to a version with "dev --control"`)
-	}
 	if _, err := fmt.Fprintln(c.input, command, member); err != nil {
 		return fmt.Errorf("the cluster has ended: %w", err)
 	}

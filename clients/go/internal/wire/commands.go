@@ -227,8 +227,3 @@ func readNotice(d *decoder) Notice {
 	}
 	return n
 }
-
-// EnablePermits succeeds if all members know semaphores.
-func EnablePermits(name string) Call[struct{}] {
-	return Call[struct{}]{method: methodEnablePermits, encode: func(e *encoder) { e.string(name) }}
-}

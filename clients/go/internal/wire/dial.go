@@ -18,8 +18,8 @@ import (
 const (
 	magic   = "PLUMERIA"
 	version = 1
-	// First revision in which one connection carries requests and notices.
-	revisionMin = 4
+	// The revision of version 0.1.7.
+	revisionMin = 10
 	roleClient  = 2
 	// Most answers fit into this buffer. The rest of a larger frame is read without it.
 	readBufferBytes = 1024
@@ -27,7 +27,7 @@ const (
 
 var (
 	// ErrTooOld means that the member's revision is too low.
-	ErrTooOld = errors.New("upgrade it")
+	ErrTooOld = errors.New("stop all such members, upgrade them, and start them again")
 	// ErrTLS means that the TLS settings of the two sides do not fit.
 	ErrTLS = errors.New("TLS")
 )
@@ -169,7 +169,7 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
-		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it has revision %d of the protocol, and the Go library needs %d: %w",
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it runs a version older than 0.1.7 (wire revision %d, needed %d): %w",
 			revision, revisionMin, ErrTooOld)}
 	}
 	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:]), revision}, nil

@@ -8,32 +8,22 @@ import (
 
 // Numbers of the calls that this client makes.
 const (
-	methodSubmit        = 1
-	methodClose         = 3
-	methodStatus        = 5
-	methodOpenWith      = 9
-	methodPublish       = 14
-	methodReadLocks     = 15
-	methodFetchChanges  = 16
-	methodEnablePermits = 17
-	methodSetMark       = 19
-	methodAttach        = 24
-	methodRenew         = 25
-	methodFetchNotices  = 26
-	methodRenewWaits    = 27
-	methodBeginRun      = 28
-	methodEndRun        = 29
-	methodListWaits     = 38
-	methodAdded         = 100
+	methodSubmit       = 1
+	methodClose        = 3
+	methodStatus       = 5
+	methodOpenWith     = 9
+	methodPublish      = 14
+	methodReadLocks    = 15
+	methodFetchChanges = 16
+	methodSetMark      = 19
+	methodAttach       = 24
+	methodFetchNotices = 26
+	methodRenewWaits   = 27
+	methodBeginRun     = 28
+	methodEndRun       = 29
+	methodListWaits    = 38
+	methodAdded        = 100
 )
-
-// RevisionTeams is the first revision with the calls from RenewWaits on.
-const RevisionTeams = 6
-
-// IsKnownTo reports whether the member knows the call. If not, it would close the connection.
-func (c Call[T]) IsKnownTo(member Welcome) bool {
-	return c.method < methodRenewWaits || member.Revision >= RevisionTeams
-}
 
 // RefusalKind is the variant of a Refusal.
 type RefusalKind uint8
@@ -192,9 +182,13 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 			r.Stamp, r.Notices, r.HasMore = d.uint(), list(d, readNotice), d.bool()
 		}
 		r.Spread, r.IsCrowded = d.milliseconds(), d.bool()
+		if d.one(); d.bool() {
+			version := d.uint()
+			r.WaitsVersion = &version
+		}
 		return r
 	}
-	return Call[Renewed]{method: methodRenew, encode: encode, decode: decode}
+	return Call[Renewed]{method: methodRenewWaits, encode: encode, decode: decode}
 }
 
 // SessionNotices are notices for one session.

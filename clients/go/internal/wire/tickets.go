@@ -10,9 +10,6 @@ import (
 )
 
 const (
-	// RevisionTransfers is the first revision that accepts a TicketUse.
-	RevisionTransfers = 7
-
 	ticketPrefix                             = "plt1_"
 	clusterBytes, secretBytes, checksumBytes = 16, 16, 4
 	// Variants of the call methodAdded and of its answer.

@@ -2,20 +2,6 @@ package wire
 
 import "sort"
 
-// RenewWaits is like Renew, and its answer has a version.
-func RenewWaits(session, stamp, floor uint64) Call[Renewed] {
-	renew := Renew(session, stamp, floor)
-	decode := func(d *decoder) Renewed {
-		r := renew.decode(d)
-		if d.one(); d.bool() {
-			version := d.uint()
-			r.WaitsVersion = &version
-		}
-		return r
-	}
-	return Call[Renewed]{method: methodRenewWaits, encode: renew.encode, decode: decode}
-}
-
 // Waits are the queued acquires of a session.
 type Waits struct {
 	Version uint64

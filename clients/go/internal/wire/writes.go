@@ -59,14 +59,14 @@ func readLimit(d *decoder) Written {
 	return Written{Limit: "unnamed limit"}
 }
 
-// SetMark marks a period as done. With onlyChecks, the answer is the same, but nothing is stored.
-func SetMark(w Write, from, until, started time.Time, onlyChecks bool) Call[Written] {
+// SetMark marks a period as done.
+func SetMark(w Write, from, until, started time.Time) Call[Written] {
 	encode := func(e *encoder) {
 		w.write(e)
 		e.uint(uint64(from.UnixMilli()))
 		e.uint(uint64(until.UnixMilli()))
 		e.uint(uint64(started.UnixMilli()))
-		e.bool(onlyChecks)
+		e.bool(false) // It stores the mark, and does not only check it.
 	}
 	decode := func(d *decoder) Written {
 		switch d.variant("Marked", 4) {
@@ -87,10 +87,10 @@ func readMark(d *decoder) *Mark {
 	return &Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
 }
 
-// BeginRun is like SetMark, for a run that ends with EndRun. The answer is nil if the cluster cannot store
-// outcomes yet.
+// BeginRun is like SetMark, for a run that ends with EndRun. The answer is nil if the cluster has a member that
+// is too old to store outcomes.
 func BeginRun(w Write, from, until, started time.Time, marksOnSuccess bool) Call[*Written] {
-	mark := SetMark(w, from, until, started, false)
+	mark := SetMark(w, from, until, started)
 	encode := func(e *encoder) {
 		mark.encode(e)
 		e.bool(false) // It has no schedule.
