@@ -17,7 +17,7 @@ from cluster import PORT
 SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, ADDED = 1, 25, 26, 27, 38, 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
-# Length of a welcome that accepts. It ends with the revision.
+# Length of a welcome that accepts.
 WELCOME_BYTES = 41
 # They have as many digits as the port of a member.
 _ports = itertools.count(PORT + 1)
@@ -38,13 +38,10 @@ def call_of(request: bytes) -> int | None:
 
 
 class Relay:
-    """With a `revision`, the client takes the member for one of that revision."""
-
-    def __init__(self, member: str, revision: int | None = None) -> None:
+    def __init__(self, member: str) -> None:
         host, port = member.split(":")
         self._member = (host, int(port))
         self._member_address = member.encode()
-        self._revision = revision
         self._listener = socket.create_server((host, next(_ports)))
         self.address = f"{host}:{self._listener.getsockname()[1]}"
         self.answers: Counter[int] = Counter()
@@ -107,10 +104,7 @@ class Relay:
 
     def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
         with contextlib.suppress(OSError), client, member, member.makefile("rb") as got:
-            welcome = got.read(WELCOME_BYTES)
-            if self._revision:
-                welcome = welcome[:-4] + self._revision.to_bytes(4, "little")
-            client.sendall(welcome)
+            client.sendall(got.read(WELCOME_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):
                 # The number of the call follows the id and one further byte.
                 at = next(i for i, byte in enumerate(body) if byte < 0x80) + 2

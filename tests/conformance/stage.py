@@ -33,8 +33,8 @@ class Stage:
         self._stack.callback(cluster.kill)
         return cluster
 
-    def relay(self, revision: int | None = None) -> Relay:
-        relay = Relay(self.cluster.address, revision)
+    def relay(self) -> Relay:
+        relay = Relay(self.cluster.address)
         self._stack.callback(relay.close)
         return relay
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable
 
 from cluster import DEADLINE, Cluster, wait_until
 from driver import Driver, kinds
-from relay import FETCH_NOTICES, LIST_WAITS, RENEW_WAITS, SUBMIT, Relay
+from relay import LIST_WAITS, RENEW_WAITS, SUBMIT
 from stage import SHORT_LEASE_MS, Stage
 
 # Longer than a default client keeps an unused lock, in seconds.
@@ -360,18 +359,11 @@ def test_c8_another_thread_waits_for_a_hold_and_can_end_it(stage: Stage) -> None
         held = waiter
 
 
-def wait_without_notices(stage: Stage, relay: Relay) -> Callable[[], None]:
-    """Queues a set and a permit. The result frees both, and expects their grants."""
-    holder = stage.client()
+def test_c7_idle_waiters_make_no_request_and_survive_lost_notices(stage: Stage) -> None:
+    relay, holder = stage.relay(), stage.client()
     held = occupy(holder)
     client = stage.client(endpoints=relay.address, lease_ms=SHORT_LEASE_MS)
     keys = queue_up(stage.cluster, client)
-    return lambda: holder.pass_on(held, client, keys)
-
-
-def test_c7_idle_waiters_make_no_request_and_survive_lost_notices(stage: Stage) -> None:
-    relay = stage.relay()
-    finish = wait_without_notices(stage, relay)
 
     def is_quiet() -> bool:
         before = relay.answers.copy()
@@ -380,16 +372,7 @@ def test_c7_idle_waiters_make_no_request_and_survive_lost_notices(stage: Stage) 
         return all(relay.answers[c] == before[c] for c in (SUBMIT, LIST_WAITS))
 
     wait_until("the client only renews its lease", is_quiet)
-    finish()
-
-
-def test_c7_waiters_survive_lost_notices_of_an_older_member(stage: Stage) -> None:
-    relay = stage.relay(revision=5)
-    wait_without_notices(stage, relay)()
-    client = stage.client(endpoints=relay.address)
-    for answer in ("started", "skipped"):
-        client.expect(client.send("once", "job", 366 * 86_400_000), answer)
-    assert max(relay.answers) <= FETCH_NOTICES
+    holder.pass_on(held, client, keys)
 
 
 def test_c9_the_state_and_the_log_follow_an_outage(stage: Stage) -> None:

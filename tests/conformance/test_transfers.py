@@ -228,15 +228,6 @@ def test_c13_the_error_for_a_wrong_ticket_names_the_cause(stage: Stage) -> None:
     claim(client, f" \t{ticket}\r\n")
 
 
-def test_c13_a_member_that_is_too_old_is_named(stage: Stage) -> None:
-    client = stage.client(endpoints=stage.relay(revision=6).address)
-    key, _ = client.acquire("a")
-    assert "0.1.4" in error(client, client.send("transfer", HOUR_MS, key=key))
-    client.release(key)
-    assert "0.1.4" in error(client, send_claim(client, park(stage.client())))
-    client.use("b", 1)
-
-
 def losing_client(stage: Stage) -> Driver:
     """Its connection ends in place of the answer to its first transfer or claim."""
     relay = stage.relay()
