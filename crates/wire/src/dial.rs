@@ -11,7 +11,7 @@ use crate::connection::Socket;
 use crate::greetings::{Greeting, Greetings, Progress, RoundTrip};
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
-use crate::{Connection, Endpoint, Hello, HelloError, Role, Welcome, handshake};
+use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake};
 
 /// The look-up of a known host may take a dial's timeout divided by this number, in addition to the
 /// timeout. It is short, because a client must be able to dial all members of a cluster within its
@@ -35,6 +35,19 @@ pub enum DialError {
     /// The other side refused the connection and gave this reason.
     #[error("refused: {0}")]
     Refused(String),
+    /// The member's revision is below [`REVISION_MIN`].
+    #[error(
+        "member {member} runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): stop all \
+         such members, upgrade them, and start them again"
+    )]
+    Outdated {
+        /// Cluster of the member, or 0 while it has none.
+        cluster: u128,
+        /// Id of the member.
+        member: u64,
+        /// Revision of the member.
+        revision: u32,
+    },
     /// A round trip of the dial took longer than the caller's timeout.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
@@ -147,8 +160,7 @@ impl Dial<'_> {
     /// Dials the addresses of `HOST:PORT` until one answers the hello.
     async fn host(&self, hosts: &LookUps, name: &str) -> Result<Dialled, DialError> {
         let mut addresses = hosts.find(name, self.timeout / LOOK_UP_PART).await?;
-        // The name may stand for all members, and a client may be searching for the primary. Its
-        // callback connection must reach the same member as its requests.
+        // The name may stand for all members, and a client may be searching for the primary.
         hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
         let mut failures = Vec::new();
         for address in addresses {
@@ -203,6 +215,9 @@ async fn exchange(mut connection: Connection, hello: Hello) -> Result<Progress, 
         Welcome::read(&mut connection).await
     };
     match frames.await.map_err(|error| hello_error(error, is_client_with_tls))? {
+        (Welcome::Accepted { cluster, member }, revision) if revision < REVISION_MIN => {
+            Err(DialError::Outdated { cluster, member, revision })
+        }
         (Welcome::Accepted { cluster, member }, revision) => {
             connection.set_revision(revision);
             Ok(Progress::Done(Box::new((connection, cluster, member))))
@@ -237,7 +252,7 @@ fn information(error: &DialError) -> u8 {
         error if error.is_connection_refused() => 1,
         DialError::Io(_) => 2,
         DialError::Timeout(_) => 3,
-        DialError::Tls(_) | DialError::Hello(_) | DialError::Refused(_) => 4,
+        DialError::Tls(_) | DialError::Hello(_) | DialError::Refused(_) | DialError::Outdated { .. } => 4,
     }
 }
 
@@ -260,6 +275,8 @@ fn hello_error(error: HelloError, is_client_with_tls: bool) -> DialError {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt;
+
     use super::*;
     use crate::Listener;
     use crate::look_up::tests::NameServer;
@@ -353,11 +370,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_callback_connection_reaches_the_member_that_got_the_requests() {
+    async fn a_client_takes_the_addresses_of_a_name_in_turn_and_a_member_keeps_the_one_that_answered() {
         let hosts = resolving_to(&[member(1).await, member(2).await, member(3).await]);
         for expected in [1, 2, 3, 1] {
             assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), expected);
-            assert_eq!(answering(&hosts, Role::Callback).await.expect("welcomed"), expected);
+            assert_eq!(answering(&hosts, Role::Peer).await.expect("welcomed"), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_below_the_oldest_revision_is_rejected_with_the_way_to_upgrade() {
+        for (revision, ending) in [(0, &[0, 0][..]), (9, &[4, 0, 9, 0, 0, 0])] {
+            for role in [Role::Client, Role::Peer] {
+                let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
+                let hosts = resolving_to(&[listener.address().expect("it has one")]);
+                let old_member = async {
+                    let mut connection = listener.accept().await.expect("a connection");
+                    connection.read_hello().await.expect("a hello");
+                    let welcome = [&b"PLUMERIA\x01\0\0"[..], &7_u128.to_le_bytes(), &2_u64.to_le_bytes(), ending];
+                    connection.write_all(&welcome.concat()).await.expect("written");
+                };
+                let error = tokio::join!(answering(&hosts, role), old_member).0.expect_err("too old");
+                assert!(matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision));
+                assert!(error.to_string().contains("stop all such members, upgrade them"), "{error}");
+            }
         }
     }
 

@@ -17,8 +17,6 @@ use crate::connection::Socket;
 use crate::dial::dial_plain;
 use crate::{Connection, DialError, Endpoint, HELLO_TIMEOUT, HelloError};
 
-/// First [`REVISION`](crate::REVISION) whose listeners know the mark. Earlier ones close the connection.
-pub const FORWARD_REVISION: u32 = 9;
 /// No hello and no TLS record begins with this byte.
 const MARK: u8 = 0xf0;
 /// Time for which a client can still write after the member has closed. A reset could overtake the member's last bytes.

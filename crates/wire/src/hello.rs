@@ -7,8 +7,8 @@
 //!          length u16 | reason
 //! ```
 //! All numbers are little endian. Magic and version come first and are checked before the rest. A
-//! welcome that accepts has the listener's revision (u32) in place of a reason. The first version
-//! leaves it out, and ignores it when it dials.
+//! welcome that accepts has the listener's revision (u32) in place of a reason. If that is
+//! missing, the revision is 0.
 
 use std::io;
 use std::time::Duration;
@@ -22,19 +22,9 @@ use crate::balancer::NO_HTTP;
 pub const VERSION: u16 = 1;
 /// Revision of the messages within [`VERSION`]. A later revision only adds calls and variants, so a
 /// side may use them only if the other side has their revision.
-///
-/// - 1: watches and values of locks
-/// - 2: messages between members without answers
-/// - 3: standby connections of clients
-/// - 4: semaphores, marks and listings; one connection for many sessions and their notices; the
-///   database of a yfs store
-/// - 5: patches in a yfs store
-/// - 6: quotas, outcomes of runs, the history, and renewals that check waits
-/// - 7: tokens from the wall-clock time, the clocks of members, and added calls
-/// - 8: outages in the history, echoes of the clocks of members, and bootstrap codes
-/// - 9: forwarded connections, identities in the history, preferred primaries, and replays in a yfs store
-/// - 10: reservations, the members in a backup, and whether a member forwards
 pub const REVISION: u32 = 10;
+/// Oldest revision of a member that can be dialled, which is that of versions 0.1.7 to 0.1.9.
+pub const REVISION_MIN: u32 = 10;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.
@@ -58,7 +48,7 @@ pub enum Role {
     Peer = 1,
     /// Requests of a client.
     Client = 2,
-    /// Calls from the server to the client that dialled.
+    /// No listener accepts this role.
     Callback = 3,
 }
 
@@ -69,10 +59,9 @@ pub struct Hello {
     pub role: Role,
     /// Cluster that the dialler belongs to or expects, or 0 if it knows none.
     pub cluster: u128,
-    /// Member id (`Peer`) or session (`Callback`, [`Hello::standby`]) of the dialler, or 0.
+    /// Member id of the dialler, or 0 for a client.
     pub sender: u64,
-    /// Incarnation of the dialler (`Peer`), nonce with which its session was opened (`Callback`,
-    /// [`Hello::standby`]), or 0.
+    /// Incarnation of the dialler, or 0 for a client.
     pub secret: u128,
 }
 
@@ -116,6 +105,9 @@ pub enum HelloError {
         /// The other side's version.
         theirs: u16,
     },
+    /// The caller is a client that needs connections which members do not offer.
+    #[error("this client is too old for the cluster: upgrade its Plumeria library or lockctl")]
+    OutdatedClient,
     /// The frame contains an unknown role or code.
     #[error("the other side's first frame is malformed")]
     Malformed,
@@ -143,13 +135,15 @@ impl Hello {
     pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<Self, HelloError> {
         let frame: [u8; HELLO_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
-        let role = match fields.get_u8() {
-            1 => Role::Peer,
-            2 => Role::Client,
-            3 => Role::Callback,
+        let role = fields.get_u8();
+        let (cluster, sender, secret) = (fields.get_u128_le(), fields.get_u64_le(), fields.get_u128_le());
+        let role = match (role, sender) {
+            (1, _) => Role::Peer,
+            (2, 0) => Role::Client,
+            // Only clients before 0.1.2 name a session in a hello.
+            (2 | 3, _) => return Err(HelloError::OutdatedClient),
             _ => return Err(HelloError::Malformed),
         };
-        let (cluster, sender, secret) = (fields.get_u128_le(), fields.get_u64_le(), fields.get_u128_le());
         Ok(Hello { role, cluster, sender, secret })
     }
 }
@@ -174,7 +168,7 @@ impl Welcome {
         to.flush().await
     }
 
-    /// Returns the welcome and the listener's revision, which is 0 in the first version.
+    /// Returns the welcome and the listener's revision.
     pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<(Self, u32), HelloError> {
         let frame: [u8; WELCOME_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
@@ -234,7 +228,7 @@ mod tests {
     fn a_hello_arrives_as_it_was_sent() {
         runtime().block_on(async {
             let (mut a, mut b) = tokio::io::duplex(256);
-            let hello = Hello { role: Role::Callback, cluster: 7 << 100, sender: 42, secret: u128::MAX };
+            let hello = Hello { role: Role::Peer, cluster: 7 << 100, sender: 42, secret: u128::MAX };
             hello.write(&mut a).await.expect("written");
             assert_eq!(Hello::read(&mut b).await.expect("read"), hello);
             for welcome in [Welcome::Accepted { cluster: 9, member: 3 }, Welcome::Refused("wrong cluster".into())] {
@@ -247,10 +241,12 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_of_the_first_version_has_revision_0() {
-        let first = [&MAGIC[..], &VERSION.to_le_bytes(), &[0], &[0; 24], &[0, 0]].concat();
-        let welcome = runtime().block_on(Welcome::read(&mut &first[..])).expect("read");
-        assert_eq!(welcome, (Welcome::Accepted { cluster: 0, member: 0 }, 0));
+    fn the_hello_of_a_callback_or_standby_connection_is_an_outdated_client() {
+        for role in [2, 3] {
+            let hello = [&MAGIC[..], &VERSION.to_le_bytes(), &[role], &[0; 16], &[7; 24]].concat();
+            let read = runtime().block_on(Hello::read(&mut &hello[..]));
+            assert!(matches!(read, Err(HelloError::OutdatedClient)), "{read:?}");
+        }
     }
 
     #[test]

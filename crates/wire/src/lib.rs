@@ -3,14 +3,9 @@
 //! ([`transport`]). [`route::Route`] finds the primary, and [`status::MemberStatus`] describes a
 //! member.
 //!
-//! One port of a server accepts three kinds of connections. The [`Role`] in the first frame tells
-//! them apart:
-//!
-//! - messages from another member of the cluster,
-//! - requests of a client,
-//! - calls from the server to a client, if one of them has a revision before 4. The client dials this
-//!   connection too, so that a firewall or NAT cannot block a revoke. It can also dial it in advance,
-//!   see [`Connection::stand_by`].
+//! One port of a server accepts messages from other members and requests of clients. The [`Role`] in
+//! the first frame tells them apart. A member never dials a client, so a firewall or NAT cannot block
+//! a revoke.
 //!
 //! The hello comes before tarpc gets the socket, because tarpc closes a connection silently at the
 //! first frame that it cannot decode. Version, cluster and member are compared in the hello, so
@@ -30,7 +25,7 @@
 //!   in a trusted network.
 //! - Certificates are checked when a connection is made. An open connection may outlive its
 //!   certificate, and there are no revocation lists.
-//! - Both ends must have the same [`VERSION`].
+//! - Both ends must have the same [`VERSION`], and the listener at least [`REVISION_MIN`].
 //! - A listener waits [`HELLO_TIMEOUT`] for each message of the TLS handshake, so round trips must
 //!   be shorter.
 #![forbid(unsafe_code)]
@@ -42,7 +37,6 @@ compile_error!("Plumeria needs Linux or macOS. On Windows, use WSL, the Go or Ja
 pub mod balancer;
 mod client_settings;
 mod codec;
-mod compat;
 mod connection;
 #[doc(hidden)]
 pub mod credentials;
@@ -64,7 +58,6 @@ mod read_share;
 pub mod route;
 #[doc(hidden)]
 pub mod secret;
-mod standby;
 pub mod status;
 mod tls;
 
@@ -79,10 +72,9 @@ pub use greetings::Greetings;
 pub use handshake::ENDED as HANDSHAKE_ENDED;
 #[doc(hidden)]
 pub use handshake_queue::HandshakeQueue;
-pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
+pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, REVISION_MIN, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use read_share::ReadShare;
-pub use standby::STANDBY_REVISION;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};
 #[doc(hidden)]
 pub use tls::{Pem, TlsSource, check_issued};

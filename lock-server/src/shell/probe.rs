@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::try_join;
 use futures::stream::FuturesUnordered;
 use lock_protocol::{
     AddedAnswer, AddedCall, Extended, Level, LockServiceClient, LockServiceRequest, LockServiceResponse, MemberStatus,
-    PERMIT_REVISION, Refusal,
+    Refusal,
 };
 use rsm::ClusterId;
 use tarpc::context;
@@ -36,11 +37,26 @@ pub(crate) async fn ask_all(
 }
 
 async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
-    let (status, name) = probe(&address, tls, PROBE_MAX).await.filter(|(status, _)| status.cluster != 0)?;
+    let (status, name) = match try_probe(&address, tls, PROBE_MAX).await {
+        Ok(report) => report.filter(|(status, _)| status.cluster != 0)?,
+        // A member that is too old to be asked is not silent, and its cluster may be granting locks.
+        Err(error @ DialError::Outdated { cluster, .. }) if cluster != 0 => {
+            tracing::warn!(%address, %error, "cannot ask a member whether its cluster is active");
+            let (address, cluster) = (address.to_string(), ClusterId(cluster));
+            return Some(Answer { address, cluster, name: None, activity: Activity::Presumed, listed: Vec::new() });
+        }
+        Err(_) => return None,
+    };
     let activity = Activity::of(&status, primary_of(&status, tls).await.as_ref());
     let members = status.view.iter().flat_map(|view| &view.members);
     let listed = members.map(|member| member.address.clone()).collect();
-    Some(Answer { address: address.to_string(), cluster: ClusterId(status.cluster), name, activity, listed })
+    Some(Answer {
+        address: address.to_string(),
+        cluster: ClusterId(status.cluster),
+        name: Some(name),
+        activity,
+        listed,
+    })
 }
 
 /// The status at the address of a serving member's primary. The configuration can lack that address.
@@ -53,26 +69,29 @@ async fn primary_of(member: &MemberStatus, tls: Option<&Tls>) -> Option<MemberSt
     probe(&address, tls, PROBE_MAX).await.map(|(status, _)| status)
 }
 
-/// Returns the status of the member at this address, and the name of its cluster if its version reports that.
-pub(crate) async fn probe(
+/// Returns the status of the member at this address, and the name of its cluster.
+pub(crate) async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> Option<(MemberStatus, String)> {
+    try_probe(endpoint, tls, timeout).await.ok()?
+}
+
+/// Like [`probe`], but returns the error of a failed dial.
+async fn try_probe(
     endpoint: &Endpoint,
     tls: Option<&Tls>,
     timeout: Duration,
-) -> Option<(MemberStatus, Option<String>)> {
+) -> Result<Option<(MemberStatus, String)>, DialError> {
     let ask = async {
         let connection = connect(endpoint, tls, timeout).await?;
-        let reports_name = connection.revision() >= PERMIT_REVISION;
         let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
-        let about = async { if reports_name { service.client.about(context::current()).await.ok() } else { None } };
-        let answers = futures::future::join(service.client.status(context::current()), about);
+        let answers = try_join(service.client.status(context::current()), service.client.about(context::current()));
         tokio::select! {
-            (status, about) = answers => Some((status.ok()?, about.map(|about| about.cluster_name))),
-            _ = service.dispatch => None,
+            answers = answers => Ok(answers.ok().map(|(status, about)| (status, about.cluster_name))),
+            _ = service.dispatch => Ok(None),
         }
     };
     tokio::select! {
         answer = ask => answer,
-        () = sleep_while_running(timeout) => None,
+        () = sleep_while_running(timeout) => Ok(None),
     }
 }
 
@@ -82,7 +101,7 @@ pub(crate) async fn level(endpoint: &Endpoint, tls: &Tls) -> Option<Level> {
     type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
 
     let ask = async {
-        let transport = wire::transport(connect(endpoint, Some(tls), PROBE_MAX).await?);
+        let transport = wire::transport(connect(endpoint, Some(tls), PROBE_MAX).await.ok()?);
         let service = tarpc::client::new::<Request, Response, _>(tarpc::client::Config::default(), transport);
         tokio::select! {
             answer = service.client.call(context::current(), Extended::Added(AddedCall::Level)) => match answer {
@@ -98,14 +117,14 @@ pub(crate) async fn level(endpoint: &Endpoint, tls: &Tls) -> Option<Level> {
     }
 }
 
-async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> Option<Connection> {
+async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> Result<Connection, DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
     // A pause of this process can also end a dial.
     loop {
         match wire::dial_with(tls, endpoint, &hello, timeout).await {
             Err(DialError::Timeout(_)) => {}
-            dialled => return dialled.ok().map(|(connection, ..)| connection),
+            dialled => return dialled.map(|(connection, ..)| connection),
         }
     }
 }

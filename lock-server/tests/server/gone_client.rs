@@ -39,7 +39,7 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
         drop(transport);
         signal(cluster.pid(1), Signal::CONT);
 
-        next.connect_callback(&cluster.endpoints[0]).await.expect("welcome");
+        assert_eq!(next.attach(&cluster.endpoints[0]).await, Ok(true));
         for lock in (0..LOCKS).map(|lock| lock.to_string()) {
             if next.acquire(&lock).await == lock_protocol::Outcome::Queued {
                 next.hears_grant(&lock).await;

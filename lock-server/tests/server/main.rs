@@ -26,7 +26,6 @@ mod service;
 mod session_owner;
 mod setup;
 mod sharing;
-mod standby;
 mod teams;
 mod transfers;
 mod unlinked;

@@ -56,7 +56,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let all = std::mem::take(&mut cluster.endpoints);
         cluster.endpoints = all[..3].to_vec();
         (1..=3).for_each(|id| cluster.spawn(id));
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
         let held = token(&holder.acquire("orders/1").await);
 
         cluster.endpoints = all;
@@ -96,7 +96,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
 fn promoting_a_member_keeps_held_locks() {
     run(async {
         let cluster = Cluster::start(3).await;
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
         let held = token(&holder.acquire("orders/1").await);
         let before = cluster.primary().await;
         for wished in (1..=3).filter(|id| *id != before) {
@@ -166,7 +166,7 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
 fn an_empty_member_joins_with_another_durability_only_if_the_operator_names_the_previous_one() {
     run(async {
         let mut cluster = Cluster::start(3).await;
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
         let held = token(&holder.acquire("a").await);
         for id in [3, 2, 1] {
             cluster.terminate(id);

@@ -53,7 +53,7 @@ fn metrics_count_waits_grants_and_revokes() {
     run(async {
         let (cluster, ports) = started(1).await;
         let lease = Duration::from_secs(60);
-        let mut holder = Client::open_with_callback(&cluster, lease).await;
+        let mut holder = Client::open_attached(&cluster, lease).await;
         let mut waiter = Client::open(&cluster, lease).await;
         let held = token(&holder.acquire("a").await);
         waiter.acquire("a").await;
@@ -63,7 +63,7 @@ fn metrics_count_waits_grants_and_revokes() {
             ("plumeria_locks", 1.0),
             ("plumeria_waiters", 1.0),
             ("plumeria_grants_total{how=\"at_once\"}", 1.0),
-            ("plumeria_connections{peer=\"callback\"}", 1.0),
+            ("plumeria_connections{peer=\"client\"}", 3.0),
         ] {
             wait_for(ports[0], name, |value| value == expected).await;
         }

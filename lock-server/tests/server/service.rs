@@ -1,10 +1,10 @@
-//! Locks, leases and callbacks on real members that crash, with clients that speak the protocol
+//! Locks, leases and notices on real members that crash, with clients that speak the protocol
 //! directly.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Client, Cluster, DEADLINE, acquire, call, context, dial, run, signal, token};
+use crate::cluster::{Client, Cluster, DEADLINE, acquire, call, context, dial, renew, run, signal, token};
 use lock_protocol::{
     BackupAnswer, BackupRequest, Command, ForceRelease, ForcedGrant, LockName, Mode, Notice, Outcome, Query, Refusal,
     Role,
@@ -18,8 +18,8 @@ const LONG: Duration = Duration::from_secs(60);
 fn a_lock_passes_to_its_waiter_before_and_after_the_primary_is_killed() {
     run(async {
         let mut cluster = Cluster::start(3).await;
-        let mut a = Client::open_with_callback(&cluster, LONG).await;
-        let mut b = Client::open_with_callback(&cluster, LONG).await;
+        let mut a = Client::open_attached(&cluster, LONG).await;
+        let mut b = Client::open_attached(&cluster, LONG).await;
         let first = token(&a.acquire("orders/1").await);
         assert_eq!(b.acquire("orders/1").await, Outcome::Queued);
         a.hears_revoke("orders/1", first).await;
@@ -36,11 +36,11 @@ fn a_lock_passes_to_its_waiter_before_and_after_the_primary_is_killed() {
         println!("measured: {:?} from kill -9 of the primary to the next grant", killed.elapsed());
         assert!(third > second);
         let primary = cluster.primary().await;
-        b.connect_callback(&cluster.endpoints[primary - 1]).await.expect("welcome");
+        assert_eq!(b.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
         assert_eq!(a.acquire("orders/1").await, Outcome::Queued);
         b.hears_revoke("orders/1", second).await;
         assert_eq!(b.release("orders/1", second).await, Outcome::Released { requeued: None });
-        a.connect_callback(&cluster.endpoints[primary - 1]).await.expect("welcome");
+        assert_eq!(a.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
         assert!(a.hears_grant("orders/1").await > third);
     });
 }
@@ -49,8 +49,8 @@ fn a_lock_passes_to_its_waiter_before_and_after_the_primary_is_killed() {
 fn a_lock_taken_by_force_passes_on_when_its_holder_confirms() {
     run(async {
         let cluster = Cluster::start(3).await;
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
-        let mut waiter = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
+        let mut waiter = Client::open_attached(&cluster, LONG).await;
         let first = token(&holder.acquire("orders/1").await);
         assert_eq!(waiter.acquire("orders/1").await, Outcome::Queued);
         let name = lock_protocol::LockName::new("orders/1").expect("a name");
@@ -71,7 +71,7 @@ fn the_lock_of_a_dead_session_is_free_after_its_lease_and_not_before() {
     run(async {
         let cluster = Cluster::start(3).await;
         let lease = Duration::from_secs(1);
-        let mut waiter = Client::open_with_callback(&cluster, lease).await;
+        let mut waiter = Client::open_attached(&cluster, lease).await;
         let opened = Instant::now();
         let mut dead = Client::open(&cluster, lease).await;
         let first = token(&dead.acquire("orders/1").await);
@@ -104,11 +104,11 @@ fn waiters_are_served_in_order_and_adjacent_readers_together() {
     run(async {
         let cluster = Cluster::start(3).await;
         let shared = || Command::Acquire { name: LockName::new("orders/1").expect("a name"), mode: Mode::Shared };
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
         let held = token(&holder.acquire("orders/1").await);
         let mut waiters = Vec::new();
         for command in [acquire("orders/1"), shared(), shared(), acquire("orders/1")] {
-            let mut waiter = Client::open_with_callback(&cluster, LONG).await;
+            let mut waiter = Client::open_attached(&cluster, LONG).await;
             assert_eq!(waiter.ask(command.clone()).await, Outcome::Queued);
             waiters.push((waiter, command));
         }
@@ -181,9 +181,9 @@ fn a_new_primary_repeats_the_revokes_of_the_old_one() {
         assert_eq!(waiter.acquire("orders/1").await, Outcome::Queued);
         cluster.kill(cluster.primary().await);
         let primary = cluster.primary().await;
-        holder.connect_callback(&cluster.endpoints[primary - 1]).await.expect("welcome");
+        assert_eq!(holder.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
         holder.hears_revoke("orders/1", grant).await;
-        // The answer to a keep-alive contains it, too, in case the callback connection is dead.
+        // The answer to a keep-alive contains it, too, in case the notice is lost.
         let renewed = holder.keep_alive().await.expect("alive");
         assert!(matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == grant), "{renewed:?}");
         assert!(!renewed.more);
@@ -194,9 +194,9 @@ fn a_new_primary_repeats_the_revokes_of_the_old_one() {
 fn a_revoke_is_repeated_until_the_lock_is_released() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let mut holder = Client::open_with_callback(&cluster, LONG).await;
+        let mut holder = Client::open_attached(&cluster, LONG).await;
         let grant = token(&holder.acquire("orders/1").await);
-        let mut waiter = Client::open_with_callback(&cluster, LONG).await;
+        let mut waiter = Client::open_attached(&cluster, LONG).await;
         assert_eq!(waiter.acquire("orders/1").await, Outcome::Queued);
         let mut count = 0;
         holder
@@ -311,7 +311,7 @@ fn a_client_that_leaves_during_a_backup_does_not_block_the_next_one() {
 }
 
 #[test]
-fn connections_to_the_wrong_cluster_session_or_member_are_refused_with_a_reason() {
+fn outdated_clients_and_connections_to_the_wrong_cluster_or_member_are_refused_with_a_reason() {
     run(async {
         let cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
@@ -321,9 +321,8 @@ fn connections_to_the_wrong_cluster_session_or_member_are_refused_with_a_reason(
             async |hello: Hello| wire::dial(at, &hello, LONG).await.map(|_| ()).expect_err("refused").to_string();
         let foreign = Hello { role: wire::Role::Client, cluster: 7, sender: 0, secret: 0 };
         assert!(refused(foreign).await.contains("belongs to cluster"));
-        let callback =
-            Hello { role: wire::Role::Callback, cluster: 0, sender: client.session.0, secret: client.nonce ^ 1 };
-        assert!(refused(callback).await.contains("opened by another client"));
+        let standby = Hello { role: wire::Role::Client, cluster: 0, sender: client.session.0, secret: client.nonce };
+        assert!(refused(standby).await.contains("this client is too old for the cluster: upgrade"));
         let peer = Hello { role: wire::Role::Peer, cluster: 0, sender: 9, secret: 0 };
         assert!(refused(peer).await.contains("knows no member 9"));
 
@@ -331,7 +330,7 @@ fn connections_to_the_wrong_cluster_session_or_member_are_refused_with_a_reason(
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
         let keep_alive =
             lock_protocol::KeepAlive { session: client.session, stamp: 1, floor: lock_protocol::RequestNumber(1) };
-        let refusal = crate::cluster::call(service.keep_alive(context(), keep_alive)).await.expect("an answer");
+        let refusal = call(renew(&service, keep_alive)).await.expect("an answer");
         assert_eq!(refusal, Err(Refusal::NotPrimary { hint: Some(at.to_string()) }));
         assert_eq!(cluster.status(backup).await.expect("it answers").role, Role::Backup);
     });
@@ -346,7 +345,7 @@ fn a_backup_waits_for_a_next_view_before_it_sends_a_session_back_to_its_primary(
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let primary = cluster.primary().await;
         let began = Instant::now();
-        let refusal = client.connect_callback(&cluster.endpoints[primary % 3]).await.expect_err("it is a backup");
+        let refusal = client.attach(&cluster.endpoints[primary % 3]).await.expect_err("it is a backup");
         assert!(began.elapsed() >= Duration::from_millis(100), "refused after {:?}", began.elapsed());
         assert!(refusal.to_string().contains(&cluster.endpoints[primary - 1].to_string()), "{refusal}");
     });
@@ -370,7 +369,7 @@ fn a_caller_with_another_protocol_version_is_told_both_versions() {
 }
 
 #[test]
-fn a_client_whose_session_has_ended_can_connect_and_learns_it_from_its_keep_alive() {
+fn a_client_whose_session_has_ended_learns_it_from_its_attach_and_its_keep_alive() {
     run(async {
         let cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
@@ -378,8 +377,7 @@ fn a_client_whose_session_has_ended_can_connect_and_learns_it_from_its_keep_aliv
         let mut client = Client::open(&cluster, LONG).await;
         let service = dial(at).await.expect("it listens");
         crate::cluster::call(service.close(context(), client.session)).await.expect("an answer").expect("closed");
-        // If it were refused, the client would look for another primary for ever.
-        client.connect_callback(at).await.expect("accepted, although the session has ended");
+        assert_eq!(client.attach(at).await, Ok(false));
         assert_eq!(client.keep_alive().await, Err(Refusal::SessionGone));
     });
 }

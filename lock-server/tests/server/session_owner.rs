@@ -41,8 +41,8 @@ fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_an
         stranger.is_denied(session).await;
         let client = secured.connect(owner).await;
         client.is_denied(session).await;
-        secured.prove(&stranger, session, 0xdead_beee).await.expect_err("a wrong nonce proves nothing");
-        let _callback = secured.prove(&client, session, 0xdead_beef).await.expect("accepted");
+        assert!(!stranger.attach(session, 0xdead_beee).await, "a wrong nonce proves nothing");
+        assert!(client.attach(session, 0xdead_beef).await);
         client.keep_alive(session).await.expect("renewed");
         let repeated = token(client.acquire(session, 1, "orders/1").await);
         assert_eq!(repeated, held, "the session still has its lock");
@@ -63,7 +63,7 @@ fn a_client_with_a_renewed_certificate_continues_its_session() {
 
         let renamed = secured.connect(secured.issue("indexer-7b")).await;
         renamed.is_denied(session).await;
-        let _callback = secured.prove(&renamed, session, 7).await.expect("accepted");
+        assert!(renamed.attach(session, 7).await);
         renamed.keep_alive(session).await.expect("the nonce proves that it is the same client");
     });
 }

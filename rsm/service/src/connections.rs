@@ -9,7 +9,6 @@
 //!
 //! The *hello* is the caller's first frame, which names its role and its cluster.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -22,7 +21,6 @@ use tokio::task::JoinSet;
 use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listener, Role, Tls, Welcome};
 
 use crate::forwarding::{Primary, forwarded_max};
-use crate::standby::{Turns, new_primary};
 use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Connected, Peer};
 use crate::{ConnectionCounters, Member, NetworkThreads, TurnedAway};
@@ -50,22 +48,17 @@ const REFUSAL_LINE_MIN: Duration = Duration::from_secs(1);
 /// What a program does with the connections of its clients.
 pub trait Clients: Send + Sync + 'static {
     /// Decides whether to accept a connection. It is called after the checks that concern all
-    /// programs. The default implementation refuses only callback connections.
+    /// programs.
     ///
     /// # Errors
     /// The reason for the metrics, and one line for the client.
-    fn check(
-        self: &Arc<Self>,
-        _connection: &Connection,
-        hello: &Hello,
-    ) -> impl Future<Output = Result<(), (TurnedAway, String)>> + Send {
-        let refused = (TurnedAway::Malformed, "this server does not call its clients".to_owned());
-        std::future::ready(if hello.role == Role::Callback { Err(refused) } else { Ok(()) })
+    fn check(&self, _connection: &Connection) -> Result<(), (TurnedAway, String)> {
+        Ok(())
     }
 
     /// Serves an accepted connection until it ends. [`serve_calls`](crate::serve_calls) does this
     /// for a tarpc service.
-    fn serve(self: &Arc<Self>, connection: Connection, hello: Hello) -> impl Future<Output = ()> + Send;
+    fn serve(self: &Arc<Self>, connection: Connection) -> impl Future<Output = ()> + Send;
 
     /// Reads the program's own credentials again: all of them, or only changed files. It is called
     /// every two seconds, and with `all` on SIGHUP.
@@ -85,7 +78,6 @@ pub(crate) struct Edge<C> {
     last_refusal: Mutex<Option<Instant>>,
     /// See [`clients_max`].
     clients_max: usize,
-    standby_turns: Turns,
     network: NetworkThreads,
 }
 
@@ -229,28 +221,23 @@ async fn serve<C: Clients>(
         Ok(hello) => hello,
         Err(error) => return edge.on_hello_error(&mut connection, &peer, error).await,
     };
-    match hello.role {
-        // The forwarding port leads to the primary, which need not be the member that the caller wants.
-        Role::Peer if connection.is_forwarded() => {
-            let line = "this is a forward-listen port; list each member with its own address";
-            edge.refuse(&mut connection, &peer, TurnedAway::Member, line.into()).await;
-        }
-        Role::Peer => {
-            // The home runtime serves the members, so that a reconnect storm does not delay their messages.
-            drop(runtime);
-            // Dropping a `JoinSet` aborts its task, so that task cannot outlive this one. Its result is ignored,
-            // because a panic must end only this connection.
-            let mut at_home = JoinSet::new();
-            let shared = Arc::clone(edge);
-            at_home.spawn_on(async move { shared.serve_member(connection, hello).await }, edge.network.home());
-            drop(at_home.join_next().await);
-        }
-        Role::Client | Role::Callback => match edge.admit(&mut connection, hello).await {
-            Ok(Some(hello)) => edge.serve_client(connection, hello).await,
-            Ok(None) => {}
-            Err((reason, line)) => edge.refuse(&mut connection, &peer, reason, line).await,
-        },
+    if hello.role != Role::Peer {
+        return edge.serve_client(connection, &peer, &hello).await;
     }
+    // The forwarding port leads to the primary, which need not be the member that the caller wants.
+    if connection.is_forwarded() {
+        let line = "this is a forward-listen port; list each member with its own address";
+        return edge.refuse(&mut connection, &peer, TurnedAway::Member, line.into()).await;
+    }
+
+    // The home runtime serves the members, so that a reconnect storm does not delay their messages.
+    drop(runtime);
+    // Dropping a `JoinSet` aborts its task, so that task cannot outlive this one. Its result is ignored,
+    // because a panic must end only this connection.
+    let mut at_home = JoinSet::new();
+    let shared = Arc::clone(edge);
+    at_home.spawn_on(async move { shared.serve_member(connection, hello).await }, edge.network.home());
+    drop(at_home.join_next().await);
 }
 
 impl<C: Clients> Edge<C> {
@@ -264,7 +251,6 @@ impl<C: Clients> Edge<C> {
             open: AtomicUsize::new(0),
             last_refusal: Mutex::new(None),
             clients_max: connections_max(),
-            standby_turns: Turns::new(),
             network: member.network.clone(),
         }
     }
@@ -307,6 +293,12 @@ impl<C: Clients> Edge<C> {
                 let line =
                     format!("member {own} speaks version {version} of the protocol, the caller {theirs}: {advice}");
                 return self.refuse(connection, peer, TurnedAway::Version, line).await;
+            }
+            HelloError::OutdatedClient => {
+                if self.may_log_refusal() {
+                    tracing::warn!(peer, "a client older than 0.1.2 was refused: upgrade it");
+                }
+                return self.refuse(connection, peer, TurnedAway::Version, error.to_string()).await;
             }
             HelloError::Malformed => {
                 return self.refuse(connection, peer, TurnedAway::Malformed, error.to_string()).await;
@@ -384,13 +376,15 @@ impl<C: Clients> Edge<C> {
             Err(error @ PeerError::Io(_)) => tracing::debug!(%peer, %error, "a member's connection ended"),
             Err(error) => {
                 self.counters.turned_away(TurnedAway::Member);
-                tracing::warn!(%peer, %error, "a member's connection was closed");
+                if self.may_log_refusal() {
+                    tracing::warn!(%peer, %error, "a member's connection was closed");
+                }
             }
         }
     }
 
     /// Whether to accept a client's connection. If not, one line for the client says why.
-    async fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
+    fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let (member, cluster) = (self.handle.member(), self.cluster());
         if self.open.load(Ordering::Relaxed) > self.clients_max {
             let full = format!("member {member} has {} client connections: try again later", self.clients_max);
@@ -401,52 +395,19 @@ impl<C: Clients> Edge<C> {
             let other = format!("member {member} belongs to cluster {ours}, not {theirs}: correct the addresses");
             return Err((TurnedAway::OtherCluster, other));
         }
-        self.clients.check(connection, hello).await
+        self.clients.check(connection)
     }
 
-    /// Checks and welcomes a client's connection. Returns the hello for which to serve it, or `None` if
-    /// it has ended. A *standby* connection is a spare one for a failover. It waits here until it becomes a *callback*
-    /// connection, on which the member calls the client.
-    async fn admit(&self, connection: &mut Connection, hello: Hello) -> Result<Option<Hello>, (TurnedAway, String)> {
-        self.check(connection, &hello).await?;
-        if self.welcome(connection).await.is_err() {
-            return Ok(None);
+    /// Welcomes a client and serves it until the connection ends, or refuses it.
+    async fn serve_client(&self, mut connection: Connection, peer: &str, hello: &Hello) {
+        if let Err((reason, line)) = self.check(&connection, hello) {
+            return self.refuse(&mut connection, peer, reason, line).await;
         }
-        let Some(callback) = hello.callback_of_standby() else { return Ok(Some(hello)) };
-
-        // The client activates its standby connection, or this member offers it when a new primary serves.
-        let _connected = Connected::new(&self.counters, Peer::Standby);
-        let is_activated = tokio::select! {
-            activation = connection.activation() => match activation {
-                Ok(()) => true,
-                Err(_) => return Ok(None),
-            },
-            () = new_primary(&self.handle) => false,
-        };
-
-        // It needs the same checks as a new connection. Even a refusal waits for its turn, because many answers at once
-        // would delay the messages of members.
-        let checked = self.check(connection, &callback).await;
-        self.standby_turns.wait().await;
-        checked?;
-        let activated = async {
-            self.welcome(connection).await?;
-            if is_activated { Ok(()) } else { connection.activation().await }
-        };
-        match tokio::time::timeout(HELLO_TIMEOUT, activated).await {
-            Ok(Ok(())) => Ok(Some(callback)),
-            Ok(Err(_)) | Err(_) => Ok(None),
+        let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };
+        if connection.welcome(&welcome).await.is_ok() {
+            let _connected = Connected::new(&self.counters, Peer::Client);
+            self.clients.serve(connection).await;
         }
-    }
-
-    async fn welcome(&self, connection: &mut Connection) -> io::Result<()> {
-        connection.welcome(&Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 }).await
-    }
-
-    async fn serve_client(&self, connection: Connection, hello: Hello) {
-        let kind = if hello.role == Role::Callback { Peer::Callback } else { Peer::Client };
-        let _connected = Connected::new(&self.counters, kind);
-        self.clients.serve(connection, hello).await;
     }
 }
 

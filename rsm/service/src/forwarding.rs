@@ -9,8 +9,7 @@
 use std::time::Duration;
 
 use rsm::{Handle, MemberId};
-use wire::forwarding::{self, FORWARD_REVISION};
-use wire::{Connection, Endpoint};
+use wire::{Connection, Endpoint, forwarding};
 
 /// Longest wait for the primary's host. A client gives up its own dial after this time.
 const CONNECT_TIMEOUT: Duration = wire::route::DIAL_TIMEOUT_MAX;
@@ -25,7 +24,6 @@ pub fn forwarded_max(connections_max: usize) -> usize {
 pub(crate) struct Primary {
     member: MemberId,
     address: Endpoint,
-    knows_mark: bool,
 }
 
 impl Primary {
@@ -37,12 +35,11 @@ impl Primary {
             return None;
         }
         // The revision is 0 while the link to the primary is down.
-        let revision = handle.revision_of(view.primary);
-        if revision == 0 {
+        if handle.revision_of(view.primary) < wire::REVISION_MIN {
             return None;
         }
         let address = view.slot(view.primary)?.address.parse().ok()?;
-        Some(Primary { member: view.primary, address, knows_mark: revision >= FORWARD_REVISION })
+        Some(Primary { member: view.primary, address })
     }
 
     /// Forwards the connection until it ends. Gives it back if the primary cannot be reached, and says why.
@@ -58,7 +55,7 @@ impl Primary {
             drop(primary.wait_for(|primary| primary.is_some_and(|primary| primary != self.member)).await);
         });
         let connected = tokio::select! {
-            connected = forwarding::connect(&self.address, self.knows_mark, CONNECT_TIMEOUT) => connected,
+            connected = forwarding::connect(&self.address, true, CONNECT_TIMEOUT) => connected,
             () = &mut replaced => return Some(client),
         };
         let connected = connected.inspect_err(|error| report(&format!("{}: {error}", self.address)));

@@ -72,7 +72,7 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     let mut agreed = Agreed { view: 1, primary: 1 };
     for round in 1..=ROUNDS {
-        // This holder has no callback connection and renews its lease only after the failover. So
+        // This holder fetches no notices and renews its lease only after the failover. So
         // the first primary cannot send it a revoke.
         let lost = name(&format!("revoked/{round}"))?;
         let mut holder = RawSession::open(&stage.cluster).await?;

@@ -1,5 +1,5 @@
-//! A session without the client library. It sends exactly what a test asks for, and has no callback
-//! connection.
+//! A session without the client library. It sends exactly what a test asks for, and fetches no
+//! notices.
 //!
 //! The client library repairs losses so well that a test cannot cause them. With this session, no
 //! revoke reaches the holder, and an old request can be sent to a new primary.
@@ -97,9 +97,8 @@ impl RawSession {
         loop {
             self.stamp += 1;
             let keep_alive = KeepAlive { session: self.session, stamp: self.stamp, floor: RequestNumber(1) };
-            let call = |service: LockServiceClient| async move {
-                service.keep_alive(tarpc::context::current(), keep_alive).await
-            };
+            let call =
+                |service: LockServiceClient| async move { test_cluster::calls::renew(&service, keep_alive).await };
             let renewed = ask(&self.endpoints, call).await?;
             if renewed.notices.contains(&wanted) {
                 return Ok(());

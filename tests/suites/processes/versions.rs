@@ -1,4 +1,4 @@
-//! Features in new and upgraded clusters, and members that are too old for them.
+//! Features in a new cluster, and members that are too old to join one.
 //!
 //! A relay in front of each member reports a chosen revision to the other members.
 
@@ -7,17 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use lock_client::{
-    LockClient, MemberChange, MemberStatus, Mode, Once, Operator, Period, PermitError, Retry, change_members,
-};
-use lock_protocol::{PERMIT_REVISION, TRANSFER_MAX, TRANSFER_REVISION};
+use lock_client::{LockClient, MemberChange, MemberStatus, Mode, Once, Period, Retry, change_members};
 use plumeria_tests::lab::{Blow, Checked, Cluster, run_test};
 use test_cluster::DEADLINE;
 use test_cluster::wait::found;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-const OLD: u32 = PERMIT_REVISION - 1;
+const OLD: u32 = wire::REVISION_MIN - 1;
 const NEW: u32 = wire::REVISION;
 
 struct Versions {
@@ -26,16 +23,15 @@ struct Versions {
 }
 
 impl Versions {
-    /// Creates a cluster of three members with this revision. Member 4 can be added.
-    async fn start(revision: u32) -> Checked<Versions> {
+    /// Creates a cluster of three members. Member 4 can be added.
+    async fn start() -> Checked<Versions> {
         let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), Cluster::loopback(4)?)?;
         cluster.list(1..=3);
         let mut revisions = Vec::new();
         for id in 1..=4 {
             let real = format!("{}:{}", cluster.places()[&id].host, 7000 + id);
             cluster.set_through(id, vec!["env".into(), format!("LOCK_SERVER_LISTEN={real}")]);
-            let (listener, shown) =
-                (TcpListener::bind(cluster.endpoint(id)).await?, Arc::new(AtomicU32::new(revision)));
+            let (listener, shown) = (TcpListener::bind(cluster.endpoint(id)).await?, Arc::new(AtomicU32::new(NEW)));
             revisions.push(Arc::clone(&shown));
             tokio::spawn(async move {
                 while let Ok((caller, _)) = listener.accept().await {
@@ -105,7 +101,7 @@ fn this_hour() -> Period {
 #[test]
 fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its_first_primary() {
     run_test(async {
-        let mut versions = Versions::start(NEW).await?;
+        let mut versions = Versions::start().await?;
         // Each view has at most one barrier, so another op is committed.
         let first = versions
             .primary_with(|status| status.view.as_ref().is_some_and(|view| status.commit_op > view.id))
@@ -124,72 +120,9 @@ fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its
 }
 
 #[test]
-fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_release() {
-    run_test(async {
-        let mut versions = Versions::start(OLD).await?;
-        for id in 1..=3 {
-            versions.restart(id, NEW).await?;
-        }
-        let client = versions.connect().await?;
-        drop(client.acquire("plain", Mode::Exclusive).await?);
-        let backup = versions.cluster.agree_on_any_view().await?.primary % 3 + 1;
-        versions.restart(backup, OLD).await?;
-        // No feature was used, so the downgrade works.
-        found("the backup serves", async || versions.cluster.status(backup).await.filter(|status| status.serving))
-            .await;
-
-        versions.cluster.stop(backup, Blow::Kill).await?;
-        let encode = client.semaphore("encode", 2).expect("a semaphore");
-        let (permit, once) = tokio::join!(encode.acquire(), client.run_once("report", this_hour(), Retry::Never));
-        let member = format!("member {backup} has an older version, or is not connected");
-        assert!(matches!(&permit, Err(PermitError::Unsupported(why)) if why.contains(&member)), "{permit:?}");
-        assert!(once.as_ref().is_err_and(|error| error.to_string().contains(&member)), "{once:?}");
-        assert_eq!(client.marks("").await, Ok(Vec::new()), "the refused run has left no mark");
-
-        versions.restart(backup, NEW).await?;
-        drop(found("a permit", async || encode.acquire().await.ok()).await);
-        versions.restart(backup, OLD).await?;
-        versions.expect_excluded(backup).await?;
-        let once = versions.connect().await?.run_once("report", this_hour(), Retry::Never).await;
-        assert!(matches!(once, Ok(Once::Run(_))), "all members knew marks: {once:?}");
-        Ok(())
-    });
-}
-
-#[test]
-fn l36_a_transfer_needs_the_upgrade_and_then_its_parked_lock_survives_a_failover() {
-    run_test(async {
-        let mut versions = Versions::start(TRANSFER_REVISION - 1).await?;
-        for id in 1..=3 {
-            versions.restart(id, NEW).await?;
-        }
-        let builder = LockClient::builder(versions.cluster.endpoints()).connect_timeout(DEADLINE);
-        let sender = builder.lease(DEADLINE).connect().await?;
-        // The second attempt shows that the first one has released the lock, and has not upgraded the cluster.
-        for _ in 0..2 {
-            let ticket = sender.acquire_timeout("a", Mode::Exclusive, DEADLINE).await?.transfer(TRANSFER_MAX).await;
-            assert!(ticket.as_ref().is_err_and(|error| error.to_string().contains("lockctl upgrade")), "{ticket:?}");
-        }
-        found("the upgrade", async || {
-            let primary = versions.cluster.endpoint(versions.primary_with(|_| true).await.id);
-            Operator::upgrade_at(&primary.parse().expect("an endpoint"), None).await.ok()
-        })
-        .await;
-
-        let guard = sender.acquire("a", Mode::Exclusive).await?;
-        let (token, ticket) = (guard.token(), guard.transfer(TRANSFER_MAX).await.expect("a ticket"));
-        let primary = versions.primary_with(|_| true).await.id;
-        versions.cluster.stop(primary, Blow::Kill).await?;
-        let worker = versions.connect().await?;
-        assert!(worker.claim(&ticket).await.expect("the lock is parked").token() > token);
-        Ok(())
-    });
-}
-
-#[test]
 fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgrade() {
     run_test(async {
-        let mut versions = Versions::start(NEW).await?;
+        let mut versions = Versions::start().await?;
         let add = MemberChange::Add { member: 4, address: versions.cluster.endpoint(4), witness: false };
         found("a view with four members", async || {
             let primary = versions.primary_with(|_| true).await;

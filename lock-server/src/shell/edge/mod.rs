@@ -1,4 +1,4 @@
-//! The connections of clients: their requests, and the calls of this member to them.
+//! The connections of clients: their requests, and the notices for their sessions.
 
 pub(crate) mod access;
 mod bootstrap;
@@ -21,17 +21,15 @@ mod sessions;
 use std::sync::Arc;
 
 use futures::{FutureExt, TryFutureExt};
-use lock_protocol::{
-    About, Extended, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
-};
+use lock_protocol::{About, Extended, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
 use rsm::Handle;
 use rsm_service::{
     Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, answer_calls_with_shortcut,
 };
 use tarpc::server::Serve;
 use tokio::sync::{Semaphore, watch};
-use tracing::{Instrument, Span};
-use wire::{Connection, Hello, Role};
+use tracing::Span;
+use wire::Connection;
 
 use crate::core::primary::{RawTime, RetryerEvent, RevokerEvent};
 use crate::shell::application::{LockApplication, Pulse};
@@ -132,30 +130,22 @@ impl Drop for Edge {
 }
 
 impl Clients for Edge {
-    async fn check(self: &Arc<Self>, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
+    fn check(&self, connection: &Connection) -> Result<(), (TurnedAway, String)> {
         if self.tls.is_some() {
             let identity = self.caller(self.names(connection)).identity();
             let is_path_full = connection.forwarder().is_some_and(|it| self.resources.forwarders.has_only_reserve(it));
             self.resources.shares.admit(&identity, is_path_full).map_err(|reason| (TurnedAway::Full, reason))?;
         }
-        match hello.role {
-            Role::Callback => self.check_callback(connection, SessionId(hello.sender), hello.secret).await,
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Serves one connection until it ends: answers its calls, or sends notices if it is a callback connection.
-    async fn serve(self: &Arc<Self>, connection: Connection, hello: Hello) {
+    /// Answers the calls of one connection until it ends.
+    async fn serve(self: &Arc<Self>, connection: Connection) {
         let names = self.names(&connection);
         let caller = self.caller(names.clone());
         // While these two values live, the connection counts for the limits of its identity and its forwarding member.
         let share = self.resources.shares.join(self.tls.is_some().then(|| caller.identity().into()));
         let _forwarded = connection.forwarder().map(|host| self.resources.forwarders.join(host));
-        if hello.role == Role::Callback {
-            let session = SessionId(hello.sender);
-            let span = tracing::info_span!("callback", %session, peer = connection.peer());
-            return self.serve_callback(connection, session).instrument(span).await;
-        }
 
         let refusals = Arc::new(Refusals {
             counters: Arc::clone(&self.counters),
@@ -216,57 +206,6 @@ impl Edge {
     /// Number of the view that this member is in; 0 before the first.
     fn view(&self) -> u64 {
         self.handle.status().view.as_ref().map_or(0, |view| view.number)
-    }
-
-    /// A callback connection proves that it belongs to its session by the nonce with which the
-    /// session was opened. It is also accepted if the session has ended. The client learns of the
-    /// end from the answer to its next keep-alive, and it sends keep-alives only after it has a
-    /// callback connection.
-    async fn check_callback(
-        self: &Arc<Self>,
-        connection: &Connection,
-        session: SessionId,
-        nonce: u128,
-    ) -> Result<(), (TurnedAway, String)> {
-        self.wait_for_next_primary().await;
-        if self.pulse.borrow().serving.is_none() {
-            return Err((TurnedAway::NotServing, not_serving(&self.handle).to_string()));
-        }
-        let look = move |application: &mut LockApplication| {
-            let machine = application.machine();
-            (machine.admits_callback(session, nonce), machine.is_opened_by(session, nonce))
-        };
-        match self.handle.visit(look).await {
-            Some((true, is_proved)) => {
-                if is_proved {
-                    if let Some(names) = self.names(connection) {
-                        self.bind(session, names);
-                    }
-                    let serving = self.pulse.borrow().serving;
-                    self.keep_alives.on_attached(session, serving);
-                }
-                Ok(())
-            }
-            Some((false, _)) => Err((
-                TurnedAway::OtherSession,
-                format!("session {session} was opened by another client: open a new one"),
-            )),
-            None => Err((TurnedAway::Full, "this member is overloaded: try again".into())),
-        }
-    }
-
-    /// Serves a callback connection, on which this member calls a client of an earlier version. At the beginning, all
-    /// pending notices of the session are sent.
-    async fn serve_callback(&self, connection: Connection, session: SessionId) {
-        let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
-        let (number, seat) = (self.callbacks.enter(session, new.client), self.seats.seat());
-        seat.take_for(1);
-        self.revoker.give(RevokerEvent::Connected(session));
-        self.retryer.give(RetryerEvent::Connected(session));
-        if let Err(error) = new.dispatch.await {
-            tracing::info!(%error, "a callback connection broke");
-        }
-        self.callbacks.leave(session, number);
     }
 
     /// The names in a client's certificate; `None` without TLS.

@@ -11,21 +11,17 @@ use std::process::{Command as Process, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use lock_protocol::{
-    ClientIdentity, Command, FencingToken, KeepAlive, LockCallback, LockName, LockServiceClient, Mode, Notice, Open,
-    Outcome, Refusal, Renewed, Request, RequestNumber, Role, SessionId, Submission,
+    ClientIdentity, Command, FencingToken, KeepAlive, LockName, LockServiceClient, Mode, Notice, Open, Outcome,
+    Refusal, Renewed, Request, RequestNumber, Role, SessionId, SessionProof, Submission,
 };
 use parking_lot::Mutex;
-use tarpc::context::Context;
-use tarpc::server::{BaseChannel, Channel};
-use test_cluster::calls::CALL;
 use test_cluster::{Launcher, Program};
 use tokio::sync::Notify;
-use wire::{Endpoint, Hello};
+use wire::Endpoint;
 
 pub(crate) use test_cluster::address::{free_ports, is_free};
-pub(crate) use test_cluster::calls::{call, context, dial};
+pub(crate) use test_cluster::calls::{call, context, dial, renew};
 pub(crate) use test_cluster::{DEADLINE, signal};
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
@@ -68,7 +64,7 @@ impl Program for Binary {
     }
 }
 
-/// Notices that arrived on a callback connection.
+/// Notices that a client has fetched.
 #[derive(Default)]
 pub(crate) struct Heard {
     notices: Mutex<Vec<Notice>>,
@@ -104,16 +100,6 @@ impl Heard {
     }
 }
 
-#[derive(Clone)]
-struct Callback(Arc<Heard>);
-
-impl LockCallback for Callback {
-    async fn notify(self, _: Context, notices: Vec<Notice>) {
-        self.0.notices.lock().extend(notices);
-        self.0.came.notify_waiters();
-    }
-}
-
 pub(crate) struct Client {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) service: LockServiceClient,
@@ -140,7 +126,7 @@ macro_rules! asked {
 }
 
 impl Client {
-    /// Opens a session without a callback connection.
+    /// Opens a session that fetches no notices.
     pub(crate) async fn open(cluster: &Cluster, lease: Duration) -> Client {
         let primary = cluster.primary().await;
         let service = dial(&cluster.endpoints[primary - 1]).await.expect("it listens");
@@ -156,25 +142,26 @@ impl Client {
         client
     }
 
-    /// Opens a session with a callback connection.
-    pub(crate) async fn open_with_callback(cluster: &Cluster, lease: Duration) -> Client {
+    /// Opens a session that fetches its notices.
+    pub(crate) async fn open_attached(cluster: &Cluster, lease: Duration) -> Client {
         let client = Client::open(cluster, lease).await;
-        client.connect_callback(&cluster.endpoints[cluster.primary().await - 1]).await.expect("welcome");
+        assert_eq!(client.attach(&cluster.endpoints[cluster.primary().await - 1]).await, Ok(true));
         client
     }
 
-    pub(crate) async fn connect_callback(&self, endpoint: &Endpoint) -> Result<(), wire::DialError> {
-        let hello = Hello { role: wire::Role::Callback, cluster: 0, sender: self.session.0, secret: self.nonce };
-        let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
-        self.serve_callback(connection);
-        Ok(())
-    }
-
-    /// Takes the notices that come on this connection.
-    pub(crate) fn serve_callback(&self, connection: wire::Connection) {
-        let channel = BaseChannel::with_defaults(wire::transport(connection));
-        let serve = Callback(Arc::clone(&self.heard)).serve();
-        tokio::spawn(channel.execute(serve).for_each(|handler| async { drop(tokio::spawn(handler)) }));
+    /// Attaches the session on a new connection, and fetches its notices from there. Returns whether the session exists.
+    pub(crate) async fn attach(&self, endpoint: &Endpoint) -> Result<bool, Refusal> {
+        let service = dial(endpoint).await.expect("it listens");
+        let proof = SessionProof { session: self.session, nonce: self.nonce };
+        let attached = call(service.attach(context(), vec![proof])).await.expect("an answer")?;
+        let heard = Arc::clone(&self.heard);
+        tokio::spawn(async move {
+            while let Ok(Ok(fetched)) = service.fetch_notices(context()).await {
+                heard.notices.lock().extend(fetched.into_iter().flat_map(|of_session| of_session.notices));
+                heard.came.notify_waiters();
+            }
+        });
+        Ok(attached == [true])
     }
 
     /// Connects to the current primary, if there is one.
@@ -218,7 +205,7 @@ impl Client {
     pub(crate) async fn keep_alive(&mut self) -> Result<Renewed, Refusal> {
         self.stamp += 1;
         let keep_alive = KeepAlive { session: self.session, stamp: self.stamp, floor: RequestNumber(self.number) };
-        let renewed = asked!(self, self.service.keep_alive(context(), keep_alive));
+        let renewed = asked!(self, renew(&self.service, keep_alive));
         assert!(renewed.as_ref().ok().is_none_or(|renewed| renewed.stamp == self.stamp), "{renewed:?}");
         renewed
     }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use lock_protocol::{
     AddedAnswer, AddedCall, ClientIdentity, Command, Extended, KeepAlive, LockServiceClient, LockServiceRequest,
-    LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId, Submission,
+    LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId, SessionProof, Submission,
 };
 use lock_server::certificates::{Authority, Holder, Issued};
 use wire::{Connection, Expected, Hello, Tls, TlsFiles};
 
-use super::{Cluster, DEADLINE, acquire, call, context};
+use super::{Cluster, DEADLINE, acquire, call, context, renew};
 
 const CLUSTER: &str = "plumeria";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -92,20 +92,15 @@ impl Secured {
             Extended::Base(other) => panic!("the answer to another call: {other:?}"),
         }
     }
-
-    /// Opens a callback connection, which proves the nonce.
-    pub(crate) async fn prove(
-        &self,
-        client: &Client,
-        session: SessionId,
-        nonce: u128,
-    ) -> Result<Connection, wire::DialError> {
-        let hello = Hello { role: wire::Role::Callback, cluster: 0, sender: session.0, secret: nonce };
-        self.dial(&client.tls, client.member, hello).await
-    }
 }
 
 impl Client {
+    /// Returns whether the session exists with this nonce.
+    pub(crate) async fn attach(&self, session: SessionId, nonce: u128) -> bool {
+        let attached = call(self.service.attach(context(), vec![SessionProof { session, nonce }])).await;
+        attached.expect("an answer").expect("it serves") == [true]
+    }
+
     pub(crate) async fn open(&self, nonce: u128) -> SessionId {
         let open = Open { nonce, lease_ms: LEASE_MS, identity: ClientIdentity::default() };
         call(self.service.open(context(), open)).await.expect("an answer").expect("a session").session
@@ -124,6 +119,6 @@ impl Client {
 
     pub(crate) async fn keep_alive(&self, session: SessionId) -> Result<(), Refusal> {
         let keep_alive = KeepAlive { session, stamp: 1, floor: RequestNumber(1) };
-        call(self.service.keep_alive(context(), keep_alive)).await.expect("an answer").map(drop)
+        call(renew(&self.service, keep_alive)).await.expect("an answer").map(drop)
     }
 }

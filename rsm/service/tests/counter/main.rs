@@ -141,7 +141,7 @@ async fn have_metrics(cluster: Cluster) -> anyhow::Result<()> {
     connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").await?;
     let mut page = String::new();
     connection.read_to_string(&mut page).await?;
-    for line in ["counter_serving 1", "counter_sum 7", "counter_connections{peer=\"callback\"} 0"] {
+    for line in ["counter_serving 1", "counter_sum 7", "counter_connections{peer=\"forwarded\"} 0"] {
         ensure!(page.lines().any(|other| other == line), "{line} is missing in\n{page}");
     }
     Ok(())

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Serialize};
 
 use crate::core::clock_comparison::{ClockComparison, Offset};
 use crate::shell::handle::Handle;
@@ -52,26 +52,11 @@ struct Measurement {
     arrived: Instant,
 }
 
-/// The end of a message's frame. Members before revision 7 omit and ignore it, and those of revision 7 the echo.
+/// The end of a message's frame.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Readings {
-    time_us: Option<u64>,
-    echo_us: Option<u64>,
-}
-
-impl<'de> Deserialize<'de> for Readings {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (Optional(time_us), Optional(echo_us)) = Deserialize::deserialize(deserializer)?;
-        Ok(Readings { time_us, echo_us })
-    }
-}
-
-/// A number before which the frame may end.
-struct Optional(Option<u64>);
-
-impl<'de> Deserialize<'de> for Optional {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Optional(u64::deserialize(deserializer).ok()))
-    }
+    time_us: u64,
+    echo_us: u64,
 }
 
 /// This host's time in µs since 1970, or 0 before that.
@@ -81,14 +66,14 @@ pub(crate) fn time_of_day_us() -> u64 {
 
 impl PeerClock {
     /// The end of the next frame to this member.
-    pub(super) fn readings(&self) -> (u64, u64) {
+    pub(super) fn readings(&self) -> Readings {
         // The echo is read first, so that the time is not earlier than its arrival.
         let echo_us = self.last_us.load(Ordering::Acquire);
         let time_us = time_of_day_us();
         let mut sent_us = self.sent_us.lock();
         let (lowest, highest) = sent_us.unwrap_or((time_us, time_us));
         *sent_us = Some((lowest.min(time_us), highest.max(time_us)));
-        (time_us, echo_us)
+        Readings { time_us, echo_us }
     }
 
     /// Notes that the link's connection has closed.
@@ -96,22 +81,20 @@ impl PeerClock {
         *self.sent_us.lock() = None;
     }
 
-    /// Whether the sender of a frame has received one on the link's present connection. A version without echoes cannot
-    /// show that, and gets the benefit of the doubt.
+    /// Whether the sender of a frame has received one on the link's present connection.
     pub(super) fn is_echoed_by(&self, readings: &Readings) -> bool {
-        let Some(echo_us) = readings.echo_us else { return true };
-        self.sent_us.lock().is_some_and(|(lowest, highest)| (lowest..=highest).contains(&echo_us))
+        self.sent_us.lock().is_some_and(|(lowest, highest)| (lowest..=highest).contains(&readings.echo_us))
     }
 
     /// Notes the end of a frame from this member.
     pub(super) fn note(&self, readings: &Readings) {
-        let Some(time_us) = readings.time_us else { return };
+        let Readings { time_us, echo_us } = *readings;
         let before_us = self.last_us.load(Ordering::Relaxed);
         self.last_us.store(time_us, Ordering::Release);
         if before_us / MEASURE_INTERVAL_US != time_us / MEASURE_INTERVAL_US {
             let arrived = Instant::now();
             *self.last_arrived.lock() = Some(arrived);
-            let round_trip_us = readings.echo_us.and_then(|echo_us| time_of_day_us().checked_sub(echo_us));
+            let round_trip_us = time_of_day_us().checked_sub(echo_us);
             *self.measurement.lock() = round_trip_us
                 .filter(|round_trip_us| *round_trip_us <= ROUND_TRIP_MAX_US)
                 .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived });
@@ -229,7 +212,7 @@ mod tests {
             for ahead_s in [0, 600] {
                 let (clock, read_us) = (PeerClock::default(), time_of_day_us() - back_s * SECOND_US);
                 let (time_us, echo_us) = (read_us + ahead_s * SECOND_US, read_us - there_s * SECOND_US);
-                clock.note(&Readings { time_us: Some(time_us), echo_us: Some(echo_us) });
+                clock.note(&Readings { time_us, echo_us });
                 match clock.offset() {
                     Some(offset) => assert!(
                         (offset.min_us - 1000..=offset.max_us + 1000).contains(&i128::from(ahead_s * SECOND_US)),
@@ -239,16 +222,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn a_frame_may_end_before_the_time_or_the_echo() {
-        for (bytes, expected) in [(&[][..], (None, None)), (&[7], (Some(7), None)), (&[7, 8], (Some(7), Some(8)))] {
-            let readings: Readings = postcard::from_bytes(bytes).expect("valid");
-            assert_eq!((readings.time_us, readings.echo_us), expected);
-        }
-        let clock = PeerClock::default();
-        clock.note(&Readings { time_us: Some(time_of_day_us()), echo_us: None });
-        assert_eq!(clock.offset(), None, "without an echo, a delay looks like a clock that is behind");
     }
 }

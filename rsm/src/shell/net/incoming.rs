@@ -1,9 +1,9 @@
 //! Connections from other members.
 //!
 //! A connection belongs to the member and incarnation that it names in its hello. With TLS, the
-//! certificate must name the same member. A connection that sends invalid messages, or messages of
-//! another member, is closed and counted. The queue of messages is limited. So a member that sends
-//! too much loses messages, and this one does not run out of memory.
+//! certificate must name the same member. A connection that sends invalid messages is closed and
+//! counted. The queue of messages is limited. So a member that sends too much loses messages, and
+//! this one does not run out of memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,12 +21,12 @@ use wire::{Connection, Hello, Role, Welcome};
 use crate::shell::break_point::BreakPoint;
 use crate::shell::handle::Handle;
 use crate::shell::inbox::Request;
-use crate::shell::net::link::{LinkContext, MemberService, MemberServiceRequest};
+use crate::shell::net::link::{LinkContext, MemberService};
 use crate::shell::net::outbox::MESSAGES_FOLLOW;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest, Lent};
-use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, View};
+use crate::{ClusterId, Identity, Incarnation, MemberId, View};
 
-/// Maximum number of unanswered calls of one connection. More are refused. A link uses at most 8.
+/// Maximum number of unanswered calls of one connection. More are refused.
 const CALLS_MAX: usize = 32;
 /// Maximum number of answers that wait to be written. It is above [`CALLS_MAX`], so adding one
 /// never waits.
@@ -38,7 +38,7 @@ pub enum PeerError {
     /// The connection does not belong here. The other side was told the reason.
     #[error("{0}")]
     Refused(String),
-    /// The other side sent invalid messages, or messages in another member's name.
+    /// The other side sent invalid messages.
     #[error("member {member} sent an invalid message: {problem}")]
     Garbage {
         /// The member that the connection named.
@@ -177,10 +177,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Answers calls, one at a time, until the connection ends. Members of earlier versions deliver their messages in
-    /// calls. `start` has the first bytes, which were already read.
+    /// Answers calls, one at a time, until the connection ends. `start` has the bytes that were already read.
     async fn answer_calls(&self, connection: Connection, start: &[u8], from: Identity) -> Result<(), PeerError> {
-        let garbage = |problem| Err(PeerError::Garbage { member: from.member, problem });
         let config = Config { pending_response_buffer: ANSWERS_MAX };
         let transport = wire::transport_after(connection, start);
         let channel = BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX);
@@ -193,15 +191,9 @@ impl Incoming {
                 Ok(_) if self.is_outdated(from) => break,
                 Ok(request) => request,
                 Err(error) if is_gone(cause(&error)) => return Ok(()),
-                Err(error) => return garbage(chain(&error)),
+                Err(error) => return Err(PeerError::Garbage { member: from.member, problem: chain(&error) }),
             };
-            let own = |envelope: &Envelope| (envelope.from, envelope.incarnation) == (from.member, from.incarnation);
-            if let MemberServiceRequest::Deliver { envelopes } = &request.get().message
-                && !envelopes.iter().all(own)
-            {
-                return garbage("a message in another member's name".into());
-            }
-            request.execute(Delivery { context: &self.context, from, lent: &lent }.serve()).await;
+            request.execute(Calls { context: &self.context, from, lent: &lent }.serve()).await;
         }
         Ok(())
     }
@@ -243,22 +235,14 @@ impl Handle {
 }
 
 #[derive(Clone)]
-struct Delivery<'a> {
+struct Calls<'a> {
     context: &'a LinkContext,
     from: Identity,
     lent: &'a Lent,
 }
 
-impl MemberService for Delivery<'_> {
-    async fn deliver(self, _: context::Context, envelopes: Vec<Envelope>) {
-        // A version that delivers its messages in calls has no echoes, see `PeerClock::is_echoed_by`.
-        if let Some(peer) = self.context.peers.get(self.from.member) {
-            peer.on_reached(self.from.incarnation);
-        }
-        for Envelope { cluster, message, .. } in envelopes {
-            self.context.deliver(cluster, self.from, message);
-        }
-    }
+impl MemberService for Calls<'_> {
+    async fn retired(self, _: context::Context) {}
 
     async fn serving_view(self, _: context::Context) -> Option<View> {
         self.context.serving_view.lock().clone()

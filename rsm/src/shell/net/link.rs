@@ -5,41 +5,34 @@
 //! member is never reported.
 //!
 //! Each member connects to each other one and uses the connection only for its own messages.
-//! Messages have no answers, see `outbox.rs`. A member of an earlier release gets its messages in
-//! calls: all waiting messages in one call, and a few calls may be unanswered at the same time.
+//! Messages have no answers, see `outbox.rs`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use tarpc::client::{self, RpcError};
 use tarpc::context;
 use tokio::time::Instant;
-use wire::{Endpoint, Expected, Hello, Role, Tls};
+use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::shell::break_point::{BreakPoint, BreakPoints};
 use crate::shell::inbox::{Inbox, Request};
 use crate::shell::net::clocks::Clocks;
-use crate::shell::net::outbox::{Outbox, REVISION_MIN, StreamEnd};
+use crate::shell::net::outbox::{Outbox, StreamEnd};
 use crate::shell::net::peers::{Peer, Peers};
 use crate::shell::net::revisions::Revisions;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
 use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View, ViewStart};
 
-/// Maximum number of unanswered calls.
-const CALLS_MAX: usize = 8;
 /// If the other member does not take messages for this time, the connection is closed. After a
 /// partition, a new connection works earlier than the retransmission on the old one. On a slow link,
 /// the timeout is twice as long as the dial took.
-const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const SEND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Timeout for each round trip of the first dial. It doubles after each dial that times out.
 const DIAL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Longest timeout for a call, and for a round trip of a dial.
+/// Longest timeout for messages, and for a round trip of a dial.
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Pause before the next attempt to connect. It doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -55,8 +48,8 @@ const FAR_DEADLINE: Duration = Duration::from_secs(3600);
 /// The calls between members.
 #[tarpc::service]
 pub trait MemberService {
-    /// Delivers messages, the oldest first. Answered when they are queued or dropped.
-    async fn deliver(envelopes: Vec<Envelope>);
+    /// Does nothing. The number of a call is its position, so this one keeps the others in place.
+    async fn retired();
     /// Returns a part of a copy of log and state for the calling member.
     async fn copy(request: CopyRequest) -> CopyAnswer;
     /// Returns the last view in which this member has served. See `replaced.rs`.
@@ -129,7 +122,7 @@ pub(crate) struct Link {
     refused: usize,
     dial_timeout: Duration,
     /// Timeout for the messages on the current connection.
-    call_timeout: Duration,
+    send_timeout: Duration,
     outbox: Arc<Outbox>,
     refused_reported: Option<Instant>,
     /// The problem that was last logged for each address.
@@ -170,7 +163,7 @@ impl Links {
             answered_attempt: 0,
             refused: 0,
             dial_timeout: DIAL_TIMEOUT_MIN,
-            call_timeout: CALL_TIMEOUT_MIN,
+            send_timeout: SEND_TIMEOUT_MIN,
             outbox,
             refused_reported: None,
             last_problems: BTreeMap::new(),
@@ -348,7 +341,7 @@ impl Link {
         let tls = self.context.tls.as_ref().map(|tls| (tls, Expected::Member(self.to.0)));
         let began = Instant::now();
         match wire::dial_with(tls, endpoint, &hello, self.dial_timeout).await {
-            Ok((_, _, found)) if found != self.to.0 => {
+            Ok((_, _, found)) | Err(DialError::Outdated { member: found, .. }) if found != self.to.0 => {
                 Err(format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to))
             }
             Ok((mut connection, their_cluster, _)) => {
@@ -373,12 +366,17 @@ impl Link {
                 tracing::info!(to = %self.to, %endpoint, "connected");
                 self.refused = 0;
                 self.dial_timeout = began.elapsed().clamp(DIAL_TIMEOUT_MIN, TIMEOUT_MAX);
-                self.call_timeout = (2 * began.elapsed()).clamp(CALL_TIMEOUT_MIN, TIMEOUT_MAX);
+                self.send_timeout = (2 * began.elapsed()).clamp(SEND_TIMEOUT_MIN, TIMEOUT_MAX);
                 self.last_problems.clear();
                 Ok((connection, incarnation))
             }
             Err(error) => {
-                if matches!(error, wire::DialError::Timeout(_)) {
+                // A hello has no revision, so only this note makes this member reject the other one's connection, too.
+                if let DialError::Outdated { revision, .. } = error {
+                    self.answered_attempt = self.attempt;
+                    self.context.revisions.on_answered(self.to, revision);
+                }
+                if matches!(error, DialError::Timeout(_)) {
                     self.dial_timeout = TIMEOUT_MAX.min(2 * self.dial_timeout);
                 }
                 self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
@@ -395,10 +393,7 @@ impl Link {
     /// Sends messages until the connection ends. They must all be of the incarnation for which it
     /// was opened.
     async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
-        if connection.revision() < REVISION_MIN {
-            return self.call(connection, incarnation).await;
-        }
-        if let Err(error) = connection.limit_unacknowledged(self.call_timeout) {
+        if let Err(error) = connection.limit_unacknowledged(self.send_timeout) {
             tracing::warn!(%error, "cannot limit the time for which a connection may be silent");
         }
         match self.outbox.stream(connection, incarnation, self.context.clocks.of(self.to)).await {
@@ -408,34 +403,6 @@ impl Link {
             StreamEnd::Broken(_) => Broken::ByPeer,
             StreamEnd::OtherIncarnation => Broken::ByUs(NEW_INCARNATION),
             StreamEnd::Ended => Broken::Ended,
-        }
-    }
-
-    /// Sends messages in calls, to a member of an earlier release.
-    async fn call(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
-        let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
-        let service = new.client;
-        let mut dispatch = pin!(new.dispatch.fuse());
-        let mut calls = FuturesUnordered::new();
-        loop {
-            // With this order, a new call is written to the socket in the same round.
-            tokio::select! {
-                biased;
-                Some(result) = calls.next(), if !calls.is_empty() => match result {
-                    Ok(()) => {}
-                    Err(broken) => return broken,
-                },
-                _ = &mut dispatch => return Broken::ByPeer,
-                envelopes = self.outbox.next_batch(), if calls.len() < CALLS_MAX => {
-                    if envelopes.is_empty() {
-                        return Broken::Ended;
-                    }
-                    if envelopes.iter().any(|envelope| envelope.incarnation != incarnation) {
-                        return Broken::ByUs(NEW_INCARNATION);
-                    }
-                    calls.push(deliver(service.clone(), envelopes, self.call_timeout));
-                }
-            }
         }
     }
 
@@ -468,17 +435,4 @@ pub(crate) fn far_deadline() -> context::Context {
     let mut context = context::current();
     context.deadline = std::time::Instant::now() + FAR_DEADLINE;
     context
-}
-
-async fn deliver(service: MemberServiceClient, envelopes: Vec<Envelope>, timeout: Duration) -> Result<(), Broken> {
-    match tokio::time::timeout(timeout, service.deliver(far_deadline(), envelopes)).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(RpcError::Send(error))) => {
-            tracing::warn!(%error, "dropped messages that do not fit into a frame");
-            Ok(())
-        }
-        Ok(Err(RpcError::Server(_) | RpcError::DeadlineExceeded)) => Err(Broken::ByUs("it refused a call")),
-        Ok(Err(RpcError::Shutdown | RpcError::Channel(_))) => Err(Broken::ByPeer),
-        Err(_) => Err(Broken::ByUs("a call was not answered in time")),
-    }
 }

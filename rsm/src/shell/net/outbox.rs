@@ -26,8 +26,6 @@ use crate::shell::inbox::size_bytes;
 use crate::shell::net::clocks::PeerClock;
 use crate::{Envelope, Incarnation, Message};
 
-/// First [`wire::REVISION`] whose members accept [`MESSAGES_FOLLOW`].
-pub(crate) const REVISION_MIN: u32 = 2;
 /// An empty frame. After it, each frame is a cluster's id, a message and two times (see `clocks.rs`). There
 /// are no answers.
 pub(crate) const MESSAGES_FOLLOW: [u8; 4] = [0; 4];
@@ -43,7 +41,7 @@ pub(crate) struct Outbox(Mutex<State>);
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Envelope>,
-    /// Exists while the link has a connection for messages without answers.
+    /// Exists while the link has a connection.
     stream: Option<MessageStream>,
     /// The link's task, while it waits.
     task: Option<Waker>,
@@ -123,20 +121,6 @@ impl Outbox {
     #[cfg(test)]
     pub(crate) fn take_all(&self) -> Vec<Message> {
         self.0.lock().waiting.drain(..).map(|envelope| envelope.message).collect()
-    }
-
-    /// Waits for messages and returns those that fit into one call. Empty if this member stops.
-    pub(crate) async fn next_batch(&self) -> Vec<Envelope> {
-        std::future::poll_fn(|cx| {
-            let mut state = self.0.lock();
-            let batch: Vec<Envelope> = state.take_batch().collect();
-            if batch.is_empty() && !state.has_ended {
-                state.task = Some(cx.waker().clone());
-                return Poll::Pending;
-            }
-            Poll::Ready(batch)
-        })
-        .await
     }
 
     /// Sends all messages on this connection until it ends.

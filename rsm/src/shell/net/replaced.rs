@@ -14,8 +14,6 @@ use wire::Endpoint;
 use crate::shell::net::link::{LinkContext, MemberServiceClient, far_deadline};
 use crate::{Identity, MemberId, Message, Status, View};
 
-/// First [`wire::REVISION`] with the call `serving_view`.
-const REVISION_MIN: u32 = 6;
 /// Pause between two rounds of calls.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one call with its connection.
@@ -26,8 +24,8 @@ pub(crate) async fn watch(context: Arc<LinkContext>, status: watch::Receiver<Arc
     loop {
         tokio::time::sleep(INTERVAL).await;
         if may_be_replaced(&status.borrow()) {
-            let knows_call = |(member, _): &_| context.revisions.current(*member) >= Some(REVISION_MIN);
-            let others = context.peers.endpoints().into_iter().filter(knows_call);
+            let is_connected = |(member, _): &_| context.revisions.current(*member) >= Some(wire::REVISION_MIN);
+            let others = context.peers.endpoints().into_iter().filter(is_connected);
             let calls = others.map(|(member, at)| tokio::time::timeout(TIMEOUT, ask(&context, member, at)));
             futures::future::join_all(calls).await;
         }
@@ -52,9 +50,6 @@ async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
 /// `None` after any failure. The link to the same member logs those.
 async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoint) -> Option<View> {
     let connection = context.dial_aside(member, endpoint).await?;
-    if connection.revision() < REVISION_MIN {
-        return None;
-    }
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
     tokio::select! {
         view = new.client.serving_view(far_deadline()) => view.ok()?,

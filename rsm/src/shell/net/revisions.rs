@@ -1,8 +1,8 @@
 //! The [`wire::REVISION`] of each other member, and the one that this member's log and state need.
 //!
-//! **A member exchanges no messages with an outdated one**, whose revision is below the needed one.
-//! So an outdated member never gets an op that it does not know. To the protocol it is a member that
-//! is down: it acknowledges nothing, votes for nothing, and stays a learner if it is new.
+//! **A member exchanges no messages with an outdated one**, whose revision is below the needed one
+//! or below [`wire::REVISION_MIN`]. So an outdated member never gets an op that it does not know. To the
+//! protocol it is a member that is down: it acknowledges nothing, votes for nothing, and stays a learner if it is new.
 //!
 //! The needed revision rises before a message with the new op is queued, and a link notes the other
 //! member's revision before it sends anything. Each of the two then checks the other value.
@@ -76,7 +76,7 @@ impl Revisions {
 
     /// If the member is outdated, one line for the operator.
     pub(super) fn why_outdated(&self, member: MemberId) -> Option<String> {
-        let (found, needed) = (self.current(member)?, *self.needed.borrow());
+        let (found, needed) = (self.current(member)?, wire::REVISION_MIN.max(*self.needed.borrow()));
         (found < needed).then(|| {
             format!(
                 "member {member} does not count, because its version lacks features of this cluster (revision {found}, \
@@ -87,8 +87,7 @@ impl Revisions {
 }
 
 impl Handle {
-    /// [`wire::REVISION`] of another member's version. 0 if that is the first version, or if this
-    /// member is not connected to the other one.
+    /// [`wire::REVISION`] of another member's version. 0 if this member is not connected to it.
     pub fn revision_of(&self, member: MemberId) -> u32 {
         self.revisions().current(member).unwrap_or(0)
     }

@@ -5,22 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
-use futures::StreamExt;
 use parking_lot::Mutex;
-use tarpc::context;
-use tarpc::server::{BaseChannel, Channel, Config};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 use wire::{Connection, Endpoint, Hello, Listener, Role, Welcome};
 
 use crate::shell::break_point::BreakPoints;
 use crate::shell::inbox::{Inbox, Request};
 use crate::shell::net::incoming::{Incoming, PeerError};
-use crate::shell::net::link::{LinkContext, Links, MemberService, MemberServiceClient};
+use crate::shell::net::link::{LinkContext, Links, MemberServiceRequest};
 use crate::shell::net::outbox::MESSAGES_FOLLOW;
 use crate::shell::net::peers::Peers;
-use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
-use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, Viewstamp};
+use crate::{ClusterId, Identity, Incarnation, MemberId, Message, Viewstamp};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -82,12 +78,10 @@ async fn accept(listener: &Listener) -> (Connection, Hello) {
     (connection, hello)
 }
 
-/// Accepts a link as member 2 of the first release, which gets its messages in calls.
+/// Accepts a link as member 2.
 async fn welcomed(listener: &Listener) -> Connection {
     let (mut connection, _) = accept(listener).await;
-    let (version, cluster, member) = (1u16.to_le_bytes(), 7u128.to_le_bytes(), 2u64.to_le_bytes());
-    let welcome = [&b"PLUMERIA"[..], &version, &[0], &cluster, &member, &[0, 0]].concat();
-    connection.write_all(&welcome).await.expect("written");
+    connection.welcome(&Welcome::Accepted { cluster: 7, member: 2 }).await.expect("written");
     connection
 }
 
@@ -115,29 +109,6 @@ async fn unreachable(requests: &Receiver<Request>) -> u64 {
         Request::Unreachable(member, _) => member.0,
         _ => panic!("not the report"),
     }
-}
-
-/// Counts the messages of each call.
-#[derive(Clone, Default)]
-struct Counter(Arc<Mutex<Vec<usize>>>);
-
-impl MemberService for Counter {
-    async fn serving_view(self, _: context::Context) -> Option<crate::View> {
-        None
-    }
-
-    async fn deliver(self, _: context::Context, envelopes: Vec<Envelope>) {
-        self.0.lock().push(envelopes.len());
-    }
-
-    async fn copy(self, _: context::Context, _: CopyRequest) -> CopyAnswer {
-        CopyAnswer::Later
-    }
-}
-
-async fn serve(connection: Connection, counter: Counter) {
-    let channel = BaseChannel::new(Config::default(), wire::transport(connection));
-    channel.execute(counter.serve()).for_each(|call| call).await;
 }
 
 #[test]
@@ -201,47 +172,16 @@ fn messages_keep_their_order_if_the_receiver_is_slow() {
 }
 
 #[test]
-fn waiting_messages_are_sent_in_one_call() {
-    run(async {
-        let (listener, endpoint) = listener().await;
-        let (_links, _own, _link) = link_to(endpoint, 1..=100);
-        let connection = welcomed(&listener).await;
-        let counter = Counter::default();
-        tokio::spawn(serve(connection, counter.clone()));
-        while counter.0.lock().is_empty() {
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(*counter.0.lock(), [100]);
-    });
-}
-
-#[test]
-fn a_call_has_a_maximum_size() {
-    run(async {
-        let (listener, endpoint) = listener().await;
-        let (links, _own, _link) = link_to(endpoint, 0..0);
-        let chunk =
-            |_| Message::Chunk { view: 1, viewstamp: Viewstamp::default(), offset: 0, bytes: vec![0; 80 << 10] };
-        (0..10).map(chunk).for_each(|message| links.send(MemberId(2), message));
-        let counter = Counter::default();
-        tokio::spawn(serve(welcomed(&listener).await, counter.clone()));
-        while counter.0.lock().iter().sum::<usize>() < 10 {
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(*counter.0.lock(), [3, 3, 3, 1]);
-    });
-}
-
-#[test]
 fn a_broken_connection_is_reported_and_replaced() {
     run(async {
         let (listener, endpoint) = listener().await;
         let (links, own, _link) = link_to(endpoint, 0..0);
         drop(welcomed(&listener).await);
         assert_eq!(unreachable(&own).await, 2);
-        let counter = Counter::default();
-        tokio::spawn(serve(welcomed(&listener).await, counter.clone()));
-        while counter.0.lock().is_empty() {
+        let (connection, hello) = accept(&listener).await;
+        let (context, requests) = context_of(2, 7);
+        tokio::spawn(async move { incoming(&context).serve(connection, &hello).await });
+        while requests.is_empty() {
             links.send(MemberId(2), Message::StepDown { view: 1 });
             tokio::task::yield_now().await;
         }
@@ -269,9 +209,7 @@ fn another_member_at_the_address_gets_no_messages() {
         let (_links, own, _link) = link_to(endpoint, 1..=3);
         let (mut connection, _) = accept(&listener).await;
         connection.welcome(&Welcome::Accepted { cluster: 7, member: 3 }).await.expect("written");
-        let counter = Counter::default();
-        serve(connection, counter.clone()).await;
-        assert_eq!(*counter.0.lock(), [0; 0]);
+        assert_eq!(connection.read(&mut [0]).await.expect("a plain end"), 0);
         assert!(own.is_empty(), "mixed-up addresses do not say that a process is gone");
     });
 }
@@ -352,19 +290,35 @@ fn a_connection_that_ends_within_a_message_is_no_protocol_error() {
 }
 
 #[test]
-fn a_message_in_another_members_name_closes_the_connection() {
+fn a_member_below_the_oldest_revision_gets_no_messages_and_its_own_connection_is_refused() {
     run(async {
-        for (from, incarnation) in [(MemberId(3), Incarnation(11)), (MemberId(1), Incarnation(12))] {
-            let (connection, requests, incoming, served) = connected().await;
-            let service = MemberServiceClient::new(Default::default(), wire::transport(connection)).spawn();
-            let message = Message::StepDown { view: 1 };
-            let envelope = Envelope { cluster: ClusterId(7), from, incarnation, message };
-            assert!(service.deliver(context::current(), vec![envelope]).await.is_err());
-            assert_garbage(served.await.expect("no panic"), "another member's name");
-            assert_eq!(incoming.broken(), 1);
-            assert!(requests.is_empty());
-        }
+        let ((old_listener, old_endpoint), (listener, endpoint)) = (listener().await, listener().await);
+        let (context, _requests) = context_of(1, 7);
+        let mut links = Links::new(Arc::clone(&context), Box::new(|link| drop(tokio::spawn(link.run()))));
+        links.add(MemberId(2), old_endpoint);
+        links.send(MemberId(2), Message::StepDown { view: 1 });
+
+        let (mut connection, _) = accept(&old_listener).await;
+        let revision = (wire::REVISION_MIN - 1).to_le_bytes();
+        let welcome = [&b"PLUMERIA\x01\0\0"[..], &7_u128.to_le_bytes(), &2_u64.to_le_bytes(), &[4, 0], &revision];
+        connection.write_all(&welcome.concat()).await.expect("written");
+        assert_eq!(connection.read(&mut [0]).await.expect("a plain end"), 0);
+
+        let serving = async {
+            let (connection, hello) = accept(&listener).await;
+            Incoming::new(context).serve(connection, &hello).await
+        };
+        let hello = Hello { role: Role::Peer, cluster: 7, sender: 2, secret: 22 };
+        let (dialled, _) = tokio::join!(wire::dial(&endpoint, &hello, DEADLINE), serving);
+        let refusal = dialled.expect_err("refused").to_string();
+        assert!(refusal.contains("member 2 does not count") && refusal.contains("upgrade it"), "{refusal}");
     });
+}
+
+#[test]
+fn the_calls_between_members_keep_their_numbers() {
+    let number = |request: MemberServiceRequest| postcard::to_stdvec(&request).expect("it is encoded")[0];
+    assert_eq!(number(MemberServiceRequest::ServingView {}), 2);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lock_protocol::LockServiceClient;
+use lock_protocol::{KeepAlive, LockServiceClient, Refusal, Renewed};
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use wire::{Endpoint, Hello};
@@ -37,4 +37,13 @@ pub async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialEr
     let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
     let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
     Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
+}
+
+/// Renews the lease of one session.
+///
+/// # Errors
+/// The connection broke.
+pub async fn renew(service: &LockServiceClient, keep_alive: KeepAlive) -> Result<Result<Renewed, Refusal>, RpcError> {
+    let answer = service.renew_waits(context(), vec![keep_alive]).await?;
+    Ok(answer.and_then(|mut all| all.renewed.answers.pop().expect("one answer for each keep-alive").1))
 }

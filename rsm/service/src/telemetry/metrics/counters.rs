@@ -25,8 +25,6 @@ label! {
     pub(crate) Peer {
         Member = "member",
         Client = "client",
-        Callback = "callback",
-        Standby = "standby",
         Forwarded = "forwarded",
     }
 }
@@ -38,16 +36,12 @@ label! {
         Silent = "silent",
         /// The caller sent something that is not part of the protocol.
         Malformed = "malformed",
-        /// The caller speaks another version of the protocol.
+        /// The caller speaks another version of the protocol, or is too old.
         Version = "version",
         /// The member is overloaded or has too many connections.
         Full = "full",
         /// The caller expects another cluster.
         OtherCluster = "other_cluster",
-        /// The member does not serve.
-        NotServing = "not_serving",
-        /// The callback connection does not belong to its session.
-        OtherSession = "other_session",
         /// Another member violated the protocol.
         Member = "member",
         /// The client did not read its answers.
@@ -150,10 +144,7 @@ mod tests {
     fn open_connections_are_counted_until_they_close() {
         let counters = Arc::new(ConnectionCounters::default());
         let (first, second) = (Connected::new(&counters, Peer::Client), Connected::new(&counters, Peer::Client));
-        assert_eq!(
-            counters.connections.iter().collect::<Vec<_>>(),
-            [("member", 0), ("client", 2), ("callback", 0), ("standby", 0), ("forwarded", 0)]
-        );
+        assert_eq!(counters.connections.iter().collect::<Vec<_>>(), [("member", 0), ("client", 2), ("forwarded", 0)]);
         drop((first, second));
         assert!(counters.connections.iter().all(|(_, count)| count == 0));
     }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use lock_protocol::{
-    AddedAnswer, AddedCall, Extended, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Notice,
-    Refusal, SessionId, SessionNotices,
+    AddedAnswer, AddedCall, Extended, LockService, LockServiceRequest, LockServiceResponse, Notice, Refusal, SessionId,
+    SessionNotices,
 };
 use parking_lot::Mutex;
 use service::Server;
@@ -53,11 +53,11 @@ pub struct Control {
     pub mute_callbacks: AtomicBool,
     /// Keep-alives and closes are received, and never answered.
     pub freeze: AtomicBool,
-    /// The members have the first version, which has no values and no watches.
+    /// The members welcome as the first version did, which is too old for any client.
     pub is_first_version: AtomicBool,
     /// Id that the members give in their welcome. Each cluster starts with another one.
     pub cluster: AtomicU64,
-    /// Delay of every submission, and of keep-alives in the first version, ms.
+    /// Delay of every submission, ms.
     pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
     pub page_ms: AtomicU64,
@@ -71,7 +71,7 @@ pub struct Control {
     pub statuses: AtomicUsize,
     /// Number of received hellos.
     pub hellos: AtomicUsize,
-    /// Number of attached sessions and accepted callback connections.
+    /// Number of attached sessions.
     pub callbacks_opened: AtomicUsize,
     /// Number of received requests to close a session.
     pub closes: AtomicUsize,
@@ -224,14 +224,11 @@ async fn listen(control: Arc<Control>, member: usize, address: &str) -> String {
 }
 
 async fn serve(control: Arc<Control>, member: usize, mut connection: Connection) {
-    let Ok(hello) = connection.read_hello().await else { return };
-    control.hellos.fetch_add(1, Ordering::SeqCst);
-    let cluster = control.cluster.load(Ordering::SeqCst).into();
-    let session = SessionId(hello.sender);
-    if hello.role == wire::Role::Callback && control.table.lock().gone.contains(&session) {
-        drop(connection.welcome(&Welcome::Refused(format!("session {session} has ended"))).await);
+    if connection.read_hello().await.is_err() {
         return;
     }
+    control.hellos.fetch_add(1, Ordering::SeqCst);
+    let cluster = control.cluster.load(Ordering::SeqCst).into();
     let welcomed = match control.is_first_version.load(Ordering::SeqCst) {
         true => connection.write_all(&first_welcome(cluster, member as u64)).await,
         false => connection.welcome(&Welcome::Accepted { cluster, member: member as u64 }).await,
@@ -239,50 +236,33 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     if welcomed.is_err() {
         return;
     }
-    let (mailbox, mut notices) = unbounded_channel();
-    match hello.role {
-        wire::Role::Client => {
-            let cut = Arc::new(Notify::new());
-            let server = Server { control, member, cut: Arc::clone(&cut), mailbox, notices: Arc::new(notices.into()) };
-            let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
-            let answer = tarpc::server::serve(move |context, request| async move {
-                let request = match request {
-                    Extended::Base(request) => request,
-                    Extended::Added(AddedCall::Reservations { .. }) => {
-                        let page = lock_protocol::Page { entries: Vec::new(), more: false };
-                        return Ok(Extended::Added(Ok(AddedAnswer::Reservations(page))));
-                    }
-                    Extended::Added(AddedCall::BackupView) => {
-                        return Ok(Extended::Added(Ok::<_, Refusal>(AddedAnswer::BackupView(Vec::new()))));
-                    }
-                    // A member closes the connection at a call that it does not know.
-                    Extended::Added(_) => {
-                        server.cut.notify_one();
-                        return std::future::pending().await;
-                    }
-                };
-                match server.control.script.get().and_then(|script| script(member, &request)) {
-                    Some(answer) => Ok(Extended::Base(answer.await)),
-                    None => server.serve().serve(context, request).await.map(Extended::Base),
-                }
-            });
-            let work = channel.execute(answer).for_each(|handler| async move { drop(tokio::spawn(handler)) });
-            tokio::select! { () = work => {}, () = cut.notified() => {} }
+    let (mailbox, notices) = unbounded_channel();
+    let cut = Arc::new(Notify::new());
+    let server = Server { control, member, cut: Arc::clone(&cut), mailbox, notices: Arc::new(notices.into()) };
+    let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
+    let answer = tarpc::server::serve(move |context, request| async move {
+        let request = match request {
+            Extended::Base(request) => request,
+            Extended::Added(AddedCall::Reservations { .. }) => {
+                let page = lock_protocol::Page { entries: Vec::new(), more: false };
+                return Ok(Extended::Added(Ok(AddedAnswer::Reservations(page))));
+            }
+            Extended::Added(AddedCall::BackupView) => {
+                return Ok(Extended::Added(Ok::<_, Refusal>(AddedAnswer::BackupView(Vec::new()))));
+            }
+            // A member closes the connection at a call that it does not know.
+            Extended::Added(_) => {
+                server.cut.notify_one();
+                return std::future::pending().await;
+            }
+        };
+        match server.control.script.get().and_then(|script| script(member, &request)) {
+            Some(answer) => Ok(Extended::Base(answer.await)),
+            None => server.serve().serve(context, request).await.map(Extended::Base),
         }
-        wire::Role::Callback => {
-            let known = control.table.lock().sessions.get(&hello.secret).is_some_and(|known| known.0 == session);
-            assert!(known, "the callback's secret is the nonce of the session");
-            let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
-            control.attach(session, mailbox);
-            let calls = async {
-                while let Some(SessionNotices { notices, .. }) = notices.recv().await {
-                    drop(new.client.notify(tarpc::context::current(), notices).await);
-                }
-            };
-            tokio::select! { () = calls => {}, _ = new.dispatch => {} }
-        }
-        wire::Role::Peer => {}
-    }
+    });
+    let work = channel.execute(answer).for_each(|handler| async move { drop(tokio::spawn(handler)) });
+    tokio::select! { () = work => {}, () = cut.notified() => {} }
 }
 
 /// The welcome of the first version. It has no revision.
