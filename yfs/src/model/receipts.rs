@@ -79,8 +79,9 @@ impl<In: DeserializeOwned, Out: Serialize> Stream for Watched<In, Out> {
                 && let Some(receipt) = (self.on_slow)()
                 && matches!(self.transport.poll_ready_unpin(context), Poll::Ready(Ok(())))
             {
-                // tarpc flushes the transport after each read, and then notices a broken connection.
+                // The next read notices a broken connection, and the next receipt or answer finishes the flush.
                 drop(self.transport.start_send_unpin(receipt));
+                drop(self.transport.poll_flush_unpin(context));
             }
             self.partial_since = message.is_pending().then(|| self.partial_since.unwrap_or_else(Instant::now));
         }

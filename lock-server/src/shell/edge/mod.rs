@@ -23,9 +23,7 @@ use std::sync::Arc;
 use futures::{FutureExt, TryFutureExt};
 use lock_protocol::{About, Extended, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
 use rsm::Handle;
-use rsm_service::{
-    Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, answer_calls_with_shortcut,
-};
+use rsm_service::{Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, serve_calls};
 use tarpc::server::Serve;
 use tokio::sync::{Semaphore, watch};
 use tracing::Span;
@@ -189,7 +187,7 @@ impl Clients for Edge {
                 }
             }
         };
-        answer_calls_with_shortcut(connection, &self.connections, present, shortcut, answer).await;
+        serve_calls(connection, wire::transport, &self.connections, present, shortcut, answer).await;
     }
 
     fn refresh(&self, all: bool) {

@@ -13,17 +13,13 @@ mod draining;
 mod span;
 
 use std::io;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, Sink, Stream, StreamExt};
-use serde::{Deserialize, Serialize};
+use futures::{FutureExt, Sink, Stream};
 use tarpc::context::Context;
-use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
-use tarpc::{ChannelError, RequestName, ServerError};
+use tarpc::{RequestName, ServerError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{Instrument, Span};
 use wire::Connection;
@@ -40,9 +36,6 @@ const CALLS_MAX: usize = 256;
 /// Most calls under way on one connection whose answers are large, for example pages and parts of
 /// backups.
 const LARGE_MAX: usize = 8;
-/// Most finished answers that wait to be sent in [`serve_calls`]. The calls of further answers still count
-/// as under way.
-const ANSWERS_MAX: usize = 32;
 /// Longest time in which a client may take no byte of an answer. After that, its connection is
 /// closed. A client that was only suspended reconnects.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
@@ -71,80 +64,6 @@ pub struct Call {
     pub connection: Weak<()>,
 }
 
-/// Serves the calls of a tarpc service until the client closes the connection or violates the
-/// protocol. `execute` answers one call.
-pub async fn serve_calls<Request, Response, Execution>(
-    connection: Connection,
-    counters: &ConnectionCounters,
-    execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
-) where
-    Request: for<'a> Deserialize<'a> + Send + 'static,
-    Response: Serialize + Send + 'static,
-    Execution: Future<Output = ()> + Send + 'static,
-{
-    serve_calls_over(connection, wire::transport, counters, execute).await;
-}
-
-/// Like [`serve_calls`], over the transport that `to_transport` makes of the connection.
-#[doc(hidden)]
-pub async fn serve_calls_over<Request, Response, Execution, Transport>(
-    connection: Connection,
-    to_transport: impl FnOnce(Connection) -> Transport,
-    counters: &ConnectionCounters,
-    execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
-) where
-    Execution: Future<Output = ()>,
-    Transport: Stream<Item = io::Result<tarpc::ClientMessage<Request>>> + Unpin,
-    Transport: Sink<tarpc::Response<Response>, Error = io::Error>,
-{
-    let peer = connection.peer();
-    let transport = Draining::new(to_transport(connection.with_stall_limit(UNREAD_MAX)), watch::Sender::new(()));
-    let config = Config { pending_response_buffer: ANSWERS_MAX };
-    let mut requests = pin!(BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX).requests());
-    // The calls run in this task. A task for each would add two turns of the runtime to a call.
-    let (mut calls, new_call) = (FuturesUnordered::new(), call_maker());
-    let error = loop {
-        let request = tokio::select! {
-            biased;
-            Some(()) = calls.next() => continue,
-            request = requests.next() => request,
-        };
-        let (request, call) = match request {
-            Some(Ok(request)) => (request, new_call()),
-            Some(Err(error)) => break error,
-            None => return,
-        };
-        // The place is kept until the answer is sent, so that the next large answer is not made earlier.
-        let large = call.large.clone();
-        calls.push(Box::pin(execute(request, call)).map(move |()| drop(large)));
-    };
-    let (ChannelError::Read(cause)
-    | ChannelError::Ready(cause)
-    | ChannelError::Write(cause)
-    | ChannelError::Flush(cause)
-    | ChannelError::Close(cause)) = error;
-    report(counters, &peer, &cause);
-}
-
-/// Like [`serve_calls`], with less CPU time and memory for each connection. `answer` passes a request to
-/// [`tarpc::server::Serve::serve`].
-///
-/// It drops `present` when the client has closed the connection. The connection ends only after all its
-/// calls, so a call that waits for an event must then end.
-pub async fn answer_calls<In, Out, Answer>(
-    connection: Connection,
-    counters: &ConnectionCounters,
-    present: watch::Sender<()>,
-    answer: impl Fn(Context, In, Call) -> Answer,
-) where
-    In: for<'a> Deserialize<'a> + RequestName,
-    Out: Serialize,
-    Answer: Future<Output = Result<Out, ServerError>>,
-{
-    let never = |request, _: Arrival<'_, Out>, _: &Span| Shortcut::NotTaken(request);
-    answer_calls_with_shortcut(connection, counters, present, never, answer).await;
-}
-
 /// What a shortcut did with a request.
 pub enum Shortcut<In> {
     /// It has taken the call's [`Responder`]. The call may first have to wait, and a cancel ends that wait.
@@ -153,17 +72,30 @@ pub enum Shortcut<In> {
     NotTaken(In),
 }
 
-/// Like [`answer_calls`], but `shortcut` gets each request first, with the span of its call.
-pub async fn answer_calls_with_shortcut<In, Out, Answer>(
+/// The shortcut of a service that has none.
+pub fn no_shortcut<In, Out>(request: In, _: Arrival<'_, Out>, _: &Span) -> Shortcut<In> {
+    Shortcut::NotTaken(request)
+}
+
+/// Serves the calls of a tarpc service until the client closes the connection or violates the protocol.
+///
+/// - `to_transport` is usually [`wire::transport`].
+/// - `present` is dropped when the client has closed the connection. The connection ends only after all its calls, so a
+///   call that waits for an event must then end.
+/// - `shortcut` gets each request first, with the span of its call.
+/// - `answer` passes the remaining requests to [`tarpc::server::Serve::serve`].
+pub async fn serve_calls<In, Out, Answer, Transport>(
     connection: Connection,
+    to_transport: impl FnOnce(Connection) -> Transport,
     counters: &ConnectionCounters,
     present: watch::Sender<()>,
     shortcut: impl Fn(In, Arrival<'_, Out>, &Span) -> Shortcut<In>,
     answer: impl Fn(Context, In, Call) -> Answer,
 ) where
-    In: for<'a> Deserialize<'a> + RequestName,
-    Out: Serialize,
+    In: RequestName,
     Answer: Future<Output = Result<Out, ServerError>>,
+    Transport: Stream<Item = io::Result<tarpc::ClientMessage<In>>> + Unpin,
+    Transport: Sink<tarpc::Response<Out>, Error = io::Error>,
 {
     let (peer, new_call) = (connection.peer(), call_maker());
     let start = |request: tarpc::Request<In>, arrival: Arrival<'_, Out>| {
@@ -178,17 +110,10 @@ pub async fn answer_calls_with_shortcut<In, Out, Answer>(
         let work = Box::pin(answer(request.context, message, call)).instrument(span);
         Some(work.map(move |message| Some((tarpc::Response { request_id, message }, large))).right_future())
     };
-    if let Err(error) = dispatch(transport(connection, present), start).await {
+    let transport = Draining::new(to_transport(connection.with_stall_limit(UNREAD_MAX)), present);
+    if let Err(error) = dispatch(transport, start).await {
         report(counters, &peer, &error);
     }
-}
-
-fn transport<In, Out>(connection: Connection, present: watch::Sender<()>) -> Draining<wire::Transport<In, Out>>
-where
-    In: for<'a> Deserialize<'a>,
-    Out: Serialize,
-{
-    Draining::new(wire::transport(connection.with_stall_limit(UNREAD_MAX)), present)
 }
 
 /// Makes the context for each call of one connection. The connection counts as open until this is dropped.
