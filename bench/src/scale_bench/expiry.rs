@@ -58,7 +58,7 @@ async fn dial(endpoint: &str) -> Checked<LockServiceClient> {
     let failed = |error: String| Failure::Wrong(format!("{endpoint}: {error}"));
     let address = endpoint.parse().map_err(|error: wire::EndpointError| failed(error.to_string()))?;
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let dialled = wire::dial(&address, &hello, CALL_MAX).await;
+    let dialled = wire::dial(None, &address, &hello, CALL_MAX).await;
     let (connection, _, _) = dialled.map_err(|error| failed(error.to_string()))?;
     Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }

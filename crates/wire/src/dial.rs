@@ -72,17 +72,8 @@ impl DialError {
     }
 }
 
-/// Connects without TLS, sends the hello, and waits for the welcome. Returns the connection with
-/// the listener's cluster and member id.
-///
-/// # Errors
-/// See [`dial_with`].
-pub async fn dial(endpoint: &Endpoint, hello: &Hello, timeout: Duration) -> Result<(Connection, u128, u64), DialError> {
-    dial_with(None, endpoint, hello, timeout).await
-}
-
-/// Does the same as [`dial`], with TLS if it is given. The other side must then be the expected
-/// member.
+/// Connects, sends the hello, and waits for the welcome. Returns the connection with the listener's
+/// cluster and member id. With TLS, the other side must be the expected member.
 ///
 /// `timeout` applies to each round trip: connecting, the TLS handshake, and the hello. So a silent
 /// server costs `timeout` once, and a dial succeeds on any link whose round trip is shorter. If the
@@ -94,7 +85,7 @@ pub async fn dial(endpoint: &Endpoint, hello: &Hello, timeout: Duration) -> Resu
 ///
 /// # Errors
 /// See [`DialError`].
-pub async fn dial_with(
+pub async fn dial(
     tls: Option<(&Tls, Expected)>,
     endpoint: &Endpoint,
     hello: &Hello,
@@ -103,7 +94,7 @@ pub async fn dial_with(
     dial_resuming(tls, endpoint, hello, timeout, None).await
 }
 
-/// Does the same as [`dial_with`], but continues an earlier dial from `greetings`, and stores an unfinished one
+/// Does the same as [`dial`], but continues an earlier dial from `greetings`, and stores an unfinished one
 /// there. All these dials must have the same `tls` and `hello`.
 ///
 /// # Errors

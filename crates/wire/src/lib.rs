@@ -65,7 +65,7 @@ mod tls;
 pub use client_settings::ClientSettings;
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
 pub use connection::Connection;
-pub use dial::{DialError, dial, dial_resuming, dial_with};
+pub use dial::{DialError, dial, dial_resuming};
 pub use endpoint::{Endpoint, EndpointError};
 pub use greetings::Greetings;
 #[doc(hidden)]

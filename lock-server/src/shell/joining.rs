@@ -64,7 +64,7 @@ fn others(node: &NodeSettings) -> impl Iterator<Item = &Endpoint> {
 async fn mode_of_primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<Durability> {
     let ask = async |endpoint: &Endpoint| {
         let (status, name) = probe(endpoint, node.tls.as_ref(), PROBE_MAX).await?;
-        (status.serving && name.is_none_or(|name| name == node.cluster)).then_some(status)
+        (status.serving && name == node.cluster).then_some(status)
     };
     let mut status = ask(endpoint).await?;
     if status.role != Role::Primary {

@@ -122,7 +122,7 @@ async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> R
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
     // A pause of this process can also end a dial.
     loop {
-        match wire::dial_with(tls, endpoint, &hello, timeout).await {
+        match wire::dial(tls, endpoint, &hello, timeout).await {
             Err(DialError::Timeout(_)) => {}
             dialled => return dialled.map(|(connection, ..)| connection),
         }

@@ -27,7 +27,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let starter = Starter { member: node.member, name: &node.cluster, view: &own, configured };
     let addresses = starter.addresses().into_iter().filter_map(|address| address.parse().ok()).collect();
     // An ordinary restart does not wait for the answer of a host that is down.
-    let is_enough = |answer: &Answer| answer.cluster == own.cluster && answer.is_active();
+    let is_enough = |answer: &Answer| answer.serves_in(own.cluster);
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
     let other = starter.obstacle(&answers)?;
 

@@ -126,7 +126,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         // they exist only once the member listens.
         resources.forwarders.own.get_or_init(|| Arc::clone(member.counters()));
         let (handle, runtime) = (member.handle().clone(), runtime::Handle::current());
-        let callbacks = Arc::new(Callbacks::new(runtime.clone(), Arc::clone(&counters)));
+        let callbacks = Arc::new(Callbacks::new(Arc::clone(&counters)));
         let keep_alives = Arc::new(KeepAlives::default());
 
         let duty = RevokerDuty {

@@ -29,7 +29,7 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
             messages.extend([LockServiceRequest::Status {}, LockServiceRequest::Submit { submission }]);
         }
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        let (connection, ..) = wire::dial(&cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
+        let (connection, ..) = wire::dial(None, &cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
         let mut transport = wire::transport::<Response<LockServiceResponse>, _>(connection);
         signal(cluster.pid(1), Signal::STOP);
         for (id, message) in (0..).zip(messages) {
@@ -54,7 +54,7 @@ fn the_calls_that_wait_end_with_the_input_of_their_connection() {
         let cluster = Cluster::start(1).await;
         cluster.primary().await;
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        let (connection, ..) = wire::dial(&cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
+        let (connection, ..) = wire::dial(None, &cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
         let mut transport = wire::transport::<Response<LockServiceResponse>, _>(connection);
         let call = |id, message| ClientMessage::Request(tarpc::Request { context: context(), id, message });
         let read = ReadLocks { prefix: String::new(), after: None, limit: 1, watch: true };

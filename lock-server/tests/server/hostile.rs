@@ -27,7 +27,7 @@ async fn plain(cluster: &Cluster) -> TcpStream {
 
 async fn client_connection(cluster: &Cluster) -> Connection {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    wire::dial(&cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome").0
+    wire::dial(None, &cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome").0
 }
 
 /// Waits until the other side has closed the connection.

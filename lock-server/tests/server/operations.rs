@@ -216,7 +216,7 @@ fn refused_connections_are_counted_by_reason() {
         drop(ask(port, &[b'x'; 4096]).await);
         wait_for(ports[0], "plumeria_connections_refused_total{reason=\"malformed\"}", |count| count == 1.0).await;
         let stranger = wire::Hello { role: wire::Role::Client, cluster: 7, sender: 0, secret: 0 };
-        wire::dial(&cluster.endpoints[0], &stranger, DEADLINE).await.expect_err("refused");
+        wire::dial(None, &cluster.endpoints[0], &stranger, DEADLINE).await.expect_err("refused");
         wait_for(ports[0], "plumeria_connections_refused_total{reason=\"other_cluster\"}", |count| count == 1.0).await;
     });
 }

@@ -13,7 +13,7 @@ use lock_protocol::{
 use rustix::process::Signal;
 use test_cluster::wait::until_async;
 
-use crate::cluster::{Client, Cluster, call, context, damage, dial, name, output, run, signal, token};
+use crate::cluster::{Client, Cluster, call, context, damage, dial, name, output, renew, run, signal, token};
 
 const POLL: Duration = Duration::from_millis(10);
 /// Long enough for a busy machine. Tests that start the new cluster close these sessions first.
@@ -200,7 +200,7 @@ async fn assert_waits(cluster: &Cluster, id: usize, expected: &str) {
         until_serving(cluster, id).await;
         let service = dial(&cluster.endpoints[id - 1]).await.expect("it listens");
         let keep_alive = KeepAlive { session: SessionId(1), stamp: 1, floor: RequestNumber(0) };
-        drop(call(service.keep_alive(context(), keep_alive)).await);
+        drop(call(renew(&service, keep_alive)).await);
         let open = Open { nonce: 1, lease_ms: 1000, identity: ClientIdentity::default() };
         let refusal = call(service.open(context(), open)).await.expect("an answer").expect_err("no session");
         if refusal != Refusal::ViewChanging {

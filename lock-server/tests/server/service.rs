@@ -318,7 +318,7 @@ fn outdated_clients_and_connections_to_the_wrong_cluster_or_member_are_refused_w
         let at = &cluster.endpoints[primary - 1];
         let client = Client::open(&cluster, LONG).await;
         let refused =
-            async |hello: Hello| wire::dial(at, &hello, LONG).await.map(|_| ()).expect_err("refused").to_string();
+            async |hello: Hello| wire::dial(None, at, &hello, LONG).await.map(|_| ()).expect_err("refused").to_string();
         let foreign = Hello { role: wire::Role::Client, cluster: 7, sender: 0, secret: 0 };
         assert!(refused(foreign).await.contains("belongs to cluster"));
         let standby = Hello { role: wire::Role::Client, cluster: 0, sender: client.session.0, secret: client.nonce };

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use wire::{Expected, Hello, Role, Tls, dial_with};
+use wire::{Expected, Hello, Role, Tls, dial};
 
 use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
@@ -20,7 +20,7 @@ pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> 
     let now = SystemTime::now();
     let of_member = |(id, address): (u64, String)| async move {
         let (endpoint, hello) = (address.parse().ok()?, Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 });
-        let dialled = dial_with(Some((tls, Expected::AnyMember)), &endpoint, &hello, cluster.timeout).await;
+        let dialled = dial(Some((tls, Expected::AnyMember)), &endpoint, &hello, cluster.timeout).await;
         warning(&format!("member {id}"), &dialled.ok()?.0.validity()?, now)
     };
     let members = join_all(cluster.answered().into_iter().map(of_member)).await;

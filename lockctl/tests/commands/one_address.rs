@@ -115,7 +115,7 @@ fn without_a_primary_the_member_answers_itself_and_names_no_address() {
 async fn a_connection_to_a_primary_that_hangs_is_closed_when_another_one_serves() {
     let (server, _) = start();
     let (port, client) = (server.endpoint.parse().expect("an address"), hello(Role::Client));
-    let dial = async || wire::dial(&port, &client, TIMEOUT).await.ok().filter(|(.., member)| *member != 3);
+    let dial = async || wire::dial(None, &port, &client, TIMEOUT).await.ok().filter(|(.., member)| *member != 3);
     let (mut connection, _, first) = test_cluster::wait::found("a primary", dial).await;
     signal(server.cluster.pid(first as usize), Signal::STOP);
     assert!(soon("the end of the connection", connection.read_u8()).await.is_err());
@@ -126,7 +126,7 @@ async fn a_connection_to_a_primary_that_hangs_is_closed_when_another_one_serves(
 async fn a_forwarded_connection_is_never_a_members_and_is_not_forwarded_again() {
     let (server, _) = start();
     let port = server.endpoint.parse().expect("an address");
-    let refusal = wire::dial(&port, &hello(Role::Peer), TIMEOUT).await.expect_err("refused").to_string();
+    let refusal = wire::dial(None, &port, &hello(Role::Peer), TIMEOUT).await.expect_err("refused").to_string();
     assert!(refusal.contains("this is a forward-listen port"), "{refusal}");
 
     let front = wire::Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a port");
@@ -136,5 +136,5 @@ async fn a_forwarded_connection_is_never_a_members_and_is_not_forwarded_again() 
         let member = wire::forwarding::connect(&port, true, Duration::from_secs(20)).await.expect("connected");
         wire::forwarding::relay(client, member).await;
     });
-    assert_eq!(wire::dial(&address, &hello(Role::Client), TIMEOUT).await.expect("welcomed").2, 3);
+    assert_eq!(wire::dial(None, &address, &hello(Role::Client), TIMEOUT).await.expect("welcomed").2, 3);
 }

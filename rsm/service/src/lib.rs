@@ -32,7 +32,6 @@
 mod calls;
 mod certificate_files;
 pub mod certificates;
-mod compat;
 mod connections;
 #[cfg(feature = "break-points")]
 mod control;
@@ -53,16 +52,11 @@ mod reachability;
 mod serve;
 mod service_manager;
 mod signals;
-mod standby;
 mod status;
 mod store_files;
 mod telemetry;
 
-#[doc(hidden)]
-pub use crate::calls::serve_calls_over;
-#[doc(hidden)]
-pub use crate::calls::{Arrival, Responder, Shortcut, answer_calls_with_shortcut};
-pub use crate::calls::{Call, LargePlace, answer_calls, serve_calls};
+pub use crate::calls::{Arrival, Call, LargePlace, Responder, Shortcut, no_shortcut, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 #[doc(hidden)]
 pub use crate::certificate_files::client_name;

@@ -151,7 +151,7 @@ where
     let endpoint = endpoint.parse().map_err(|error: wire::EndpointError| Failure::Wrong(error.to_string()))?;
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let (connection, _, _) =
-        wire::dial(&endpoint, &hello, CALL_TIMEOUT).await.map_err(|error| again(error.to_string()))?;
+        wire::dial(None, &endpoint, &hello, CALL_TIMEOUT).await.map_err(|error| again(error.to_string()))?;
     let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn();
     match call(service).await {
         Ok(Ok(answer)) => Ok(answer),

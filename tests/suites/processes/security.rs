@@ -120,7 +120,7 @@ fn run(test: impl Future<Output = ()>) {
 /// Connects as a member. Returns the reason of the refusal.
 async fn speaks_as_member(at: &Endpoint, tls: &Tls, sender: u64) -> String {
     let hello = Hello { role: Role::Peer, cluster: 0, sender, secret: 7 };
-    match wire::dial_with(Some((tls, Expected::AnyMember)), at, &hello, DEADLINE).await {
+    match wire::dial(Some((tls, Expected::AnyMember)), at, &hello, DEADLINE).await {
         Err(DialError::Refused(reason)) => reason,
         Err(error) => panic!("not refused in words: {error}"),
         Ok(_) => panic!("taken as member {sender}"),

@@ -61,7 +61,7 @@ impl Member {
     ) -> Result<Arc<Self>, DialError> {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
-        let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+        let (connection, cluster, _) = wire::dial(tls, endpoint, &hello, timeout).await?;
         let is_recent = connection.revision() >= DATABASE_REVISION;
         let knows_patches = connection.revision() >= PATCH_REVISION;
         let knows_replays = connection.revision() >= REPLAY_REVISION;

@@ -450,7 +450,7 @@ async fn lock_cluster(endpoints: &[Endpoint], tls: Option<&Tls>) -> Result<u128,
     }
     let ask = async |endpoint: &Endpoint| {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        match wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, DIAL_TIMEOUT).await {
+        match wire::dial(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, DIAL_TIMEOUT).await {
             Ok((_, 0, _)) => Err(format!("{endpoint}: the cluster does not exist yet")),
             Ok((_, cluster, _)) => Ok(cluster),
             Err(error) => Err(format!("{endpoint}: {error}")),

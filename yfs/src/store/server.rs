@@ -10,13 +10,15 @@ use futures::future::try_join_all;
 use rsm::limits::COMMAND_MAX_BYTES;
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, Slot, SlotState, StartError};
 use rsm_service::{
-    BootstrapPolicy, Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls_over,
+    BootstrapPolicy, Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, no_shortcut,
+    serve_calls,
 };
 use tarpc::context::Context;
-use tarpc::server::InFlightRequest;
+use tarpc::server::Serve;
+use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use wire::{Connection, Hello, Tls};
+use wire::{Connection, Tls};
 
 use super::catch_up::CatchUp;
 use super::copier::Copier;
@@ -118,9 +120,10 @@ struct Mounts {
 }
 
 impl Clients for Mounts {
-    async fn serve(self: &Arc<Self>, connection: Connection, _: Hello) {
-        let execute = |request: InFlightRequest<_, _>, _| request.execute(self.service.clone().serve());
-        serve_calls_over(connection, receipts::sending, &self.connections, execute).await;
+    async fn serve(self: &Arc<Self>, connection: Connection) {
+        let answer = |context, request, _| self.service.clone().serve().serve(context, request);
+        serve_calls(connection, receipts::sending, &self.connections, watch::Sender::new(()), no_shortcut, answer)
+            .await;
     }
 }
 

@@ -41,7 +41,7 @@ impl Session {
     pub(crate) async fn open(primary: &str, tls: Option<&Tls>, task: u32) -> Result<Session> {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
-        let (connection, ..) = wire::dial_with(tls, &primary.parse()?, &hello, TIMEOUT).await?;
+        let (connection, ..) = wire::dial(tls, &primary.parse()?, &hello, TIMEOUT).await?;
         let mut session =
             Session { connection, buffer: BytesMut::new(), id: SessionId(0), calls: 0, next: 1, release: None };
         let nonce = u128::from(std::process::id()) << 32 | u128::from(task);

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::{DialError, Endpoint, Expected, Hello, Listener, Role, Tls, TlsFiles, Welcome, dial, dial_with};
+use crate::{DialError, Endpoint, Expected, Hello, Listener, Role, Tls, TlsFiles, Welcome, dial};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const HELLO: Hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
@@ -143,13 +143,13 @@ fn both_sides_check_each_others_certificates() {
         let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
         for expected in [Expected::AnyMember, Expected::Member(1)] {
-            let dialled = dial_with(Some((&client, expected)), &endpoint, &HELLO, DEADLINE).await;
+            let dialled = dial(Some((&client, expected)), &endpoint, &HELLO, DEADLINE).await;
             let (connection, ..) = dialled.expect("welcomed");
             assert!(connection.has_certificate_for("member-1.plumeria"));
             assert!(!connection.has_certificate_for("member-2.plumeria"));
             assert_eq!(outcomes.recv().await.expect("an outcome"), Ok(vec!["indexer-7".to_owned()]));
         }
-        let other = dial_with(Some((&client, Expected::Member(2))), &endpoint, &HELLO, DEADLINE).await;
+        let other = dial(Some((&client, Expected::Member(2))), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(other.expect_err("it is member 1"));
         assert!(line.contains("is not for member-2.plumeria, but for"), "{line}");
     });
@@ -172,7 +172,7 @@ fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is
             assert!(line.contains(there), "{line}");
             let line = outcomes.recv().await.expect("an outcome").expect_err("refused");
             assert!(line.contains(here), "{line}");
-            let dialled = dial_with(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
+            let dialled = dial(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
             dialled.expect("the next is served");
             outcomes.recv().await.expect("an outcome").expect("accepted");
         }
@@ -186,7 +186,7 @@ fn a_side_without_tls_is_named_in_the_error() {
         let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
         let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
-        let error = dial(&endpoint, &HELLO, DEADLINE).await.expect_err("refused");
+        let error = dial(None, &endpoint, &HELLO, DEADLINE).await.expect_err("refused");
         assert!(error.wants_tls(), "{error}");
         let line = error.to_string();
         assert!(line.contains("the other side speaks TLS, this side does not"), "{line}");
@@ -199,8 +199,7 @@ fn a_side_without_tls_is_named_in_the_error() {
             let mut connection = plain.accept().await.expect("a connection");
             connection.read_hello().await.expect_err("no hello").to_string()
         };
-        let (dialled, line) =
-            tokio::join!(dial_with(Some((&client, Expected::AnyMember)), &at, &HELLO, DEADLINE), serving);
+        let (dialled, line) = tokio::join!(dial(Some((&client, Expected::AnyMember)), &at, &HELLO, DEADLINE), serving);
         assert!(line.contains("the other side speaks TLS"), "{line}");
         let line = refused(dialled.expect_err("refused"));
         assert!(line.contains("does the other side speak TLS?"), "{line}");
@@ -224,8 +223,8 @@ fn the_timeout_of_a_dial_applies_to_each_round_trip() {
             tokio::time::sleep(ROUND_TRIP).await;
             connection.welcome(&Welcome::Accepted { cluster: 7, member: 1 }).await.expect("written");
         };
-        let dial = dial_with(Some((&client, Expected::AnyMember)), &at, &HELLO, 2 * ROUND_TRIP);
-        assert_eq!(tokio::join!(dial, serving).0.expect("welcomed").2, 1);
+        let dialling = dial(Some((&client, Expected::AnyMember)), &at, &HELLO, 2 * ROUND_TRIP);
+        assert_eq!(tokio::join!(dialling, serving).0.expect("welcomed").2, 1);
     });
 }
 
@@ -241,7 +240,7 @@ fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() 
             let connection = listener.accept().await.expect("a connection");
             connection.secured_in_turn(&member, Some(&queue)).await.expect("no refusal").is_some()
         };
-        let dial = async |expected, limit| drop(dial_with(Some((&member, expected)), &at, &HELLO, limit).await);
+        let dial = async |expected, limit| drop(dial(Some((&member, expected)), &at, &HELLO, limit).await);
         let blocked = queue.block();
         assert!(tokio::join!(secured(), dial(Expected::Member(1), DEADLINE)).0);
         let impatient = async {
@@ -286,7 +285,7 @@ fn a_client_certificate_with_a_members_names_cannot_serve() {
         let (_member_dir, server_tls) = written(&ca, &false_member, None);
         let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
         let (endpoint, _outcomes) = server(server_tls).await;
-        let dialled = dial_with(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
+        let dialled = dial(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(dialled.expect_err("refused"));
         assert!(
             line.contains("is not for server authentication: its extended key usage allows client authentication"),
@@ -349,9 +348,8 @@ fn new_files_replace_the_old_ones_only_if_they_are_right() {
         let (_old_dir, old_client) = written(&old, &old.client("indexer-7"), None);
         let (_new_dir, new_client) = written(&new, &new.client("indexer-7"), None);
         let (endpoint, _outcomes) = server(member.clone()).await;
-        let dials = async |client: &Tls| {
-            dial_with(Some((client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await.map(drop)
-        };
+        let dials =
+            async |client: &Tls| dial(Some((client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await.map(drop);
         dials(&old_client).await.expect("the old CA");
         std::fs::write(dir.path().join("it.crt"), "half a certi").expect("written");
         member.refresh();

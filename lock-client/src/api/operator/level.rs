@@ -76,7 +76,7 @@ pub(super) async fn ask_since(
     call: AddedCall,
 ) -> Result<AddedAnswer, Refusal> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let dialled = wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, SLOW_DIAL_TIMEOUT).await;
+    let dialled = wire::dial(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, SLOW_DIAL_TIMEOUT).await;
     let (connection, _, member) = dialled.map_err(|_| Refusal::Unknown)?;
     if connection.revision() < revision {
         return Err(Refusal::Invalid(format!("member {member} has an older version: install the new one first")));

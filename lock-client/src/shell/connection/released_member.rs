@@ -73,7 +73,7 @@ pub(crate) async fn dial_callbacks(
     let dial = async |SessionProof { session, nonce }| {
         let hello = Hello { role: Role::Callback, cluster: 0, sender: session.0, secret: nonce };
         let tls = tls.as_ref().map(|tls| (tls, Expected::AnyMember));
-        let reason = match wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await {
+        let reason = match wire::dial(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await {
             Ok((connection, ..)) => return Ok((session, Some(connection))),
             Err(error @ DialError::Refused(_)) => error.to_string(),
             Err(error) => return Err(Err(error.to_string())),

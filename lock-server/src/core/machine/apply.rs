@@ -119,14 +119,6 @@ impl Machine {
         session.0 <= self.applied && !self.lives(session)
     }
 
-    /// Whether to accept a callback connection with this nonce: the session was opened with it, or
-    /// has ended. A client learns that its session has ended from the answer to its next
-    /// keep-alive. It sends keep-alives only while it has a callback connection, so this connection
-    /// must be accepted.
-    pub fn admits_callback(&self, session: SessionId, nonce: u128) -> bool {
-        self.is_opened_by(session, nonce) || self.has_ended(session)
-    }
-
     /// Whether the session is live.
     pub fn lives(&self, session: SessionId) -> bool {
         self.sessions.live(session).is_some()

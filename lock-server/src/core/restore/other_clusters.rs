@@ -16,7 +16,7 @@ pub(crate) struct Answer {
     /// The address that was asked.
     pub(crate) address: String,
     pub(crate) cluster: ClusterId,
-    /// Name of the cluster. `None` if the member's version does not report it.
+    /// Name of the cluster. `None` if the member is too old to be asked.
     pub(crate) name: Option<String>,
     pub(crate) activity: Activity,
     /// The addresses in the member's view.
@@ -62,6 +62,11 @@ impl Answer {
         self.activity >= Activity::Presumed
     }
 
+    /// Whether the member itself reports that it serves in this cluster.
+    pub(crate) fn serves_in(&self, cluster: ClusterId) -> bool {
+        self.cluster == cluster && self.is_active() && self.name.is_some()
+    }
+
     fn may_be_named(&self, name: &str) -> bool {
         self.name.as_ref().is_none_or(|reported| reported == name)
     }
@@ -96,7 +101,7 @@ impl Starter<'_> {
 
     /// The most certain answer that forbids the start.
     pub(crate) fn obstacle<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
-        if answers.iter().any(|answer| answer.cluster == self.view.cluster && answer.is_active()) {
+        if answers.iter().any(|answer| answer.serves_in(self.view.cluster)) {
             return None;
         }
         let forbids = |answer: &&Answer| could_serve_beside(answer, self.view) && self.is_related(answer);

@@ -10,8 +10,7 @@
 //!
 //! With TLS, a member executes a request for a session only if the connection's certificate has the
 //! DNS names and URIs that are bound to the session. A connection binds its names to a session by proving
-//! the nonce: it has opened or attached the session, or it is the session's callback connection,
-//! whose hello contains the nonce.
+//! the nonce: it has opened or attached the session.
 //!
 //! # Why it is safe
 //!

@@ -324,7 +324,7 @@ async fn socket_of_primary(members: Vec<Endpoint>) -> Option<Endpoint> {
 
 async fn status_of(endpoint: &Endpoint) -> Option<MemberStatus> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let (connection, _, _) = wire::dial(endpoint, &hello, ASK_TIMEOUT).await.ok()?;
+    let (connection, _, _) = wire::dial(None, endpoint, &hello, ASK_TIMEOUT).await.ok()?;
     let client = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn();
     timeout(ASK_TIMEOUT, client.status(tarpc::context::current())).await.ok()?.ok()
 }

@@ -60,7 +60,7 @@ impl Secured {
 
     async fn dial(&self, tls: &Tls, member: usize, hello: Hello) -> Result<Connection, wire::DialError> {
         let endpoint = &self.cluster.endpoints[member - 1];
-        let dialled = wire::dial_with(Some((tls, Expected::AnyMember)), endpoint, &hello, Duration::from_secs(5)).await;
+        let dialled = wire::dial(Some((tls, Expected::AnyMember)), endpoint, &hello, Duration::from_secs(5)).await;
         dialled.map(|(connection, _, _)| connection)
     }
 

@@ -82,7 +82,7 @@ fn on_members<F: Future<Output = anyhow::Result<()>>>(
 
 async fn connect(endpoint: &Endpoint) -> anyhow::Result<CounterClient> {
     let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let (connection, ..) = wire::dial(endpoint, &hello, Duration::from_secs(1)).await?;
+    let (connection, ..) = wire::dial(None, endpoint, &hello, Duration::from_secs(1)).await?;
     Ok(CounterClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }
 

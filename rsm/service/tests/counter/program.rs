@@ -7,12 +7,14 @@ use std::sync::Arc;
 use clap::Parser;
 use rsm::{Application, Handle, StateMachine};
 use rsm_service::{
-    Clients, ConnectionCounters, EXIT_FAULT, Families, Member, MemberWatch, Page, Program, ServeFlags, serve_calls,
+    Clients, ConnectionCounters, EXIT_FAULT, Families, Member, MemberWatch, Page, Program, ServeFlags, no_shortcut,
+    serve_calls,
 };
 use tarpc::context::Context;
-use tarpc::server::InFlightRequest;
+use tarpc::server::Serve;
+use tokio::sync::watch;
+use wire::Connection;
 use wire::status::MemberStatus;
-use wire::{Connection, Hello};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "counter",
@@ -112,10 +114,9 @@ impl Counter for Server {
 }
 
 impl Clients for Server {
-    async fn serve(self: &Arc<Self>, connection: Connection, _: Hello) {
-        let execute =
-            |request: InFlightRequest<CounterRequest, CounterResponse>, _| request.execute(Server::clone(self).serve());
-        serve_calls(connection, &self.connections, execute).await;
+    async fn serve(self: &Arc<Self>, connection: Connection) {
+        let answer = |context, request, _| Server::clone(self).serve().serve(context, request);
+        serve_calls(connection, wire::transport, &self.connections, watch::Sender::new(()), no_shortcut, answer).await;
     }
 }
 

@@ -83,7 +83,7 @@ impl LinkContext {
         // Without an incarnation, the end of this connection does not mean that the process has ended.
         let hello = Hello { role: Role::Peer, cluster, sender: self.identity().member.0, secret: Incarnation::NONE.0 };
         let tls = self.tls.as_ref().map(|tls| (tls, Expected::Member(member.0)));
-        let (connection, _, found) = wire::dial_with(tls, endpoint, &hello, TIMEOUT_MAX).await.ok()?;
+        let (connection, _, found) = wire::dial(tls, endpoint, &hello, TIMEOUT_MAX).await.ok()?;
         (found == member.0).then_some(connection)
     }
 
@@ -340,7 +340,7 @@ impl Link {
         let hello = Hello { role: Role::Peer, cluster, sender: member.0, secret: incarnation.0 };
         let tls = self.context.tls.as_ref().map(|tls| (tls, Expected::Member(self.to.0)));
         let began = Instant::now();
-        match wire::dial_with(tls, endpoint, &hello, self.dial_timeout).await {
+        match wire::dial(tls, endpoint, &hello, self.dial_timeout).await {
             Ok((_, _, found)) | Err(DialError::Outdated { member: found, .. }) if found != self.to.0 => {
                 Err(format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to))
             }

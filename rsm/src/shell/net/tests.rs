@@ -240,7 +240,7 @@ async fn connect(
     incoming: &Arc<Incoming>,
 ) -> (Connection, JoinHandle<Result<(), PeerError>>) {
     let hello = Hello { role: Role::Peer, cluster: 7, sender: 1, secret: 11 };
-    let dial = wire::dial(endpoint, &hello, DEADLINE);
+    let dial = wire::dial(None, endpoint, &hello, DEADLINE);
     let serving = async {
         let (connection, hello) = accept(listener).await;
         let incoming = Arc::clone(incoming);
@@ -309,7 +309,7 @@ fn a_member_below_the_oldest_revision_gets_no_messages_and_its_own_connection_is
             Incoming::new(context).serve(connection, &hello).await
         };
         let hello = Hello { role: Role::Peer, cluster: 7, sender: 2, secret: 22 };
-        let (dialled, _) = tokio::join!(wire::dial(&endpoint, &hello, DEADLINE), serving);
+        let (dialled, _) = tokio::join!(wire::dial(None, &endpoint, &hello, DEADLINE), serving);
         let refusal = dialled.expect_err("refused").to_string();
         assert!(refusal.contains("member 2 does not count") && refusal.contains("upgrade it"), "{refusal}");
     });
@@ -356,7 +356,7 @@ fn an_unknown_member_is_refused_with_a_reason() {
                 let (connection, hello) = accept(&listener).await;
                 incoming.serve(connection, &hello).await
             };
-            let (dialled, served) = tokio::join!(wire::dial(&endpoint, &hello, DEADLINE), serving);
+            let (dialled, served) = tokio::join!(wire::dial(None, &endpoint, &hello, DEADLINE), serving);
             assert!(matches!(served, Err(PeerError::Refused(reason)) if reason.contains(words)));
             assert!(dialled.expect_err("refused").to_string().contains(words));
         }

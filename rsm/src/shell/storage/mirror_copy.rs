@@ -220,7 +220,7 @@ async fn attempt(
 ) -> Result<Copied, Failure> {
     let hello = Hello { role: Role::Peer, cluster: cluster.0, sender: own.member.0, secret: own.incarnation.0 };
     let tls = tls.map(|tls| (tls, Expected::Member(mirror.member.0)));
-    let dialled = wire::dial_with(tls, endpoint, &hello, timeout).await;
+    let dialled = wire::dial(tls, endpoint, &hello, timeout).await;
     let (connection, _, found) = dialled.map_err(|error| match error {
         wire::DialError::Timeout(_) => Failure::Timeout,
         error => Failure::Broken(error.to_string()),
@@ -334,7 +334,7 @@ mod tests {
 
     use super::*;
     use crate::shell::net::link::MemberService;
-    use crate::{Envelope, Incarnation, Kind, MemberId, Payload};
+    use crate::{Incarnation, Kind, MemberId, Payload};
 
     /// A mirror with a snapshot that is too large. Counts the requests.
     #[derive(Clone, Default)]
@@ -345,7 +345,7 @@ mod tests {
             None
         }
 
-        async fn deliver(self, _: context::Context, _: Vec<Envelope>) {}
+        async fn retired(self, _: context::Context) {}
 
         async fn copy(self, _: context::Context, _: CopyRequest) -> CopyAnswer {
             self.0.fetch_add(1, Ordering::Relaxed);

@@ -239,7 +239,7 @@ async fn report(stage: &Stage, report: RecoveryReport) -> Result<RecoveryAnswer,
     let hello = wire::Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
     for endpoint in &stage.endpoints {
         let endpoint = endpoint.parse().expect("an endpoint");
-        let (connection, _, _) = wire::dial(&endpoint, &hello, DEADLINE).await.expect("it listens");
+        let (connection, _, _) = wire::dial(None, &endpoint, &hello, DEADLINE).await.expect("it listens");
         let service = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn();
         match service.report_recovery(tarpc::context::current(), report).await.expect("an answer") {
             Err(Refusal::NotPrimary { .. } | Refusal::ViewChanging) => {}

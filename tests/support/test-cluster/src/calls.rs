@@ -35,7 +35,7 @@ pub async fn call<T>(answer: impl Future<Output = Result<T, RpcError>>) -> Resul
 /// The member does not welcome the client within [`CALL`].
 pub async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialError> {
     let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
+    let (connection, _, _) = wire::dial(None, endpoint, &hello, CALL).await?;
     Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }
 
