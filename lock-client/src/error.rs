@@ -166,13 +166,13 @@ pub enum QueryError {
 }
 
 impl QueryError {
-    /// The error if the primary is too old for a call. It has no variant of its own, because programs
-    /// match this enum exhaustively. The client makes it, so it does not depend on a server's wording.
+    /// The error if the cluster has not enabled a feature. It has no variant of its own, because programs match this
+    /// enum exhaustively. The client makes it, so it does not depend on a server's wording.
     pub(crate) fn unsupported() -> Self {
-        QueryError::Refused("the server has a version that does not know this call".to_owned())
+        QueryError::Refused("the cluster has not enabled this feature: upgrade all members first".to_owned())
     }
 
-    /// Returns whether the primary's version is too old to support the call.
+    /// Returns whether the cluster does not support the call until its members are upgraded.
     pub fn is_unsupported(&self) -> bool {
         *self == QueryError::unsupported()
     }

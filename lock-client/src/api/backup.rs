@@ -3,9 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use lock_protocol::{
-    AddedAnswer, AddedCall, BACKUP_VIEW_REVISION, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal,
-};
+use lock_protocol::{AddedAnswer, AddedCall, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
 use tarpc::client::RpcError;
 use wire::Tls;
 
@@ -53,14 +51,9 @@ pub async fn fetch_backup<W: Write>(
         return Err(other());
     };
     // A restore learns the old cluster's members from the member's *view*. It warns if that view is older than the
-    // state, so the view is read second. An older server lacks this call, and its backup has no view.
-    let view = if connected.server.revision >= BACKUP_VIEW_REVISION {
-        let answer = answer_within(PART_TIMEOUT, endpoint, service.added(context(), AddedCall::BackupView)).await?;
-        let AddedAnswer::BackupView(view) = answer else { return Err(other()) };
-        view
-    } else {
-        Vec::new()
-    };
+    // state, so the view is read second.
+    let answer = answer_within(PART_TIMEOUT, endpoint, service.added(context(), AddedCall::BackupView)).await?;
+    let AddedAnswer::BackupView(view) = answer else { return Err(other()) };
 
     let mut writer = BackupWriter::begin_with_view(place()?, header.clone(), &view)?;
     while writer.written() < header.state_bytes {

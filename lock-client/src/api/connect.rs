@@ -234,8 +234,8 @@ impl Builder {
     /// Shares the connection and thread of `client`, including its endpoints, cluster and certificate. The new client
     /// has its own session, name, lease, cache and queue positions. It neither keeps `client` alive nor closes with it.
     ///
-    /// Use this if one process needs many sessions, so that their renewals are batched. In a forked process, or while
-    /// the primary runs version 0.1.1 or earlier, the new client gets its own connection.
+    /// Use this if one process needs many sessions, so that their renewals are batched. In a forked process, the
+    /// new client gets its own connection.
     #[must_use]
     pub fn share_connection(mut self, client: &LockClient) -> Self {
         self.link = Some(Arc::clone(client.link()));

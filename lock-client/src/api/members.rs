@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use lock_protocol::phrases::COUNTDOWN_PAUSED;
 use lock_protocol::{
-    About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query, QueryAnswer, Refusal,
-    RetainedLocks, Role,
+    About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer, Refusal, RetainedLocks, Role,
 };
 use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, Tls};
@@ -129,17 +128,13 @@ pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option
     ask_member(endpoint, tls, |service| async move { service.activity(context()).await }).await
 }
 
-/// Returns the cluster's name and a member's software version, or `None` if the member is too old to report
-/// them. Requires a tokio runtime.
+/// Returns the cluster's name and a member's software version. A successful result is never `None`. Requires a
+/// tokio runtime.
 ///
 /// # Errors
 /// The endpoint is invalid, or the member did not respond.
 pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<About>, QueryError> {
-    let Connected { server, .. } = &dial_member(endpoint, tls).await?;
-    match server.revision < PERMIT_REVISION {
-        true => Ok(None),
-        false => answer_of(endpoint, server.service.about(context())).await.map(Some),
-    }
+    ask_member(endpoint, tls, |service| async move { service.about(context()).await }).await.map(Some)
 }
 
 /// Asks the primary for dead sessions with retained locks, and whether there are more. Requires a tokio

@@ -1,6 +1,6 @@
 //! Sessions that run inside other sessions.
 
-use lock_protocol::{Nesting, SessionId, TEAM_REVISION};
+use lock_protocol::{Nesting, SessionId};
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
@@ -17,6 +17,6 @@ impl LockClient {
     pub async fn set_parent(&self, parent: SessionId) -> Result<bool, QueryError> {
         let (shared, nesting) = (self.shared(), Nesting { session: self.session(), parent });
         let ask = |service: Service| async move { service.set_parent(context(), nesting).await };
-        Ok(shared.ask(TEAM_REVISION, ask).await?)
+        Ok(shared.ask(ask).await?)
     }
 }

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{
-    BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, Mark, Marked, Mode, PERMIT_REVISION, Period,
-    RunOutcome, Schedule, SetMark, TEAM_REVISION, lease_margin,
+    BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, Mark, Marked, Mode, Period, RunOutcome, Schedule,
+    SetMark, lease_margin,
 };
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
-use crate::shell::connection::calls::CallError;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
@@ -204,8 +203,8 @@ impl Run {
         Ok(())
     }
 
-    /// Reports the outcome; only the first report counts. With [`Retry::AfterFailure`], a success marks the period, and
-    /// members running older versions store only that mark. During an outage, the call retries until the guard is lost.
+    /// Reports the outcome; only the first report counts. With [`Retry::AfterFailure`], a success marks the period.
+    /// During an outage, the call retries until the guard is lost.
     ///
     /// # Errors
     /// See [`OnceError`].
@@ -224,10 +223,7 @@ impl Run {
         let (session, number) = (shared.session_id(), self.number);
         let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
         let ask = async |service: Service| service.end_run(context(), end.clone()).await;
-        let is_stored = match shared.ask(TEAM_REVISION, ask).await {
-            Err(CallError::UnknownCall) => false,
-            answer => answer.map_err(QueryError::from)?,
-        };
+        let is_stored = shared.ask(ask).await?;
         // The cluster has no record of a run that began before an upgrade, or that an operator has deleted.
         if !is_stored && self.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
             // While the lock is held, only an earlier call of this function can have set a mark.
@@ -251,14 +247,7 @@ impl LockGuard {
         let mark = self.attempt(&shared, period, started);
         let (number, marks_on_success) = (mark.number, retry == Retry::AfterFailure);
         let begin = BeginRun { mark, schedule, marks_on_success, reports_end };
-        let ask = || async {
-            match begin_run(&shared, &begin).await {
-                Err(CallError::UnknownCall) => {
-                    set_mark(&shared, SetMark { only_check: marks_on_success, ..begin.mark.clone() }).await
-                }
-                begun => other_mark(begun.map_err(QueryError::from)?.marked),
-            }
-        };
+        let ask = || async { other_mark(begin_run(&shared, &begin).await?.marked) };
         if let Some(other) = self.until_answered(ask).await? {
             return Ok(Err(other));
         }
@@ -324,17 +313,16 @@ fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -
     SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }
 }
 
-/// The call counts as unknown until all members know it.
-async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Box<Begun>, CallError> {
+/// A primary of 0.1.9 answers `None` while its cluster has not enabled runs.
+async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Box<Begun>, QueryError> {
     let ask = |service: Service| async move { service.begin_run(context(), begin.clone()).await };
-    shared.ask(TEAM_REVISION, ask).await?.ok_or(CallError::UnknownCall)
+    shared.ask(ask).await?.ok_or_else(QueryError::unsupported)
 }
 
 async fn set_mark(shared: &Shared, mark: SetMark) -> Result<Option<Mark>, OnceError> {
     let mark = &mark;
     let ask = |service: Service| async move { service.set_mark(context(), mark.clone()).await };
-    let answer = shared.ask(PERMIT_REVISION, ask).await;
-    other_mark(answer.map_err(QueryError::from)?)
+    other_mark(shared.ask(ask).await?)
 }
 
 fn other_mark(marked: Marked) -> Result<Option<Mark>, OnceError> {

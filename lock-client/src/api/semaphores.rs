@@ -4,18 +4,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{FencingToken, LockName, NameError, PERMIT_REVISION, PermitSize, PermitSizeError};
+use lock_protocol::{FencingToken, LockName, NameError, PermitSize, PermitSizeError};
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::cluster::ClusterIdentity;
-use crate::shell::connection::dial::context;
-use crate::shell::connection::line::Service;
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
-use crate::shell::sync::atomic::Ordering;
 use crate::shell::validity::{Loss, Standing};
 
 /// Why a permit was not acquired.
@@ -25,7 +22,7 @@ pub enum PermitError {
     /// The limit or weight is invalid.
     #[error(transparent)]
     Size(#[from] PermitSizeError),
-    /// A member runs a version without semaphores, or is disconnected when the cluster first uses them.
+    /// The server answered in a way that this client does not support.
     #[error("{0}")]
     Unsupported(String),
     /// An error that can also occur when acquiring a lock.
@@ -151,31 +148,8 @@ impl Semaphore {
 
     async fn ask(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
         let permits = &self.client.parts().permits;
-        if !permits.is_enabled.load(Ordering::Relaxed) {
-            Box::pin(self.enable()).await?;
-        }
         let held = acquire_permit(permits, &self.name, self.size, wait, asked).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
-    }
-
-    /// Makes sure that every member knows permits (L36). A member that does not would close the
-    /// connection whenever the client sent it the request, and the session would be lost.
-    async fn enable(&self) -> Result<(), PermitError> {
-        let shared = self.client.shared();
-        let ask = async |service: Service| service.enable_permits(context(), self.name.clone()).await;
-        loop {
-            let answer = shared.ask(PERMIT_REVISION, ask).await;
-            match answer.map_err(QueryError::from) {
-                Ok(()) => break,
-                Err(QueryError::NoPrimary { .. }) => {}
-                Err(QueryError::Refused(reason)) => return Err(PermitError::Unsupported(reason)),
-                Err(QueryError::Denied(reason)) => return Err(AcquireError::Denied(reason).into()),
-                Err(QueryError::Name(error)) => return Err(error.into()),
-                Err(QueryError::Closed) => return Err(shared.ending().unwrap_or(AcquireError::SessionLost).into()),
-            }
-        }
-        self.client.parts().permits.is_enabled.store(true, Ordering::Relaxed);
-        Ok(())
     }
 }
 

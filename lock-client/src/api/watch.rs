@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{FetchChanges, Listed, Listing, LockName, PERMIT_REVISION, PermitChanges};
+use lock_protocol::{FetchChanges, Listed, Listing, LockName, PermitChanges};
 
 use crate::api::client::LockClient;
 use crate::api::operator::{Operator, Via, another_answer};
@@ -12,7 +12,6 @@ use crate::core::follower::{Follower, Question, WAIT_MS, Watched};
 use crate::core::permit_watch::{PermitWatching, SemaphoreEvent, WatchedPermits};
 use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
 use crate::error::QueryError;
-use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
@@ -36,7 +35,7 @@ impl Watch {
     /// Dropping the future never loses an event.
     ///
     /// # Errors
-    /// The access rules deny the watch, the server runs an older version, or the session has ended.
+    /// The access rules deny the watch, or the session has ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
         next_event(&self.operator, &mut self.watching).await
     }
@@ -157,11 +156,11 @@ impl Asks for Watching {
         match self.question() {
             WatchQuestion::Read(read) => {
                 let ask = async |service: Service| service.read_locks(context(), read.clone()).await;
-                self.on_page(operator.call_within(WATCH_REVISION, &operator.calls().questions, timeout, ask).await?);
+                self.on_page(operator.call_within(&operator.calls().questions, timeout, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
                 let ask = async |service: Service| service.fetch_changes(context(), in_turn(operator, &fetch)).await;
-                self.on_changes(operator.call_within(WATCH_REVISION, &operator.calls().fetches, timeout, ask).await?);
+                self.on_changes(operator.call_within(&operator.calls().fetches, timeout, ask).await?);
             }
         }
         Ok(())
@@ -180,7 +179,7 @@ impl Asks for PermitWatching {
             Question::Read(after) => {
                 let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
                 let ask = async |service: Service| service.list(context(), listing.clone()).await;
-                let page = operator.call_within(PERMIT_REVISION, &operator.calls().questions, timeout, ask).await?;
+                let page = operator.call_within(&operator.calls().questions, timeout, ask).await?;
                 let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
                     return Err(another_answer());
                 };
@@ -189,7 +188,7 @@ impl Asks for PermitWatching {
             Question::Fetch(fetch) => {
                 let ask =
                     async |service: Service| service.fetch_permit_changes(context(), in_turn(operator, &fetch)).await;
-                match operator.call_within(PERMIT_REVISION, &operator.calls().fetches, timeout, ask).await? {
+                match operator.call_within(&operator.calls().fetches, timeout, ask).await? {
                     PermitChanges::Next { events, position } => self.on_changes(events, position),
                     PermitChanges::Lost => self.read_again(),
                 }

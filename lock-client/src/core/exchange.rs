@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits, Submission, TRANSFER_REVISION};
+use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits, Submission};
 
 use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
@@ -22,7 +22,7 @@ use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::view_check::renewal_due;
-use crate::core::wait_check::{ROUND_INTERVAL, WaitCheck};
+use crate::core::wait_check::WaitCheck;
 use crate::mutant::{self, Mutant};
 
 /// As a last resort, the client leaves a server that has not answered this many keep-alives of a session.
@@ -35,8 +35,6 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 const NOTICE_GRACE: Duration = Duration::from_millis(200);
 /// Shortest interval between two searches of a cache that is too large.
 const SWEEP_FULL: Duration = Duration::from_millis(500);
-/// The answer to a transfer or claim if the server does not know these requests.
-const NO_TICKETS: &str = "passing a lock needs servers of version 0.1.4 or later";
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +66,6 @@ impl From<Refusal> for Departure {
 #[derive(Debug)]
 pub(crate) struct Exchange {
     session: SessionId,
-    /// Whether the server knows transfers and claims.
-    knows_tickets: bool,
     /// Each unanswered submission.
     submissions: BTreeMap<BatchId, Vec<Request>>,
     pub(crate) wait_check: WaitCheck,
@@ -88,16 +84,14 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// A server with this revision has attached the session at this boot time, ns.
-    pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection, revision: u32) -> Self {
+    /// A server has attached the session at this boot time, ns.
+    pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> Self {
         let session = locks.session().id();
         locks.session().on_connected();
         locks.recoveries().on_connected();
-        let round_ns = next_turn_ns(connection, now_ns, ROUND_INTERVAL);
-        let wait_check = WaitCheck::new(revision, round_ns, &mut locks.outbox().queued);
+        let wait_check = WaitCheck::new(&locks.outbox().queued);
         Exchange {
             session,
-            knows_tickets: revision >= TRANSFER_REVISION,
             submissions: BTreeMap::new(),
             wait_check,
             sweep_ns: next_turn_ns(connection, now_ns, locks.table().sweep_interval()),
@@ -121,19 +115,6 @@ impl Exchange {
         spread: Duration,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
-        if !self.knows_tickets {
-            deny_tickets(locks);
-        }
-
-        // An older server cannot list the session's waits. Repeating the queued acquires in rounds makes up for a
-        // lost notice of a grant (L11).
-        if let Some(round_ns) = self.wait_check.round_ns
-            && now_ns >= round_ns
-        {
-            self.wait_check.round_ns = Some(next_turn_ns(connection, now_ns, ROUND_INTERVAL));
-            locks.outbox().queued.repeat_some();
-        }
-
         self.sweep_if_due(locks, now_ns, connection);
 
         // A renewal has brought a new revoke, and no notice has followed. The notices may go elsewhere (L16).
@@ -211,7 +192,7 @@ impl Exchange {
             return Some((CallKey::Waits, ClerkEffect::ListWaits(session)));
         }
         let mut outbox = locks.outbox();
-        if let Some((batch, submission)) = self.next_submission(&mut outbox, now_ns, self.knows_tickets) {
+        if let Some((batch, submission)) = self.next_submission(&mut outbox, now_ns) {
             let tickets = outbox.tickets.of(&submission.requests);
             let effect = if tickets.is_empty() {
                 ClerkEffect::Submit { batch, submission }
@@ -231,16 +212,9 @@ impl Exchange {
         Some((CallKey::Close, ClerkEffect::Close(session, locks.close_message())))
     }
 
-    /// Without `with_tickets`, there is no submission while a transfer or claim has to be sent.
-    pub(crate) fn next_submission(
-        &mut self,
-        outbox: &mut Outbox,
-        now_ns: u64,
-        with_tickets: bool,
-    ) -> Option<(BatchId, Submission)> {
-        let may_send = self.submissions.len() < SUBMISSIONS_IN_FLIGHT
-            && now_ns >= self.hold_until_ns
-            && (with_tickets || outbox.unsent_ticket().is_none());
+    /// Takes the next submission, if one may be sent.
+    pub(crate) fn next_submission(&mut self, outbox: &mut Outbox, now_ns: u64) -> Option<(BatchId, Submission)> {
+        let may_send = self.submissions.len() < SUBMISSIONS_IN_FLIGHT && now_ns >= self.hold_until_ns;
         if !may_send {
             return None;
         }
@@ -355,7 +329,7 @@ impl Exchange {
     pub(crate) fn next_ns(&self, locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> u64 {
         let call_ns = self.next_call_ns(locks, now_ns);
         let always = self.next_sweep_ns(locks).min(keep_alive_ns(locks, connection));
-        call_ns.into_iter().chain(self.attach_ns).chain(self.wait_check.round_ns).fold(always, u64::min)
+        call_ns.into_iter().chain(self.attach_ns).fold(always, u64::min)
     }
 
     /// Earliest boot time at which a call that waits for its time can be sent, ns.
@@ -378,16 +352,6 @@ impl Exchange {
         } else {
             self.sweep_ns
         }
-    }
-}
-
-/// Refuses the unsent transfers and claims, in place of a server that does not know such requests.
-fn deny_tickets(locks: &impl SharedSession) {
-    loop {
-        // The mutex of the outbox must be free again when the lock takes in the outcome.
-        let denied = locks.outbox().deny_unsent_ticket(NO_TICKETS);
-        let Some((request, outcome)) = denied else { return };
-        session_events::on_outcomes(locks, vec![request], vec![outcome]);
     }
 }
 

@@ -161,20 +161,9 @@ impl Outbox {
         }
     }
 
-    /// The first transfer or claim that is in no batch.
-    pub(super) fn unsent_ticket(&self) -> Option<RequestNumber> {
-        self.tickets.uses.keys().copied().find(|number| self.unsent.contains(number))
-    }
-
-    /// Answers that request in place of a server, and returns it.
-    pub(super) fn deny_unsent_ticket(&mut self, reason: &str) -> Option<(Request, Outcome)> {
-        let number = self.unsent_ticket()?;
-        self.unsent.remove(&number);
-        self.doubtful.remove(&number);
-        let request = Request { number, command: self.unanswered.remove(&number)? };
-        let outcome = Outcome::Denied { reason: reason.to_owned() };
-        self.tickets.on_outcome(&request, &outcome);
-        Some((request, outcome))
+    /// Whether a transfer or claim is in no batch yet.
+    pub(super) fn has_unsent_ticket(&self) -> bool {
+        self.tickets.uses.keys().any(|number| self.unsent.contains(number))
     }
 
     /// Repeats a queued acquire. The server does not execute it again, but reports its state.

@@ -1,14 +1,10 @@
 //! The acquires of a session that wait in the server's queues, and which of them to repeat (L11).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
 
 use lock_protocol::{Command, LockName, Request, RequestNumber};
 
 use crate::mutant::{self, Mutant};
-
-/// Most acquires that [`QueuedAcquires::repeat_some`] repeats.
-const ROUND_MAX: usize = 256;
 
 /// The locks of a set have the same number, and each is repeated alone.
 type Key = (RequestNumber, LockName);
@@ -19,8 +15,6 @@ pub(crate) struct QueuedAcquires {
     all: BTreeMap<Key, Command>,
     /// The part of `all` that has to be repeated.
     due: BTreeSet<Key>,
-    /// Last acquire of the previous round.
-    cursor: Option<Key>,
 }
 
 impl QueuedAcquires {
@@ -55,18 +49,6 @@ impl QueuedAcquires {
         self.due.extend(self.all.keys().filter(|(number, _)| is_stale(*number)).cloned());
     }
 
-    /// Repeats one round of acquires. Half of them are the oldest, which a semaphore grants first. The
-    /// other acquires take turns.
-    pub(crate) fn repeat_some(&mut self) {
-        self.due.extend(self.all.keys().take(ROUND_MAX / 2).cloned());
-        let Some(last_old) = self.all.keys().nth(ROUND_MAX / 2 - 1) else { return };
-        let after = self.cursor.as_ref().unwrap_or(last_old).max(last_old);
-        let later = self.all.range((Excluded(after), Unbounded)).chain(self.all.range((Excluded(last_old), Unbounded)));
-        let turn: Vec<Key> = later.take(ROUND_MAX / 2).map(|(key, _)| key.clone()).collect();
-        self.cursor = turn.last().cloned();
-        self.due.extend(turn);
-    }
-
     /// Takes the oldest acquire that has to be repeated.
     pub(crate) fn next_due(&mut self) -> Option<Request> {
         if mutant::is(Mutant::NeverAsksAgain) {
@@ -89,21 +71,6 @@ mod tests {
 
     fn due(queued: &mut QueuedAcquires) -> Vec<u64> {
         std::iter::from_fn(|| queued.next_due()).map(|request| request.number.0).collect()
-    }
-
-    #[test]
-    fn l11_each_round_is_limited_and_has_the_oldest_acquire_and_all_others_get_a_turn() {
-        for count in [1, 128, 129, 256, 257, 1000] {
-            let (mut queued, mut seen) = (QueuedAcquires::default(), BTreeSet::new());
-            (1..=count).for_each(|number| queued.insert(RequestNumber(number), acquire("a")));
-            for _ in 0..7 {
-                queued.repeat_some();
-                let round = due(&mut queued);
-                assert_eq!((round.len(), round[0]), (ROUND_MAX.min(count as usize), 1));
-                seen.extend(round);
-            }
-            assert_eq!(seen.len() as u64, count);
-        }
     }
 
     #[test]

@@ -3,14 +3,9 @@
 //! Invariant: a version counts as checked only if its list had every acquire that the client regarded
 //! as queued. So if a repeated acquire or its answer is lost, the next renewal starts another check.
 
-use std::time::Duration;
-
-use lock_protocol::{SessionWaits, WAITS_REVISION, WaitsVersion};
+use lock_protocol::{SessionWaits, WaitsVersion};
 
 use crate::core::queued::QueuedAcquires;
-
-/// Interval of the rounds of repeated acquires, if the server cannot list waits.
-pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The checks of one session on one connection.
 #[derive(Debug, Default)]
@@ -19,25 +14,19 @@ pub(crate) struct WaitCheck {
     is_due: bool,
     /// A request for the list is unanswered.
     is_asked: bool,
-    /// Boot time of the next round, ns. `None` if the server can list waits.
-    pub(crate) round_ns: Option<u64>,
 }
 
 impl WaitCheck {
-    /// Begins with a check, because notices get lost with a connection. `round_ns` is the boot time of
-    /// the first round, if a server with this revision needs rounds.
-    pub(crate) fn new(revision: u32, round_ns: u64, queued: &mut QueuedAcquires) -> Self {
-        let mut check = WaitCheck { round_ns: (revision < WAITS_REVISION).then_some(round_ns), ..WaitCheck::default() };
+    /// Begins with a check, because notices get lost with a connection.
+    pub(crate) fn new(queued: &QueuedAcquires) -> Self {
+        let mut check = WaitCheck::default();
         check.on_notices_lost(queued);
         check
     }
 
     /// Notices may have been lost.
-    pub(crate) fn on_notices_lost(&mut self, queued: &mut QueuedAcquires) {
-        match self.round_ns {
-            Some(_) => queued.repeat_if(|_| true),
-            None => self.is_due = !queued.is_empty(),
-        }
+    pub(crate) fn on_notices_lost(&mut self, queued: &QueuedAcquires) {
+        self.is_due = !queued.is_empty();
     }
 
     /// A renewal has reported this version.

@@ -167,7 +167,6 @@ async fn run(
     };
     let mut core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
     (core.pacing.lot, core.pacing.has_tls) = (rand::random(), link.cluster.tls.is_some());
-    core.revision = found.server.revision;
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
@@ -188,14 +187,10 @@ async fn run(
         tokio::select! {
             biased;
             next = task.connection.event() => event = Some(next),
-            Some((opened, join)) = opens.next() => match (opened, join) {
-                (Some(opened), Join { start, .. }) => task.begin(start, opened),
-                // The session needs a connection of its own. After an error, the caller asks again.
-                (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
-            },
+            Some((opened, start)) = opens.next() => task.begin(start, opened),
             Some(mut join) = joins.recv() => {
                 let calls = Arc::clone(&task.context.calls);
-                opens.push(async move { (join.search.run_on(&calls).await, join) });
+                opens.push(async move { (join.search.run_on(&calls).await, join.start) });
             }
             () = task.context.inbox.changed.notified() => {}
             () = &mut task.timer => {}
@@ -267,7 +262,6 @@ impl ClerkTask {
                 served.report(connection);
             }
             if is_over {
-                connection.forget(session);
                 ended.extend(served.remove(&session).map(|served| served.in_use));
             } else {
                 // This starts and stops the program's hooks that recover dead sessions.

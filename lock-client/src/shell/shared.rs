@@ -13,7 +13,7 @@ use crate::core::session::Session;
 use crate::core::session_events::Stage;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::clock::Clock;
-use crate::shell::connection::calls::{CallError, Calls, QUERY_TIMEOUT};
+use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::inbox::Inbox;
@@ -190,40 +190,32 @@ impl Shared {
         }
     }
 
-    /// [`Shared::call_revision`] with the limits of a query.
-    pub(crate) async fn ask<R, Fut: Answer<R>>(
-        &self,
-        revision: u32,
-        ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, CallError> {
-        self.call_revision(revision, &self.calls.questions, QUERY_TIMEOUT, ask).await
+    /// [`Shared::call`] with the limits of a query.
+    pub(crate) async fn ask<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
+        self.call(&self.calls.questions, QUERY_TIMEOUT, ask).await
     }
 
     /// Asks the primary until it answers or the time is over. If the primary changes, the new one
-    /// is asked.
-    ///
-    /// Only servers with at least this [`wire::REVISION`] know the call. An older server is not asked, and
-    /// the result is [`CallError::UnknownCall`]. Each call takes one of `permits`.
-    pub(crate) async fn call_revision<R, Fut: Answer<R>>(
+    /// is asked. Each call takes one of `permits`.
+    pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
-        revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, CallError> {
+    ) -> Result<R, QueryError> {
         let last = Mutex::new(None);
-        let asking = Box::pin(self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last));
+        let asking = Box::pin(self.calls.repeat(permits, ask, |pause| self.sleep(pause), &last));
         let limited = async {
             let limit = self.timeout(limit);
             let ended = std::pin::pin!(self.ended());
             // The end comes first, because the connection may still serve other sessions.
             match self.within(limit, select(ended, asking)).await {
                 Some(Either::Right((answer, _))) => answer,
-                Some(Either::Left(_)) => Err(QueryError::Closed.into()),
-                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
+                Some(Either::Left(_)) => Err(QueryError::Closed),
+                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }),
             }
         };
-        self.confine(QueryError::Closed.into(), limited).await
+        self.confine(QueryError::Closed, limited).await
     }
 
     /// See [`Session::timeout`].

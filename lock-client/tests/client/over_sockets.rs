@@ -318,21 +318,6 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
 }
 
 #[tokio::test]
-async fn a_client_lists_the_locks_of_servers_with_the_first_version() {
-    let cluster = Cluster::start(1);
-    cluster.control.is_first_version.store(true, Ordering::SeqCst);
-    let client = connect(&cluster, 10_000).await;
-    // The first question, before the client has its callback connection.
-    let (none, _) = soon("the answer", client.values_page("", None, 100)).await.expect("an answer");
-    assert_eq!(none, []);
-    let guard = client.acquire("l", Exclusive).await.expect("the lock");
-    let (locks, _) = soon("the answer", client.values_page("", None, 100)).await.expect("an answer");
-    assert_eq!(locks[0].holders[0].holder.token, guard.token());
-    let refused = soon("the refusal", client.watch("").next()).await.expect_err("there are no watches");
-    assert!(matches!(&refused, QueryError::Refused(reason) if reason.contains("version")), "{refused}");
-}
-
-#[tokio::test]
 async fn a_client_with_hundreds_of_questions_and_watches_keeps_its_connection() {
     const EACH: usize = 270;
     let cluster = Cluster::start(1);

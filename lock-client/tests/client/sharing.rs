@@ -1,7 +1,7 @@
 //! The connection of a client, to members of this release and of the first one.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_client::Mode::Exclusive;
@@ -18,12 +18,6 @@ async fn connect(builder: Builder) -> LockClient {
 
 fn builder(cluster: &Cluster, lease: Duration) -> Builder {
     LockClient::builder(cluster.addresses()).lease(lease)
-}
-
-fn start(members: usize, is_first_version: bool) -> Cluster {
-    let cluster = Cluster::start(members);
-    cluster.control.is_first_version.store(is_first_version, SeqCst);
-    cluster
 }
 
 async fn takes(client: &LockClient, name: &str) {
@@ -75,65 +69,42 @@ async fn a_shared_connection_outlives_its_first_session_and_comes_back_after_its
 }
 
 #[tokio::test]
-async fn all_sessions_of_a_connection_get_their_revokes_after_a_failover_to_any_version() {
-    for is_first_version in [false, true] {
-        let cluster = Cluster::start(2);
-        let first = connect(builder(&cluster, LONG)).await;
-        let second = connect(builder(&cluster, LONG).share_connection(&first)).await;
-        takes(&first, "first").await;
-        takes(&second, "second").await;
-        cluster.control.is_first_version.store(is_first_version, SeqCst);
-        cluster.control.set_primary(1);
-        cluster.control.kill(0);
-        let third = connect(builder(&cluster, LONG).share_connection(&first)).await;
-        takes(&third, "first").await;
-        takes(&third, "second").await;
-    }
-}
-
-#[tokio::test]
-async fn a_member_of_the_first_version_renews_more_sessions_of_a_connection_than_it_accepts_calls() {
-    let (cluster, lease) = (Cluster::start(2), Duration::from_secs(10));
-    let first = connect(builder(&cluster, lease)).await;
-    let shared = (0..300).map(|_| connect(builder(&cluster, lease).share_connection(&first)));
-    let clients = futures::future::join_all(shared).await;
-    let last = clients.iter().max_by_key(|client| client.session()).expect("there are some");
-    let guard = last.acquire("l", Exclusive).await.expect("the lock");
-    cluster.control.way_ms.store(500, SeqCst);
-    cluster.control.is_first_version.store(true, SeqCst);
+async fn all_sessions_of_a_connection_get_their_revokes_after_a_failover() {
+    let cluster = Cluster::start(2);
+    let first = connect(builder(&cluster, LONG)).await;
+    let second = connect(builder(&cluster, LONG).share_connection(&first)).await;
+    takes(&first, "first").await;
+    takes(&second, "second").await;
     cluster.control.set_primary(1);
     cluster.control.kill(0);
-    let killed = Instant::now();
-    until("a renewal from after the failover", || killed.elapsed() + guard.valid_for() > lease * 91 / 100).await;
+    let third = connect(builder(&cluster, LONG).share_connection(&first)).await;
+    takes(&third, "first").await;
+    takes(&third, "second").await;
 }
 
 #[tokio::test]
-async fn a_session_that_ended_during_a_failover_is_lost_on_any_version() {
-    for is_first_version in [false, true] {
-        let cluster = start(2, is_first_version);
-        let client = connect(builder(&cluster, LONG)).await;
-        let guard = client.acquire("l", Exclusive).await.expect("the lock");
-        cluster.control.expire_all();
-        cluster.control.set_primary(1);
-        cluster.control.kill(0);
-        soon("the loss", guard.lost()).await;
-    }
+async fn a_session_that_ended_during_a_failover_is_lost() {
+    let cluster = Cluster::start(2);
+    let client = connect(builder(&cluster, LONG)).await;
+    let guard = client.acquire("l", Exclusive).await.expect("the lock");
+    cluster.control.expire_all();
+    cluster.control.set_primary(1);
+    cluster.control.kill(0);
+    soon("the loss", guard.lost()).await;
 }
 
 #[tokio::test]
-async fn l16_a_session_without_notices_is_attached_again_on_any_version() {
-    for is_first_version in [false, true] {
-        let cluster = start(1, is_first_version);
-        let lease = Duration::from_secs(2);
-        let (one, two) = (connect(builder(&cluster, lease)).await, connect(builder(&cluster, lease)).await);
-        takes(&one, "l").await;
-        takes(&two, "other").await;
-        cluster.control.mute_callbacks.store(true, SeqCst);
-        let opened = cluster.control.callbacks_opened.load(SeqCst);
-        // The notice of the grant is lost too. The client asks again for queued locks.
-        takes(&two, "l").await;
-        until("it is attached again", || cluster.control.callbacks_opened.load(SeqCst) > opened).await;
-    }
+async fn l16_a_session_without_notices_is_attached_again() {
+    let cluster = Cluster::start(1);
+    let lease = Duration::from_secs(2);
+    let (one, two) = (connect(builder(&cluster, lease)).await, connect(builder(&cluster, lease)).await);
+    takes(&one, "l").await;
+    takes(&two, "other").await;
+    cluster.control.mute_callbacks.store(true, SeqCst);
+    let opened = cluster.control.callbacks_opened.load(SeqCst);
+    // The notice of the grant is lost too. The client asks again for queued locks.
+    takes(&two, "l").await;
+    until("it is attached again", || cluster.control.callbacks_opened.load(SeqCst) > opened).await;
 }
 
 #[tokio::test]

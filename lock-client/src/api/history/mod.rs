@@ -10,28 +10,22 @@ mod merge;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use lock_protocol::history::OUTAGE_REVISION;
 pub use lock_protocol::history::{
     BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryFilter, HistoryPage, HistoryQuery, Kind, Order, Position,
     RECORDS_MAX, Record, RecordJson,
 };
 #[doc(hidden)]
 pub use lock_protocol::history::{Impact, Outage};
-use lock_protocol::{
-    AddedAnswer, AddedCall, CLOCK_REVISION, IDENTITY_REVISION, Refusal, SessionId, TEAM_REVISION, ViewSummary,
-};
+use lock_protocol::{AddedAnswer, AddedCall, Refusal, SessionId, ViewSummary};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 use wire::{Endpoint, Tls};
 
 use crate::api::members::{answer_of, dial_member};
-use crate::api::operator::level;
 use crate::error::QueryError;
 use crate::shell::connection::dial::{Connected, context};
 
 /// Most addresses that are taken from views. A view comes from a member, which may list anything.
 const ADDRESSES_MAX: usize = 64;
-/// First protocol revision whose members accept a [`HistoryFilter`].
-const FILTER_REVISION: u32 = CLOCK_REVISION;
 
 /// The members' records for a time range. Serializes to the same JSON as `lockctl history`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,7 +82,7 @@ pub enum HistoryError {
     /// The access rules do not allow the client to list these names.
     #[error("{0}")]
     Denied(String),
-    /// The members run an older version, or have history disabled.
+    /// The members have history disabled.
     #[error("{0}")]
     Unsupported(String),
     /// The members could not be reached, or were too busy.
@@ -104,7 +98,7 @@ pub async fn read(endpoints: &[Endpoint], tls: Option<&Tls>, query: &HistoryQuer
     read_filtered(endpoints, tls, query, &HistoryFilter::default()).await
 }
 
-/// Like [`read`], but with a filter. Members older than 0.1.4 apply the limit first, and return no further pages.
+/// Like [`read`], but with a filter.
 ///
 /// # Errors
 /// See [`HistoryError`].
@@ -116,11 +110,10 @@ pub async fn read_filtered(
 ) -> Result<History, HistoryError> {
     let (members, mut unanswered) = find_members(endpoints, tls).await;
     check_same_cluster(&members)?;
-    let has_reached_all = !members.is_empty() && unanswered.is_empty();
 
     let (mut pages, mut outages, mut identities) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut errors = Vec::new();
-    for answer in join_all(members.iter().map(|member| member.ask(tls, query, filter))).await {
+    for answer in join_all(members.iter().map(|member| member.ask(query, filter))).await {
         match answer {
             // A member whose history is switched off adds nothing, and has not failed either.
             Ok((page, ..)) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
@@ -137,17 +130,10 @@ pub async fn read_filtered(
     }
     // One page is enough for a result, which lists the members that are missing.
     if pages.is_empty() {
-        return Err(why_no_history(&errors, &unanswered, has_reached_all));
+        return Err(why_no_history(&errors, &unanswered, !members.is_empty()));
     }
 
-    let mut history =
-        History { unanswered, identities, outages: merge::outages(outages), ..merge::merge(query, filter, pages) };
-    // A caller asks for the next page through the filter, so at least one member must accept filters.
-    let can_give_next_page = members.iter().any(|member| member.connected.server.revision >= FILTER_REVISION);
-    if !can_give_next_page {
-        history.next = None;
-    }
-    Ok(history)
+    Ok(History { unanswered, identities, outages: merge::outages(outages), ..merge::merge(query, filter, pages) })
 }
 
 /// Returns an error if the members belong to several clusters. A member without a cluster has the cluster id 0.
@@ -162,20 +148,16 @@ fn check_same_cluster(members: &[Member]) -> Result<(), HistoryError> {
 
 /// Chooses the error if no member gave a page. `errors` come from the members that were asked. `unanswered` has a line
 /// for each of these errors, and for the members that were not reached.
-fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_reached_all: bool) -> HistoryError {
+fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_members: bool) -> HistoryError {
     if let Some(denial) = errors.iter().find(|error| matches!(error, HistoryError::Denied(_))) {
         return denial.clone();
     }
 
-    // A member that is unreachable or busy may have a history, so a later attempt can succeed.
-    let reasons = format!("no member gave its history ({})", unanswered.join("; "));
-    if !has_reached_all || errors.iter().any(|error| matches!(error, HistoryError::Unavailable(_))) {
-        return HistoryError::Unavailable(reasons);
-    }
-    if unanswered.is_empty() {
+    if has_members && unanswered.is_empty() {
         return HistoryError::Unsupported("the history is off: the members have history-mib = 0".into());
     }
-    HistoryError::Unsupported(reasons)
+    // A member that is unreachable or busy may have a history, so a later attempt can succeed.
+    HistoryError::Unavailable(format!("no member gave its history ({})", unanswered.join("; ")))
 }
 
 /// A member's page, outages and identities.
@@ -188,70 +170,17 @@ struct Member {
 }
 
 impl Member {
-    /// Reads this member's history with the most complete call that its version knows.
-    async fn ask(
-        &self,
-        tls: Option<&Tls>,
-        query: &HistoryQuery,
-        filter: &HistoryFilter,
-    ) -> Result<Answer, HistoryError> {
+    async fn ask(&self, query: &HistoryQuery, filter: &HistoryFilter) -> Result<Answer, HistoryError> {
         let address = &self.address;
-        let revision = self.connected.server.revision;
-        if revision < TEAM_REVISION {
-            return Err(HistoryError::Unsupported(format!("{address}: its version keeps no history")));
-        }
-
-        let answer = if let Some(call) = added_call(revision, query, filter) {
-            self.ask_added(tls, call).await
-        } else {
-            // The oldest call has no filter. The merge applies the filter instead, but cannot reach a later page.
-            if filter.below.is_some() {
-                return Err(HistoryError::Unsupported(format!("{address}: its version gives only the first page")));
-            }
-            self.ask_unfiltered(query).await
-        };
-        match answer {
-            Ok(Ok(answer)) => Ok(answer),
+        let call = AddedCall::HistoryWithIdentities(Box::new((query.clone(), filter.clone())));
+        match answer_of(address, self.connected.server.service.added(context(), call)).await {
+            Ok(Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))) => Ok((page, outages, identities)),
+            Ok(Ok(_)) => Err(HistoryError::Unavailable(format!("{address}: it answered another question"))),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
             Err(error) => Err(HistoryError::Unavailable(error.to_string())),
         }
     }
-
-    /// Makes the oldest call for the history, whose answer has no outages and no identities.
-    async fn ask_unfiltered(&self, query: &HistoryQuery) -> Result<Result<Answer, Refusal>, QueryError> {
-        let answer = answer_of(&self.address, self.connected.server.service.history(context(), query.clone())).await?;
-        Ok(answer.map(|page| (page, Vec::new(), BTreeMap::new())))
-    }
-
-    /// Makes a call of [`added_call`], on a connection of its own.
-    async fn ask_added(&self, tls: Option<&Tls>, call: AddedCall) -> Result<Result<Answer, Refusal>, QueryError> {
-        let silent = || QueryError::Refused(format!("{}: no answer", self.address));
-        let endpoint: Endpoint = self.address.parse().map_err(|_| silent())?;
-        match level::ask(&endpoint, tls, call).await {
-            Ok(AddedAnswer::History(page)) => Ok(Ok((page, Vec::new(), BTreeMap::new()))),
-            Ok(AddedAnswer::HistoryWithOutages(page, outages)) => Ok(Ok((page, outages, BTreeMap::new()))),
-            Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities)) => Ok(Ok((page, outages, identities))),
-            Ok(_) | Err(Refusal::Unknown) => Err(silent()),
-            Err(refusal) => Ok(Err(refusal)),
-        }
-    }
-}
-
-/// The newest call for the history that a member of this revision knows. Returns `None` if the member knows no call
-/// that gives more than the oldest one.
-fn added_call(revision: u32, query: &HistoryQuery, filter: &HistoryFilter) -> Option<AddedCall> {
-    let asked = Box::new((query.clone(), filter.clone()));
-    if revision >= IDENTITY_REVISION {
-        return Some(AddedCall::HistoryWithIdentities(asked));
-    }
-    if revision >= OUTAGE_REVISION {
-        return Some(AddedCall::HistoryWithOutages(asked));
-    }
-    if revision >= FILTER_REVISION && *filter != HistoryFilter::default() {
-        return Some(AddedCall::History(asked));
-    }
-    None
 }
 
 /// Connects to the endpoints, and then to the members of the newest view that were not among them.

@@ -1,10 +1,10 @@
 //! Functions for operators: whether members create a cluster, and letting them do so.
 
-use lock_protocol::{AddedAnswer, AddedCall, BOOTSTRAP_REVISION, Refusal};
+use lock_protocol::{AddedAnswer, AddedCall, Refusal};
 use wire::{Endpoint, Tls};
 
 use super::Operator;
-use super::level::ask_since;
+use super::level::ask;
 
 impl Operator {
     /// Returns whether one member would help to create a cluster without an operator, if no member had data.
@@ -13,7 +13,7 @@ impl Operator {
     /// As [`Operator::level_at`].
     #[doc(hidden)]
     pub async fn may_bootstrap_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
-        match ask_since(BOOTSTRAP_REVISION, member, tls, AddedCall::MayBootstrap).await? {
+        match ask(member, tls, AddedCall::MayBootstrap).await? {
             AddedAnswer::MayBootstrap(may) => Ok(may),
             _ => Err(Refusal::Unknown),
         }
@@ -26,7 +26,7 @@ impl Operator {
     /// As [`Operator::level_at`]. Also [`Refusal::Invalid`] if the member has another code or none.
     #[doc(hidden)]
     pub async fn allow_bootstrap_at(member: &Endpoint, tls: Option<&Tls>, code: &str) -> Result<(), Refusal> {
-        match ask_since(BOOTSTRAP_REVISION, member, tls, AddedCall::AllowBootstrap(code.to_owned())).await? {
+        match ask(member, tls, AddedCall::AllowBootstrap(code.to_owned())).await? {
             AddedAnswer::BootstrapAllowed => Ok(()),
             _ => Err(Refusal::Unknown),
         }

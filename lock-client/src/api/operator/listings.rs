@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use lock_protocol::{
-    ForceRelease, ForcedGrant, Listed, Listing, LockName, Nesting, PERMIT_REVISION, Page, PermitEntry, SessionEntry,
-    TEAM_REVISION,
-};
+use lock_protocol::{ForceRelease, ForcedGrant, Listed, Listing, LockName, Nesting, Page, PermitEntry, SessionEntry};
 
 use super::{Operator, another_answer};
 use crate::api::client::LOCKS_MAX;
@@ -65,7 +62,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        self.call(PERMIT_REVISION, |service| {
+        self.call(|service| {
             let force = force.clone();
             async move { service.force_permit(context(), force).await }
         })
@@ -118,18 +115,12 @@ impl Operator {
         Ok(WaitGraph::nested(all, nestings))
     }
 
-    /// Servers of older versions have no nestings.
     async fn nestings(&self, prefix: &str) -> Result<Vec<Nesting>, QueryError> {
         let page = |last: Option<&Nesting>| {
             let after = last.map(|last| last.session);
-            self.call(TEAM_REVISION, move |service| async move {
-                service.nestings(context(), prefix.to_owned(), after).await
-            })
+            self.call(move |service| async move { service.nestings(context(), prefix.to_owned(), after).await })
         };
-        match collect(page).await {
-            Err(error) if error.is_unsupported() => Ok(Vec::new()),
-            nestings => nestings,
-        }
+        collect(page).await
     }
 
     /// Returns possible deadlocks among the locks and semaphores with this prefix; see
@@ -158,9 +149,9 @@ impl Operator {
     /// Returns one page of a listing.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn list(&self, listing: Listing) -> Result<Listed, QueryError> {
-        self.call(PERMIT_REVISION, |service| {
+        self.call(|service| {
             let listing = listing.clone();
             async move { service.list(context(), listing).await }
         })

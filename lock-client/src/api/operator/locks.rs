@@ -2,14 +2,13 @@
 
 use lock_protocol::{
     AddedAnswer, AddedCall, FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES, ParkedLock,
-    Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, TRANSFER_REVISION, WatchedLock,
+    Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, WatchedLock,
 };
 
 use super::listings::collect;
 use super::{Operator, another_answer};
 use crate::api::client::LOCKS_MAX;
 use crate::error::QueryError;
-use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
@@ -50,8 +49,7 @@ impl Operator {
         }
     }
 
-    /// Like [`Operator::locks_page`], but includes the holders' published values. The first server version
-    /// does not support values.
+    /// Like [`Operator::locks_page`], but includes the holders' published values.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -62,16 +60,10 @@ impl Operator {
         limit: usize,
     ) -> Result<(Vec<WatchedLock>, bool), QueryError> {
         let page_limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
-        let read = ReadLocks { prefix: prefix.to_owned(), after: after.clone(), limit: page_limit, watch: false };
+        let read = ReadLocks { prefix: prefix.to_owned(), after, limit: page_limit, watch: false };
         let ask = async |service: Service| service.read_locks(context(), read.clone()).await;
-        match self.call(WATCH_REVISION, ask).await {
-            Ok(page) => Ok((page.locks, page.more)),
-            Err(error) if error.is_unsupported() => {
-                let (page, more) = self.locks_page(prefix, after, limit).await?;
-                Ok((page.into_iter().map(WatchedLock::from).collect(), more))
-            }
-            Err(error) => Err(error),
-        }
+        let page = self.call(ask).await?;
+        Ok((page.locks, page.more))
     }
 
     /// Returns the holders and waiters of a lock.
@@ -95,25 +87,21 @@ impl Operator {
             return Ok(None);
         };
         let call = AddedCall::Parked { prefix: lock.name.as_str().to_owned(), after: None };
-        let ask = async |service: Service| service.added(context(), call.clone()).await;
-        match self.call(TRANSFER_REVISION, ask).await {
-            Ok(AddedAnswer::Parked(page)) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
-            Ok(_) => Err(another_answer()),
-            Err(error) if error.is_unsupported() => Ok(None),
-            Err(error) => Err(error),
+        match self.call_added(call).await? {
+            AddedAnswer::Parked(page) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
+            _ => Err(another_answer()),
         }
     }
 
     /// Returns the parked locks with this prefix, sorted by name.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn parked_locks(&self, prefix: &str) -> Result<Vec<ParkedLock>, QueryError> {
         collect(|last: Option<&ParkedLock>| {
             let call = AddedCall::Parked { prefix: prefix.to_owned(), after: last.map(|last| last.name.clone()) };
             async move {
-                let ask = async |service: Service| service.added(context(), call.clone()).await;
-                match self.call(TRANSFER_REVISION, ask).await? {
+                match self.call_added(call).await? {
                     AddedAnswer::Parked(page) => Ok(page),
                     _ => Err(another_answer()),
                 }
@@ -140,7 +128,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn force_release(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
         let ask = async |service: Service| service.force_release(context(), force.clone()).await;
-        self.call(0, ask).await
+        self.call(ask).await
     }
 
     /// Frees a retained lock without waiting for recovery or the lock delay, so the dead session's
@@ -152,7 +140,7 @@ impl Operator {
     pub async fn force_kept(&self, name: impl AsRef<str>, token: FencingToken) -> Result<Vec<ForcedGrant>, QueryError> {
         let name = LockName::new(name)?;
         let ask = async |service: Service| service.force_kept(context(), name.clone(), token).await;
-        self.call(0, ask).await
+        self.call(ask).await
     }
 
     /// Sends a query to the primary.
@@ -161,6 +149,6 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn query(&self, query: Query) -> Result<QueryAnswer, QueryError> {
         let ask = async |service: Service| service.query(context(), query.clone()).await;
-        self.call(0, ask).await
+        self.call(ask).await
     }
 }

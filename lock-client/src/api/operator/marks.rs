@@ -1,8 +1,6 @@
 //! Functions for operators: jobs and their marks.
 
-use lock_protocol::{
-    DeletedMarks, Job, Listed, Listing, LockName, Mark, PERMIT_REVISION, Page, RunOutcome, TEAM_REVISION,
-};
+use lock_protocol::{DeletedMarks, Job, Listed, Listing, LockName, Mark, Page};
 
 use super::listings::collect;
 use super::{Operator, another_answer};
@@ -11,8 +9,7 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
 impl Operator {
-    /// Returns the jobs with this prefix and their latest runs, sorted by name. Older servers store
-    /// only marks, so they report every outcome as [`RunOutcome::Unknown`].
+    /// Returns the jobs with this prefix and their latest runs, sorted by name.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -29,13 +26,7 @@ impl Operator {
             let (prefix, after) = (prefix.to_owned(), after.clone());
             async move { service.jobs(context(), prefix, after).await }
         };
-        match self.call(TEAM_REVISION, ask).await {
-            Err(error) if error.is_unsupported() => {}
-            page => return page,
-        }
-        let Page { entries, more } = self.marks_page(prefix, after).await?;
-        let job = |run| Job { run, is_marked: true, outcome: RunOutcome::Unknown, ended_ms: None, schedule: None };
-        Ok(Page { entries: entries.into_iter().map(job).collect(), more })
+        self.call(ask).await
     }
 
     /// Returns the job with this name, as [`Operator::jobs`] does.
@@ -77,7 +68,7 @@ impl Operator {
         let Some(Job { run: mark, .. }) = self.job(name.as_str()).await? else { return Ok(None) };
         // The answer has no mark if the request was repeated, or if a later run has replaced the
         // mark. This mark is gone in both cases.
-        self.call(PERMIT_REVISION, |service| {
+        self.call(|service| {
             let (name, token) = (name.clone(), mark.token);
             async move { service.delete_mark(context(), name, token).await }
         })
@@ -90,9 +81,9 @@ impl Operator {
     /// the count may be too low.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn delete_marks(&self, prefix: &str, after: Option<LockName>) -> Result<DeletedMarks, QueryError> {
-        self.call(TEAM_REVISION, |service| {
+        self.call(|service| {
             let (prefix, after) = (prefix.to_owned(), after.clone());
             async move { service.delete_marks(context(), prefix, after).await }
         })

@@ -1,7 +1,7 @@
 //! The functions for operators, with or without a session.
 
 mod bootstrap;
-pub(super) mod level;
+mod level;
 mod listings;
 mod locks;
 mod marks;
@@ -12,11 +12,13 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lock_protocol::{AddedAnswer, AddedCall};
 use tokio::sync::Semaphore;
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
 use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
+use crate::shell::connection::dial::context;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::connection::sessionless::Sessionless;
 
@@ -56,27 +58,28 @@ impl Operator {
         }
     }
 
-    /// Asks the primary, if it has at least this [`wire::REVISION`]. The call must be safe to repeat.
-    pub(super) async fn call<R, Fut: Answer<R>>(
-        &self,
-        revision: u32,
-        ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, QueryError> {
-        self.call_within(revision, &self.calls().questions, QUERY_TIMEOUT, ask).await
+    /// Asks the primary. The call must be safe to repeat.
+    pub(super) async fn call<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
+        self.call_within(&self.calls().questions, QUERY_TIMEOUT, ask).await
+    }
+
+    /// Like [`Operator::call`], for a call outside of the tarpc service.
+    async fn call_added(&self, call: AddedCall) -> Result<AddedAnswer, QueryError> {
+        let call = &call;
+        self.call(|service| async move { service.added(context(), call.clone()).await }).await
     }
 
     /// Like [`Operator::call`], with another timeout. The call takes one of `permits`.
     pub(super) async fn call_within<R, Fut: Answer<R>>(
         &self,
-        revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
-        Ok(match &self.0 {
-            Via::Session(client) => client.shared().call_revision(revision, permits, limit, ask).await?,
-            Via::Sessionless(connection) => connection.call_revision(revision, permits, limit, ask).await?,
-        })
+        match &self.0 {
+            Via::Session(client) => client.shared().call(permits, limit, ask).await,
+            Via::Sessionless(connection) => connection.call(permits, limit, ask).await,
+        }
     }
 
     async fn pause(&self, time: Duration) -> Result<(), QueryError> {

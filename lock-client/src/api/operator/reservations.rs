@@ -3,17 +3,13 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use lock_protocol::reservation::{
-    RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take, TakeOver,
-};
+use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver};
 use lock_protocol::{AddedAnswer, AddedCall, LockName, Page, SessionId};
 
 use super::listings::collect;
 use super::{Operator, another_answer};
 use crate::api::client::LockClient;
 use crate::error::QueryError;
-use crate::shell::connection::dial::context;
-use crate::shell::connection::line::Service;
 
 /// Time after which a waiting take checks whether another call of its holder has got the reservation, or whether its
 /// take-over can proceed.
@@ -28,7 +24,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 impl Operator {
     /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
     pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
-        match self.ask_about_reservations(AddedCall::Reservation(call)).await? {
+        match self.call_added(AddedCall::Reservation(call)).await? {
             AddedAnswer::Reservation(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
@@ -49,29 +45,17 @@ impl Operator {
         self.list_reservations(AddedCall::Reservations { prefix: prefix.to_owned(), is_exact: false, after }).await
     }
 
-    /// Returns the first page of the reservations of the lock and the semaphore with this name. Servers of an older
-    /// version have none.
+    /// Returns the first page of the reservations of the lock and the semaphore with this name.
     pub async fn reservations_of(&self, name: &LockName) -> Result<Vec<Reservation>, QueryError> {
         let call = AddedCall::Reservations { prefix: name.as_str().to_owned(), is_exact: true, after: None };
-        match self.list_reservations(call).await {
-            Err(error) if error.is_unsupported() => Ok(Vec::new()),
-            page => Ok(page?.entries),
-        }
+        Ok(self.list_reservations(call).await?.entries)
     }
 
     async fn list_reservations(&self, call: AddedCall) -> Result<Page<Reservation>, QueryError> {
-        match self.ask_about_reservations(call).await? {
+        match self.call_added(call).await? {
             AddedAnswer::Reservations(page) => Ok(page),
             _ => Err(another_answer()),
         }
-    }
-
-    async fn ask_about_reservations(&self, call: AddedCall) -> Result<AddedAnswer, QueryError> {
-        let ask = |service: Service| {
-            let call = call.clone();
-            async move { service.added(context(), call).await }
-        };
-        self.call(RESERVATION_REVISION, ask).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! Functions for operators: who uses how much of the cluster, and ending a session.
 
-use lock_protocol::{Evicted, OwnedSession, SessionId, TEAM_REVISION, Usage};
+use lock_protocol::{Evicted, OwnedSession, SessionId, Usage};
 
 use super::Operator;
 use super::listings::collect;
@@ -12,10 +12,10 @@ impl Operator {
     /// Returns each resource's usage and limit, and each identity's usage and quota.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn usage(&self) -> Result<Usage, QueryError> {
         let page = |after: Option<String>| {
-            self.call(TEAM_REVISION, move |service| {
+            self.call(move |service| {
                 let after = after.clone();
                 async move { service.usage(context(), after).await }
             })
@@ -34,11 +34,11 @@ impl Operator {
     /// Like [`Operator::sessions`], but includes each session's identity and lock entries.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn owned_sessions(&self) -> Result<Vec<OwnedSession>, QueryError> {
         collect(|last: Option<&OwnedSession>| {
             let after = last.map(|last| last.entry.session);
-            self.call(TEAM_REVISION, move |service| async move { service.owned_sessions(context(), after).await })
+            self.call(move |service| async move { service.owned_sessions(context(), after).await })
         })
         .await
     }
@@ -48,8 +48,8 @@ impl Operator {
     /// [`crate::ForceRelease::now`]. Requires the `force-release` permission for all names.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    /// See [`QueryError`].
     pub async fn end_session(&self, session: SessionId, now: bool) -> Result<Evicted, QueryError> {
-        self.call(TEAM_REVISION, |service| async move { service.end_session(context(), session, now).await }).await
+        self.call(|service| async move { service.end_session(context(), session, now).await }).await
     }
 }

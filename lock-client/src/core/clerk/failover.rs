@@ -224,7 +224,6 @@ impl<L: SharedSession> Clerk<L> {
         &mut self,
         now: Clocks,
         endpoint: Endpoint,
-        revision: u32,
         answer: Result<Vec<bool>, Refusal>,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
@@ -238,7 +237,7 @@ impl<L: SharedSession> Clerk<L> {
         }
         match answer {
             Ok(live) => {
-                self.adopt(now_ns, endpoint, revision);
+                self.adopt(now_ns, endpoint);
                 return self.on_attached(now, live);
             }
             Err(busy @ Refusal::Busy(_)) => self.search.on_postponed(now_ns, &endpoint, busy.to_string()),
@@ -251,7 +250,7 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     /// Makes this connection of the pool that of the sessions. Those that were not offered are attached next (L30).
-    fn adopt(&mut self, now_ns: u64, endpoint: Endpoint, revision: u32) {
+    fn adopt(&mut self, now_ns: u64, endpoint: Endpoint) {
         let offered = self.offered.extract_if(.., |(to, _)| *to == endpoint).flat_map(|(_, ids)| ids).collect();
         self.disconnect();
         self.end_search();
@@ -259,7 +258,7 @@ impl<L: SharedSession> Clerk<L> {
         self.pass_on_pool_effects();
         self.effects.push(ClerkEffect::Adopt(endpoint.clone()));
 
-        (self.endpoint, self.revision) = (endpoint, revision);
+        self.endpoint = endpoint;
         let sessions = self.sessions_to_attach().collect();
         let mut connection = Connection::new(now_ns, sessions, self.known_server(), &self.pacing, self.spread());
         connection.on_attach_sent(offered, now_ns);

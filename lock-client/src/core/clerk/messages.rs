@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, RenewedWaits, RequestNumber,
-    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
+    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber, SessionEnd, SessionId,
+    SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
 };
 use wire::Endpoint;
 
@@ -44,8 +44,6 @@ pub enum ClerkEvent {
     AttachedAt {
         /// The server.
         endpoint: Endpoint,
-        /// Its [`wire::REVISION`].
-        revision: u32,
         /// Whether each of the sessions may still exist.
         answer: Result<Vec<bool>, Refusal>,
     },
@@ -67,9 +65,7 @@ pub enum ClerkEvent {
         answer: Result<Vec<Outcome>, Refusal>,
     },
     /// The answer to [`ClerkEffect::Renew`].
-    Renewed(Result<RenewedSessions, Refusal>),
-    /// Like `Renewed`, from a server that can list waits.
-    RenewedWaits(Result<RenewedWaits, Refusal>),
+    Renewed(Result<RenewedWaits, Refusal>),
     /// The answer to [`ClerkEffect::ListWaits`].
     Waits(SessionId, Result<SessionWaits, Refusal>),
     /// The answer to a report about a recovery.

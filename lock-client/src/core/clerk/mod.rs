@@ -57,8 +57,6 @@ pub(crate) struct Clerk<L> {
     search: Search,
     /// The server of the current or last connection.
     endpoint: Endpoint,
-    /// Revision of that server.
-    pub(crate) revision: u32,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
     pub(crate) pacing: StormPacing,
@@ -86,7 +84,6 @@ impl<L: SharedSession> Clerk<L> {
         Clerk {
             search: Search::new(route, pace),
             endpoint,
-            revision: wire::REVISION,
             view: None,
             pacing: StormPacing::default(),
             offered: Vec::new(),
@@ -126,7 +123,12 @@ impl<L: SharedSession> Clerk<L> {
     pub(crate) fn submit_now(&mut self, now_ns: u64, session: SessionId) -> Option<(BatchId, Submission)> {
         let connection = self.connection.as_mut().filter(|connection| connection.is_free())?;
         let entry = self.sessions.get(session).filter(|entry| entry.locks.stage() == Stage::Open)?;
-        let (batch, submission) = entry.exchange.as_mut()?.next_submission(&mut entry.locks.outbox(), now_ns, false)?;
+        let mut outbox = entry.locks.outbox();
+        // The caller sends only plain submissions, so transfers and claims wait for the clerk.
+        if outbox.has_unsent_ticket() {
+            return None;
+        }
+        let (batch, submission) = entry.exchange.as_mut()?.next_submission(&mut outbox, now_ns)?;
         connection.on_sent(session, CallKey::Submission(batch), now_ns);
         Some((batch, submission))
     }
@@ -148,9 +150,7 @@ impl<L: SharedSession> Clerk<L> {
         match event {
             ClerkEvent::Pool(endpoint, event) => self.on_pool_event(now_ns, &endpoint, event),
             ClerkEvent::Replaced(endpoint) => self.on_cluster_replaced(now_ns, &endpoint),
-            ClerkEvent::AttachedAt { endpoint, revision, answer } => {
-                self.on_attached_at(now, endpoint, revision, answer)?;
-            }
+            ClerkEvent::AttachedAt { endpoint, answer } => self.on_attached_at(now, endpoint, answer)?,
             ClerkEvent::Written(releases) => self.on_written(releases),
             ClerkEvent::Disconnected(reason) => return Err(Departure::elsewhere(reason)),
             // A busy server is no reason to leave. The client attaches again after a pause.
@@ -161,12 +161,8 @@ impl<L: SharedSession> Clerk<L> {
             }
             ClerkEvent::Attached(answer) => self.on_attached(now, answer?)?,
             ClerkEvent::Notices(answer) => self.on_notices(answer?),
-            // A session's *waits* are its queued acquires, and their *version* changes whenever they do. An older
-            // server reports no versions.
-            ClerkEvent::Renewed(answer) => {
-                self.on_renewed(now, answer.map(|renewed| RenewedWaits { renewed, versions: Vec::new() }))?;
-            }
-            ClerkEvent::RenewedWaits(answer) => self.on_renewed(now, answer)?,
+            // A session's *waits* are its queued acquires, and their *version* changes whenever they do.
+            ClerkEvent::Renewed(answer) => self.on_renewed(now, answer)?,
             // The server's list of waits shows whether the client has missed the notice of a grant (L11).
             ClerkEvent::Waits(session, answer) => {
                 if let Some((exchange, locks)) = self.end_call(now_ns, session, CallKey::Waits) {
@@ -341,7 +337,7 @@ impl<L: SharedSession> Clerk<L> {
             }
             // A session that attaches again on the same connection (L16) keeps its unanswered calls.
             if exchange.is_none() {
-                *exchange = Some(Exchange::new(&**locks, now.boot_ns, connection, self.revision));
+                *exchange = Some(Exchange::new(&**locks, now.boot_ns, connection));
             }
         }
 
@@ -362,7 +358,7 @@ impl<L: SharedSession> Clerk<L> {
             if let Some(exchange) = exchange {
                 exchange.on_notified();
                 if notices.is_empty() {
-                    exchange.wait_check.on_notices_lost(&mut locks.outbox().queued);
+                    exchange.wait_check.on_notices_lost(&locks.outbox().queued);
                 }
             }
             session_events::on_notices(&**locks, notices);

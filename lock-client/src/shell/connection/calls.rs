@@ -14,8 +14,6 @@ use crate::shell::sync::atomic::AtomicU64;
 
 /// Timeout of a query to the primary or a member. For the primary, it grows if the cluster is slow.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// [`wire::REVISION`] of servers that know watches and values.
-pub(crate) const WATCH_REVISION: u32 = 1;
 /// Pause before a call to the primary is repeated.
 const CALL_PAUSE: Duration = Duration::from_millis(50);
 /// Most queries to the primary that are under way at the same time. Others wait. A server accepts 256
@@ -24,10 +22,6 @@ const QUESTIONS_MAX: usize = 64;
 /// Maximum number of watch calls that are under way at the same time. These calls wait at the
 /// server for changes.
 const FETCHES_MAX: usize = 128;
-
-/// Most keep-alives that are under way on the connection to a member of an earlier version, which
-/// takes one in each call.
-const KEEP_ALIVES_MAX: usize = 24;
 
 /// What the calls on one connection share.
 #[derive(Debug)]
@@ -43,8 +37,6 @@ pub(crate) struct Calls {
     pub(crate) questions: Semaphore,
     /// Permits for watches that wait for changes, at most [`FETCHES_MAX`].
     pub(crate) fetches: Semaphore,
-    /// Permits for single keep-alives, at most [`KEEP_ALIVES_MAX`].
-    pub(crate) keep_alives: Semaphore,
     /// Number of the next value that the program publishes.
     pub(crate) next_value: AtomicU64,
 }
@@ -57,7 +49,6 @@ impl Calls {
             is_disconnected: AtomicBool::new(false),
             questions: Semaphore::new(QUESTIONS_MAX),
             fetches: Semaphore::new(FETCHES_MAX),
-            keep_alives: Semaphore::new(KEEP_ALIVES_MAX),
             next_value: AtomicU64::new(1),
         }
     }
@@ -72,30 +63,26 @@ impl Calls {
     }
 
     /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other
-    /// failure. See `Shared::call_revision`.
+    /// failure. See `Shared::call`.
     pub(crate) async fn repeat<R, Fut: Answer<R>>(
         &self,
-        revision: u32,
         permits: &Semaphore,
         ask: impl Fn(Service) -> Fut,
         sleep: impl Fn(Duration) -> tokio::time::Sleep,
         last: &Mutex<Option<String>>,
-    ) -> Result<R, CallError> {
+    ) -> Result<R, QueryError> {
         let mut server = self.server.subscribe();
         loop {
             let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
-            let Ok(Some(current)) = current else { return Err(QueryError::Closed.into()) };
-            if current.revision < revision {
-                return Err(CallError::UnknownCall);
-            }
+            let Ok(Some(current)) = current else { return Err(QueryError::Closed) };
             let permit = permits.acquire().await;
             let answer = ask(current.service).await;
             drop(permit);
             let failure = match answer {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason).into()),
-                Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason).into()),
-                Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed.into()),
+                Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason)),
+                Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason)),
+                Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed),
                 Ok(Err(refusal)) => refusal.to_string(),
                 Err(error) => error.to_string(),
             };
@@ -112,28 +99,5 @@ impl Calls {
     pub(crate) async fn disconnected(&self) {
         // The channel cannot close before, because `self` has its sender.
         drop(self.server.subscribe().wait_for(|_| self.is_disconnected()).await);
-    }
-}
-
-/// Why a call that needs a later version has no answer.
-#[derive(Debug)]
-pub(crate) enum CallError {
-    /// The primary has an older version without the call.
-    UnknownCall,
-    Query(QueryError),
-}
-
-impl From<QueryError> for CallError {
-    fn from(error: QueryError) -> Self {
-        CallError::Query(error)
-    }
-}
-
-impl From<CallError> for QueryError {
-    fn from(error: CallError) -> Self {
-        match error {
-            CallError::UnknownCall => QueryError::unsupported(),
-            CallError::Query(error) => error,
-        }
     }
 }

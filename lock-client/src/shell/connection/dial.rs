@@ -15,8 +15,6 @@ use crate::shell::connection::line::{CALL_DEADLINE, Line, Service};
 /// Timeout for each round trip of a dial that no other server can replace, or that delays no other
 /// dial.
 pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest timeout for a round trip of a dial.
-pub(crate) const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
 /// A task that ends when this value is dropped.
 #[derive(Debug)]
@@ -72,8 +70,6 @@ impl Drop for Connected {
 pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: Service,
-    /// [`wire::REVISION`] of its version.
-    pub(crate) revision: u32,
 }
 
 pub(crate) fn context() -> Context {
@@ -98,8 +94,8 @@ pub(crate) async fn dial_service(
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
     let began = Instant::now();
     let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
-    let (revision, line) = (connection.revision(), Line::new(connection));
-    let server = Server { endpoint: endpoint.clone(), service: line.clone().into(), revision };
+    let line = Line::new(connection);
+    let server = Server { endpoint: endpoint.clone(), service: line.clone().into() };
     let mut connected = Connected { server, cluster, line, reader: None, dial_time: began.elapsed() };
     connected.read_in_task();
     Ok(connected)

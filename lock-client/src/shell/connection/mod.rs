@@ -8,7 +8,6 @@ pub(crate) mod finder;
 pub(crate) mod line;
 mod overlap;
 mod pool;
-mod released_member;
 pub(crate) mod search;
 pub(crate) mod sessionless;
 
@@ -18,7 +17,7 @@ use std::task::Poll;
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_protocol::{ATTACH_REVISION, KeepAlive, SessionId, SessionProof, WAITS_REVISION};
+use lock_protocol::SessionProof;
 use tarpc::client::RpcError;
 use wire::Endpoint;
 
@@ -29,13 +28,6 @@ use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, Server, broke, context};
 use crate::shell::connection::line::{Line, Service};
 use crate::shell::connection::pool::{Happened, Sockets};
-use crate::shell::connection::released_member::{Callbacks, Dialled};
-
-/// Result of a call.
-enum Done {
-    Event(ClerkEvent),
-    Callbacks(Dialled),
-}
 
 /// The connection to one server.
 pub(crate) struct Connection {
@@ -47,15 +39,11 @@ pub(crate) struct Connection {
     departure: String,
     program: Arc<Calls>,
     server: Option<Connected>,
-    calls: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// Exists if the server is too old to attach sessions. It sends each session's notices on a separate connection.
-    callbacks: Option<Callbacks>,
+    calls: FuturesUnordered<BoxFuture<'static, ClerkEvent>>,
     /// Whether the client has begun to fetch notices from the server.
     is_fetching: bool,
     /// The connections that carry no session.
-    others: Sockets<Done>,
-    /// The callback connections of the attach that has just succeeded there, until the clerk has decided on it.
-    offered_callbacks: Option<Callbacks>,
+    others: Sockets<ClerkEvent>,
 }
 
 impl Connection {
@@ -70,9 +58,7 @@ impl Connection {
             program,
             server: None,
             calls: FuturesUnordered::new(),
-            callbacks: None,
             is_fetching: false,
-            offered_callbacks: None,
         };
         connection.adopt(connected);
         connection
@@ -80,43 +66,29 @@ impl Connection {
 
     /// Waits for the next event. The caller may drop this future and wait again.
     pub(crate) async fn event(&mut self) -> ClerkEvent {
-        self.offered_callbacks = None;
-        let callback = async { self.callbacks.as_mut()?.events.recv().await };
         let line = poll_fn(|context| self.server.as_ref().map_or(Poll::Pending, |it| it.line.poll_event(context)));
         // Outside a search, no other report would show that a dial has failed.
         let warns = !self.program.is_disconnected();
-        let done = tokio::select! {
+        let event = tokio::select! {
             biased;
-            Some(event) = callback => return event,
-            Some(done) = self.calls.next() => done,
+            Some(event) = self.calls.next() => event,
             event = line => return event,
             (endpoint, happened) = poll_fn(|context| self.others.poll(context, warns)) => {
                 return self.on_other(endpoint, happened);
             }
         };
-        match done {
-            Done::Event(event) => {
-                // The server sends notices only as an answer, so the next fetch follows at once.
-                match &event {
-                    ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
-                    ClerkEvent::Members(Some((_, view))) => self.cluster.on_view(view),
-                    _ => {}
-                }
-                event
-            }
-            Done::Callbacks(dialled) => {
-                let callbacks = self.callbacks.get_or_insert_with(Callbacks::new);
-                ClerkEvent::Attached(dialled.map(|dialled| callbacks.serve(dialled)))
-            }
+        match &event {
+            // The server sends notices only as an answer, so the next fetch follows at once.
+            ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
+            ClerkEvent::Members(Some((_, view))) => self.cluster.on_view(view),
+            _ => {}
         }
+        event
     }
 
     /// The event for what has happened on a connection that carries no session.
-    fn on_other(&mut self, endpoint: Endpoint, happened: Happened<Done>) -> ClerkEvent {
-        let (cluster, revision) = match self.others.get(&endpoint) {
-            Some(connected) => (connected.cluster, connected.server.revision),
-            None => (self.cluster_id, 0),
-        };
+    fn on_other(&mut self, endpoint: Endpoint, happened: Happened<ClerkEvent>) -> ClerkEvent {
+        let cluster = self.others.get(&endpoint).map_or(self.cluster_id, |connected| connected.cluster);
         match happened {
             // A dial accepts another cluster only if that one has replaced the client's (C4).
             Happened::Event(PoolEvent::Welcomed) if cluster != self.cluster_id => {
@@ -124,11 +96,7 @@ impl Connection {
                 ClerkEvent::Replaced(endpoint)
             }
             Happened::Event(event) => ClerkEvent::Pool(endpoint, event),
-            Happened::Answer(Done::Event(event)) => event,
-            Happened::Answer(Done::Callbacks(dialled)) => {
-                let callbacks = self.offered_callbacks.insert(Callbacks::new());
-                ClerkEvent::AttachedAt { endpoint, revision, answer: dialled.map(|dialled| callbacks.serve(dialled)) }
-            }
+            Happened::Answer(event) => event,
         }
     }
 
@@ -142,20 +110,8 @@ impl Connection {
         }
     }
 
-    /// Revision of the server, or 0 without a server.
-    fn revision(&self) -> u32 {
-        self.server.as_ref().map_or(0, |connected| connected.server.revision)
-    }
-
     pub(crate) fn line(&self) -> Option<&Line> {
         self.server.as_ref().map(|connected| &connected.line)
-    }
-
-    /// The session is over.
-    pub(crate) fn forget(&mut self, session: SessionId) {
-        if let Some(callbacks) = &mut self.callbacks {
-            callbacks.close(session);
-        }
     }
 
     /// Starts what the clerk has decided, and does not wait. [`Connection::event`] returns the results. Without a
@@ -175,7 +131,9 @@ impl Connection {
                 let connected = self.others.take(&endpoint).expect("the clerk adopts a connection that has answered");
                 self.adopt(connected);
             }
-            ClerkEffect::Attach(proofs) => self.attach(proofs),
+            ClerkEffect::Attach(proofs) => {
+                self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
+            }
             ClerkEffect::Serve => self.begin_to_serve(),
             ClerkEffect::Submit { batch, submission } => {
                 if let Some(line) = self.line() {
@@ -187,7 +145,8 @@ impl Connection {
                     line.submit_with(batch, submission, tickets);
                 }
             }
-            ClerkEffect::Renew(keep_alives) => self.renew(keep_alives),
+            ClerkEffect::Renew(keep_alives) => self
+                .call(async move |service| service.renew_waits(context(), keep_alives).await.map(ClerkEvent::Renewed)),
             ClerkEffect::ListWaits(session) => self.call(async move |service| {
                 Ok(ClerkEvent::Waits(session, service.list_waits(context(), session).await?))
             }),
@@ -205,12 +164,10 @@ impl Connection {
                 let status = service.status(context()).await?;
                 Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
             }),
-            ClerkEffect::AskOther(endpoint) => {
-                self.others.call(&endpoint, async |Server { endpoint, service, .. }| {
-                    let status = service.status(context()).await.map_err(broke)?;
-                    Ok(Done::Event(ClerkEvent::OtherView { endpoint, view: status.view, is_serving: status.serving }))
-                })
-            }
+            ClerkEffect::AskOther(endpoint) => self.others.call(&endpoint, async |Server { endpoint, service }| {
+                let status = service.status(context()).await.map_err(broke)?;
+                Ok(ClerkEvent::OtherView { endpoint, view: status.view, is_serving: status.serving })
+            }),
         }
     }
 
@@ -218,31 +175,15 @@ impl Connection {
     fn disconnect(&mut self) {
         self.program.set_server(None);
         self.calls = FuturesUnordered::new();
-        (self.server, self.callbacks, self.is_fetching) = (None, None, false);
+        (self.server, self.is_fetching) = (None, false);
     }
 
     /// The server is the primary. Lets the program use the connection, and asks for notices.
     fn begin_to_serve(&mut self) {
         self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
-        if self.callbacks.is_none() && !self.is_fetching {
+        if !self.is_fetching {
             self.is_fetching = true;
             self.fetch_notices();
-        }
-    }
-
-    /// Sends the keep-alives with the newest call that the server's version knows.
-    fn renew(&self, keep_alives: Vec<KeepAlive>) {
-        if self.callbacks.is_some() {
-            // Such a server takes only one keep-alive in each call.
-            let member = (self.endpoint.clone(), Arc::clone(&self.cluster));
-            let program = Arc::clone(&self.program);
-            self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
-        } else if self.revision() < WAITS_REVISION {
-            self.call(async move |service| service.renew(context(), keep_alives).await.map(ClerkEvent::Renewed));
-        } else {
-            self.call(async move |service| {
-                service.renew_waits(context(), keep_alives).await.map(ClerkEvent::RenewedWaits)
-            });
         }
     }
 
@@ -250,33 +191,15 @@ impl Connection {
     fn adopt(&mut self, mut connected: Connected) {
         connected.reader = None;
         *self.program.cluster_id.lock() = connected.cluster;
-        if connected.server.revision < ATTACH_REVISION {
-            self.callbacks = Some(self.offered_callbacks.take().unwrap_or_else(Callbacks::new));
-        }
         self.endpoint = connected.server.endpoint.clone();
         self.server = Some(connected);
     }
 
     fn attach_at(&mut self, endpoint: &Endpoint, proofs: Vec<SessionProof>) {
-        let tls = self.cluster.tls.clone();
-        self.others.call(endpoint, async move |Server { endpoint, service, revision }| {
-            if revision < ATTACH_REVISION {
-                return released_member::dial_callbacks(service, (endpoint, tls), proofs).await.map(Done::Callbacks);
-            }
+        self.others.call(endpoint, async move |Server { endpoint, service }| {
             let answer = service.attach(context(), proofs).await.map_err(broke)?;
-            Ok(Done::Event(ClerkEvent::AttachedAt { endpoint, revision, answer }))
+            Ok(ClerkEvent::AttachedAt { endpoint, answer })
         });
-    }
-
-    fn attach(&mut self, proofs: Vec<SessionProof>) {
-        let Some(callbacks) = &mut self.callbacks else {
-            return self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
-        };
-        for proof in &proofs {
-            callbacks.close(proof.session);
-        }
-        let member = (self.endpoint.clone(), self.cluster.tls.clone());
-        self.run(|service| released_member::dial_callbacks(service, member, proofs).map_ok(Done::Callbacks));
     }
 
     fn fetch_notices(&self) {
@@ -287,17 +210,9 @@ impl Connection {
     where
         Fut: Future<Output = Result<ClerkEvent, RpcError>> + Send + 'static,
     {
-        self.run(|service| call(service).map(|event| event.map(Done::Event).map_err(broke)));
-    }
-
-    /// An error of the work is the reason why the connection has ended.
-    fn run<Fut>(&self, work: impl FnOnce(Service) -> Fut)
-    where
-        Fut: Future<Output = Result<Done, String>> + Send + 'static,
-    {
         if let Some(Connected { server, .. }) = &self.server {
-            let ended = |answer| Done::Event(ClerkEvent::Disconnected(answer));
-            self.calls.push(work(server.service.clone()).unwrap_or_else(ended).boxed());
+            let ended = |error| ClerkEvent::Disconnected(broke(error));
+            self.calls.push(call(server.service.clone()).unwrap_or_else(ended).boxed());
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_protocol::{ATTACH_REVISION, OpenWith, Opened, Refusal, SessionOptions};
+use lock_protocol::{OpenWith, Opened, Refusal, SessionOptions};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use wire::route::{Route, Tried};
@@ -71,15 +71,14 @@ impl Search {
         }
     }
 
-    /// Opens the session on the connection of a clerk, which searches for the primary. Returns `None` if
-    /// the primary has a version that cannot serve many sessions on one connection.
-    pub(crate) async fn run_on(&mut self, calls: &Calls) -> Option<Result<OpenedSession, ConnectError>> {
+    /// Opens the session on the connection of a clerk, which searches for the primary.
+    pub(crate) async fn run_on(&mut self, calls: &Calls) -> Result<OpenedSession, ConnectError> {
         let (mut primary, mut last) = (calls.server.subscribe(), None);
         let left = self.limit.saturating_sub(self.started.elapsed());
         let attempts = async {
             loop {
                 let server = primary.wait_for(Option::is_some).await.ok().and_then(|server| server.clone());
-                let Server { endpoint, service, .. } = server.filter(|server| server.revision >= ATTACH_REVISION)?;
+                let Server { endpoint, service } = server.expect("`calls` keeps the channel open");
                 last.get_or_insert_with(|| Tried { endpoint: endpoint.clone(), answer: UNANSWERED.to_owned() });
                 let permit = calls.questions.acquire().await;
                 let step = match self.open(service).await {
@@ -87,8 +86,8 @@ impl Search {
                     Err(answer) => OpenStep::Again { answer, hint: None },
                 };
                 match step {
-                    OpenStep::Opened(session, nonce) => return Some(Ok((session, nonce))),
-                    OpenStep::Refused(answer) => return Some(Err(ConnectError::Refused(Tried { endpoint, answer }))),
+                    OpenStep::Opened(session, nonce) => return Ok((session, nonce)),
+                    OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
                     OpenStep::Again { answer, .. } | OpenStep::Anew { answer } => {
                         last = Some(Tried { endpoint, answer })
                     }
@@ -99,10 +98,10 @@ impl Search {
         };
         let opened = timeout(left, attempts).await;
         let tried = last.into_iter().collect();
-        opened.unwrap_or_else(|_| Some(Err(ConnectError::NoPrimary { waited: self.started.elapsed(), tried })))
+        opened.unwrap_or_else(|_| Err(ConnectError::NoPrimary { waited: self.started.elapsed(), tried }))
     }
 
-    /// If there are no options, uses the message that servers of every version know.
+    /// Sends an open. Without options, it uses the shorter message.
     fn open(&mut self, service: Service) -> impl Future<Output = Result<Answered, String>> + use<> {
         let (open, options) = (self.opening.transmit(Clocks::now(), rand::random()), self.options.clone());
         async move {

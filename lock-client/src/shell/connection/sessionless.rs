@@ -15,7 +15,7 @@ use wire::route::Route;
 use crate::core::exchange::Departure;
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
-use crate::shell::connection::calls::{CallError, Calls};
+use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, Server, Task, broke, context};
 use crate::shell::connection::finder::Finder;
@@ -74,17 +74,16 @@ impl Sessionless {
         &self.prober.calls
     }
 
-    /// Like `Shared::call_revision`. The time to notice a primary that hangs is added to `limit`.
-    pub(crate) async fn call_revision<R, Fut: Answer<R>>(
+    /// Like `Shared::call`. The time to notice a primary that hangs is added to `limit`.
+    pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
-        revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, CallError> {
+    ) -> Result<R, QueryError> {
         let (last, waited) = (Mutex::new(None), limit + self.prober.timeout());
-        let answer = timeout(waited, Box::pin(self.calls().repeat(revision, permits, ask, sleep, &last))).await;
-        answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }.into()))
+        let answer = timeout(waited, Box::pin(self.calls().repeat(permits, ask, sleep, &last))).await;
+        answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }))
     }
 
     /// The client may list this prefix. Probes ask for it if their query was denied.

@@ -12,8 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
-use crate::error::{AcquireError, PublishError, QueryError};
-use crate::shell::connection::calls::WATCH_REVISION;
+use crate::error::{AcquireError, PublishError};
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
@@ -179,7 +178,7 @@ impl LockGuard {
         let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
         let publish = Publish { session, name, token, number, value };
         let ask = async |service: Service| service.publish(context(), publish.clone()).await;
-        match shared.ask(WATCH_REVISION, ask).await.map_err(QueryError::from)? {
+        match shared.ask(ask).await? {
             Published::Done => Ok(()),
             Published::NotHeld => Err(PublishError::NotHeld),
             Published::LimitReached { limit } => Err(PublishError::Limit(limit)),

@@ -13,7 +13,6 @@ use lock_protocol::{FencingToken, Outcome, Request, RequestNumber};
 use crate::core::permits::{PermitState, Permits, Release};
 use crate::core::shared_session::PermitEvents;
 use crate::shell::shared::Shared;
-use crate::shell::sync::atomic::AtomicBool;
 use crate::shell::sync::{Mutex, Notify, until};
 
 /// What the permits of one session share.
@@ -21,8 +20,6 @@ use crate::shell::sync::{Mutex, Notify, until};
 pub(crate) struct PermitTable {
     shared: Arc<Shared>,
     core: Mutex<Permits<Waker>>,
-    /// Whether a server has confirmed that all members know permits (L36).
-    pub(crate) is_enabled: AtomicBool,
     /// Notified when a user drops a permit, when a release is answered, and by
     /// [`PermitTable::wake_all`].
     changed: Notify,
@@ -57,8 +54,8 @@ impl PermitEvents for PermitTable {
 
 impl PermitTable {
     pub(crate) fn new(shared: &Arc<Shared>) -> Arc<Self> {
-        let (core, is_enabled, changed) = Default::default();
-        Arc::new(PermitTable { shared: Arc::clone(shared), core, is_enabled, changed })
+        let (core, changed) = Default::default();
+        Arc::new(PermitTable { shared: Arc::clone(shared), core, changed })
     }
 
     /// The lease is in force again, a promise has ended, or the session ends.

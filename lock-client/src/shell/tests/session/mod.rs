@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use futures::future::{BoxFuture, FutureExt};
 use lock_protocol::{
     Command, FencingToken, Load, LockName, LockSet, Mode, Notice, Opened, Outcome, Refusal, Renewed, RenewedSessions,
-    RequestNumber, Role, SessionId, SessionNotices, ViewMember, ViewSummary,
+    RenewedWaits, RequestNumber, Role, SessionId, SessionNotices, ViewMember, ViewSummary,
 };
 use wire::Endpoint;
 
@@ -47,8 +47,6 @@ struct Script {
     /// The addresses of all dials so far, and of those that are under way.
     dialled: Vec<Endpoint>,
     dialling: Vec<Endpoint>,
-    /// Revision of the servers that accept the sessions from now on.
-    revision: u32,
     waiting: BTreeMap<char, BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>>>,
     guards: BTreeMap<char, Vec<LockGuard>>,
     errors: BTreeMap<char, AcquireError>,
@@ -69,7 +67,12 @@ fn granted(token: u64) -> Outcome {
 }
 
 fn renewed(answer: Result<Renewed, Refusal>, load: Load) -> ClerkEvent {
-    ClerkEvent::Renewed(Ok(RenewedSessions { answers: vec![(SESSION, answer)], load }))
+    renewed_all(vec![(SESSION, answer)], load)
+}
+
+fn renewed_all(answers: Vec<(SessionId, Result<Renewed, Refusal>)>, load: Load) -> ClerkEvent {
+    let versions = vec![None; answers.len()];
+    ClerkEvent::Renewed(Ok(RenewedWaits { renewed: RenewedSessions { answers, load }, versions }))
 }
 
 fn revoke(token: u64) -> Vec<Notice> {
@@ -100,7 +103,6 @@ impl Script {
             effects: Vec::new(),
             dialled: Vec::new(),
             dialling: Vec::new(),
-            revision: wire::REVISION,
             waiting: BTreeMap::new(),
             guards: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -238,7 +240,7 @@ impl Script {
         };
         let answer = answer(proofs.len());
         self.event(match to.clone() {
-            Some(endpoint) => ClerkEvent::AttachedAt { endpoint, revision: self.revision, answer },
+            Some(endpoint) => ClerkEvent::AttachedAt { endpoint, answer },
             None => ClerkEvent::Attached(answer),
         });
         (to, proofs.iter().map(|proof| proof.session).collect())

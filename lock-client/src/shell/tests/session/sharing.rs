@@ -38,7 +38,7 @@ impl Script {
         let messages = self.renewals();
         for message in &messages {
             let answers = message.iter().map(|keep_alive| (keep_alive.session, answer(*keep_alive))).collect();
-            self.event(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })));
+            self.event(renewed_all(answers, Load::default()));
         }
         messages.len()
     }
@@ -96,7 +96,7 @@ pub(crate) fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
             script.renewals().concat().into_iter().partition(|sent| sent.session.0 == 101);
         let answer = |script: &mut Script, sent: Vec<KeepAlive>| {
             let answers = sent.into_iter().map(|sent| (sent.session, granted_lease(sent))).collect();
-            script.event(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })));
+            script.event(renewed_all(answers, Load::default()));
         };
         answer(&mut script, named);
         let left_ms: Vec<_> = companions.iter().map(|companion| companion.lease_left().as_millis()).collect();

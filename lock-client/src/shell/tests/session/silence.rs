@@ -81,11 +81,7 @@ fn l16_an_attach_that_succeeds_after_its_search_is_undone() {
         script.end_dial(endpoint(2), PoolEvent::Welcomed);
         script.notices(Vec::new());
         script.attach();
-        script.event(ClerkEvent::AttachedAt {
-            endpoint: endpoint(2),
-            revision: wire::REVISION,
-            answer: Ok(vec![true]),
-        });
+        script.event(ClerkEvent::AttachedAt { endpoint: endpoint(2), answer: Ok(vec![true]) });
         assert!(script.has_closed(2) && !script.has_left_server());
         assert_eq!(script.answer_attach(|_| Ok(vec![true])), (None, vec![SESSION]));
     });

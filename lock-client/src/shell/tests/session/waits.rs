@@ -1,6 +1,6 @@
 //! Scripts of a user whose acquire is queued.
 
-use lock_protocol::{RenewedWaits, SessionWaits, WAITS_REVISION, WaitsVersion};
+use lock_protocol::{SessionWaits, WaitsVersion};
 
 use super::*;
 
@@ -17,7 +17,7 @@ impl Script {
         let stamp = self.stamps().pop().expect("one was sent");
         let answers = vec![(SESSION, Ok(Renewed { stamp, notices: Vec::new(), more: false }))];
         let renewed = RenewedSessions { answers, load: Load::default() };
-        self.event(ClerkEvent::RenewedWaits(Ok(RenewedWaits { renewed, versions: vec![Some(WaitsVersion(version))] })));
+        self.event(ClerkEvent::Renewed(Ok(RenewedWaits { renewed, versions: vec![Some(WaitsVersion(version))] })));
         self.run_awake(2000);
     }
 
@@ -101,25 +101,6 @@ fn a_refused_repetition_ends_the_wait_with_its_text_and_cancels_the_acquire() {
             assert_eq!(script.submitted()[0].1, [(2, "cancel 1".to_owned())]);
         });
     }
-}
-
-#[test]
-fn l11_an_older_member_is_asked_again_on_a_new_connection_and_after_three_seconds() {
-    script(|mut script| {
-        script.queue();
-        script.disconnect();
-        script.revision = WAITS_REVISION - 1;
-        script.connect();
-        let batch = script.repeated();
-        script.answer(batch, Outcome::Queued);
-        for _ in 0..2 {
-            script.renew_newest(Vec::new());
-            script.run_awake(2000);
-        }
-        let batch = script.repeated();
-        script.answer(batch, granted(5));
-        assert!(script.has('a') && script.lists() == 0);
-    });
 }
 
 #[test]

@@ -104,9 +104,7 @@ impl World {
                 let ended = remove(open, &endpoint);
                 (ClerkEvent::Pool(endpoint, PoolEvent::Ended("the connection broke".to_owned())), ended)
             }
-            (_, Some(endpoint), Packet::Attached(answer)) => {
-                (ClerkEvent::AttachedAt { endpoint, revision: wire::REVISION, answer }, None)
-            }
+            (_, Some(endpoint), Packet::Attached(answer)) => (ClerkEvent::AttachedAt { endpoint, answer }, None),
             (_, Some(endpoint), Packet::Status { view, is_serving, .. }) => {
                 (ClerkEvent::OtherView { endpoint, view, is_serving }, None)
             }

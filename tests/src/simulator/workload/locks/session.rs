@@ -81,7 +81,7 @@ impl World {
         let is_renewed = renewed.contains(&session.id());
         self.answers_ok += u64::from(is_renewed);
         let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
-        session.on_event(clocks, ClerkEvent::RenewedWaits(answer));
+        session.on_event(clocks, ClerkEvent::Renewed(answer));
         is_paid(session, conduct, owed, Some(clocks.boot_ns))?;
         if is_renewed {
             self.check_lease_of(client)?;

@@ -84,7 +84,6 @@ impl LockService for Server {
     }
 
     async fn enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
-        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         self.check_primary()
     }
 
@@ -177,7 +176,6 @@ impl LockService for Server {
     }
 
     async fn read_locks(self, context: Context, read: ReadLocks) -> Result<LocksPage, Refusal> {
-        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         tokio::time::sleep(Duration::from_millis(self.control.page_ms.load(Ordering::SeqCst))).await;
         let ReadLocks { prefix, after, limit, watch } = read;
         match self.query(context, Query::Locks { prefix, after, limit }).await? {
@@ -203,9 +201,6 @@ impl LockService for Server {
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        if self.control.is_first_version.load(Ordering::SeqCst) {
-            self.control.delay().await;
-        }
         self.check_primary()?;
         if self.control.freeze.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
@@ -225,7 +220,6 @@ impl LockService for Server {
     }
 
     async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
-        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         self.check_primary()?;
         proofs.iter().for_each(|proof| self.control.attach(proof.session, self.mailbox.clone()));
         Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())
