@@ -1,4 +1,4 @@
-//! The features that a cluster has enabled, and so the versions to which it can go back.
+//! The kind of fencing tokens that a cluster issues, and the oldest version that can run it.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::output::text::one_line;
 /// What `status` and `upgrade` print about the level. The keys are promised to programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Level {
-    pub(crate) oldest_version: String,
+    oldest_version: String,
     tokens: &'static str,
     can_upgrade: bool,
     #[serde(skip)]
@@ -20,7 +20,7 @@ pub(crate) struct Level {
 }
 
 impl Level {
-    /// `None` if the primary does not answer, or has an older version.
+    /// `None` if the primary does not answer.
     pub(crate) async fn of(cluster: &Cluster, tls: Option<&Tls>) -> Option<Level> {
         let primary = cluster.primary().filter(|_| cluster.verdict().serves)?.parse().ok()?;
         timeout(cluster.timeout, Operator::level_at(&primary, tls)).await.ok()?.ok().map(Level::from)
@@ -42,6 +42,6 @@ impl From<lock_client::Level> for Level {
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let advice = if self.can_upgrade { "; see 'lockctl upgrade --help'" } else { "" };
-        write!(f, "members can run version {} or later; {} tokens{advice}", one_line(&self.oldest_version), self.tokens)
+        write!(f, "the cluster issues {} tokens{advice}", self.tokens)
     }
 }

@@ -29,7 +29,6 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     cluster.setup_warnings = setup_warnings(&cluster, common).await;
     // Each entry is a dead session with the locks that it retains. The JSON key for the list is `kept`.
     let (retained, has_more_dead_sessions) = retained_locks(&cluster, common.tls.as_ref()).await;
-    // The level says which features the cluster has enabled.
     cluster.status.level = Level::of(&cluster, common.tls.as_ref()).await;
     // The status names the members that could create an empty cluster after a loss of data.
     cluster.status.may_bootstrap = bootstrap::members(&cluster, common.tls.as_ref()).await;

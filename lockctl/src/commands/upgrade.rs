@@ -1,4 +1,4 @@
-//! `lockctl upgrade`: enables the features that older versions of the server lack.
+//! `lockctl upgrade`: switches a cluster from counter tokens to clock tokens.
 
 use lock_client::{Operator, Refusal, Tls};
 
@@ -8,17 +8,14 @@ use crate::cluster::session::operator;
 use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
-use crate::output::{layout, print, print_json, say};
+use crate::output::{layout, print, print_json};
 
-/// The oldest version after an upgrade by a primary of 0.1.4 to 0.1.6.
-const LEVEL_7_VERSION: &str = "0.1.4";
-
-/// Asks the primary to enable the features of its version, and prints the new level.
+/// Asks the primary for the switch, and prints which tokens the cluster issues now.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "an upgrade cannot be undone: older versions refuse the cluster, and fencing tokens get 16 digits \
-             unless the members have the setting tokens = counter; confirm it with --yes",
+            "the switch to clock tokens cannot be undone, and fencing tokens get 16 digits unless the members have \
+             the setting tokens = counter; confirm it with --yes",
         ));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
@@ -33,11 +30,6 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
         _ => Failure::new(exit::UNAVAILABLE, "the primary has not confirmed the upgrade: repeat the command"),
     })?);
     if common.json { print_json(&level) } else { print(&layout(false).wrap(&level.to_string())) }?;
-    if level.oldest_version == LEVEL_7_VERSION {
-        say(
-            "the primary has an earlier version, which lacks reservations: install 0.1.7 on all members, and repeat this",
-        );
-    }
     Ok(exit::OK)
 }
 

@@ -216,10 +216,10 @@ pub(crate) enum Action {
     /// Build a LOCK_CREDENTIALS string from any certificate and key
     #[command(after_help = deployment::CREDENTIALS)]
     Credentials,
-    /// Enable a new version's features, after which you cannot downgrade
+    /// Switch the cluster from counter tokens to clock tokens
     #[command(after_help = operating::UPGRADE)]
     Upgrade {
-        /// Confirm that the upgrade cannot be undone
+        /// Confirm that the switch cannot be undone
         #[arg(long)]
         yes: bool,
     },

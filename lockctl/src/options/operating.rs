@@ -114,16 +114,13 @@ Examples:
       xargs -r lockctl end-session";
 
 pub(crate) const UPGRADE: &str = "\
-Run this command once all members are running the new version and are connected.
-Afterwards, clients can reserve and transfer locks, backups include the member
-list, and a job whose schedule changes runs at its next start time.
+Fencing tokens jump to the wall-clock time in microseconds, and from then on
+keep increasing even after data loss. This cannot be undone, so first check that
+your applications store tokens in 64 bits, for example in a BIGINT column. Held
+locks keep their tokens.
 
-The upgrade also enables clock tokens, unless the members are configured with
-tokens = counter. Fencing tokens then jump to the wall-clock time in
-microseconds, and keep increasing even after data loss, so first check that your
-applications store them in 64 bits, for example in a BIGINT column. Held locks
-keep their tokens. The command fails if the reachable members disagree on this
-setting.
+The command changes nothing if the members are configured with tokens = counter,
+and fails if the reachable members disagree on this setting.
 
 Examples:
   lockctl status
