@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use crate::cluster::status::Cluster;
 
-/// Their ids. A member that does not answer or has an older version is left out.
+/// Their ids. A member that does not answer is left out.
 pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
     let ask = |(id, address): (u64, &str)| {
         let endpoint = address.parse();

@@ -10,8 +10,7 @@ use tokio::time::timeout;
 use crate::cluster::status::Cluster;
 use crate::output::text::one_line;
 
-/// What one member has reported. Its `level` also describes its access rules and TLS files. A member of an older
-/// version reports no level.
+/// What one member has reported. Its `level` also describes its access rules and TLS files.
 struct Setup {
     id: u64,
     version: Option<String>,
@@ -52,8 +51,7 @@ async fn setups(cluster: &Cluster, tls: Option<&Tls>) -> Vec<Setup> {
             timeout(cluster.timeout, preferred),
             timeout(cluster.timeout, forwards)
         );
-        let version =
-            about.ok().and_then(Result::ok).map(|about| about.map_or("0.1.1 or older".into(), |it| it.version));
+        let version = about.ok().and_then(Result::ok).flatten().map(|about| about.version);
         let is_silent = !matches!(level, Ok(None | Some(Ok(_) | Err(Refusal::Invalid(_) | Refusal::Denied(_)))));
         Setup {
             id,

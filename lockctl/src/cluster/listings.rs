@@ -1,6 +1,6 @@
-//! Questions about locks, semaphores and marks that take one page.
+//! Questions about locks and semaphores that take one page.
 
-use lock_client::{Listed, Listing, LockClient, LockName, Mark, Operator, PermitEntry, QueryError, WatchedLock};
+use lock_client::{Listed, Listing, LockName, Operator, PermitEntry, QueryError, WatchedLock};
 
 /// One lock with the values of its holders.
 pub(crate) async fn lock_with_values(client: &Operator, name: &LockName) -> Result<WatchedLock, QueryError> {
@@ -14,21 +14,6 @@ pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Ve
     match client.list(Listing::Permits { prefix: prefix.to_owned(), after: None, watch: false }).await? {
         Listed::Permits { permits, more, .. } => Ok((permits, more)),
         _ => Err(wrong_answer()),
-    }
-}
-
-/// The mark of one job.
-pub(crate) async fn mark(client: &LockClient, name: &LockName) -> Result<Option<Mark>, QueryError> {
-    // A name comes before all longer names that start with it.
-    Ok(client.operator().marks_page(name.as_str(), None).await?.entries.into_iter().find(|mark| mark.name == *name))
-}
-
-/// Returns `None` for the refusal of a primary whose release has no semaphores and marks. Commands
-/// for locks must work with such a cluster.
-pub(crate) fn if_supported<T>(answer: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
-    match answer {
-        Err(error) if error.is_unsupported() => Ok(None),
-        answer => answer.map(Some),
     }
 }
 

@@ -13,9 +13,9 @@ use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, 
 
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, NotAcquired, WaitLimit, acquire_locks, in_session, is_fresh};
+use crate::cluster::nesting;
 use crate::cluster::session::close;
 use crate::cluster::waiting::Waiting;
-use crate::cluster::{listings, nesting};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
@@ -174,12 +174,7 @@ async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Res
         Err(_) => None,
     };
 
-    let job = match latest {
-        Ok(Some(job)) => job,
-        Ok(None) => return Ok(Skip::Held { holder, is_unreported: true }),
-        Err(error) if error.is_unsupported() => return Ok(why_in_use_by_mark(client, name, period, holder).await),
-        Err(error) => return Err(error.into()),
-    };
+    let Some(job) = latest? else { return Ok(Skip::Held { holder, is_unreported: true }) };
     let is_active = job.outcome == RunOutcome::Running;
     if job.is_marked && period.from_ms() < job.run.period.until_ms() {
         return Ok(Skip::Done { mark: job.run, is_active });
@@ -189,22 +184,6 @@ async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Res
     }
     // The cluster reports a missed start only if it knows the job's schedule.
     Ok(Skip::Held { holder, is_unreported: job.schedule.is_none() })
-}
-
-/// Like [`why_in_use`], for members of earlier versions, which know only marks and no runs.
-async fn why_in_use_by_mark(client: &LockClient, name: &LockName, period: Period, holder: Option<Holder>) -> Skip {
-    if let Ok(Some(mark)) = listings::mark(client, name).await {
-        // The run goes on as long as the grant that has set its mark.
-        let is_active = holder.as_ref().is_some_and(|holder| holder.token == mark.token);
-        if period.from_ms() < mark.period.until_ms() {
-            return Skip::Done { mark, is_active };
-        }
-        if is_active {
-            return Skip::Active { run: mark, holder };
-        }
-    }
-    // A holder without a mark can be a run with retries, so this is a normal skip.
-    Skip::Held { holder, is_unreported: false }
 }
 
 fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {

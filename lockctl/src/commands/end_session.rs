@@ -98,11 +98,10 @@ async fn selected_sessions(client: &Operator, options: &EndSession) -> Result<BT
     Ok(sessions)
 }
 
-/// Returns the sessions of all parked locks. A cluster that is too old has none.
+/// Returns the sessions of all parked locks.
 async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> {
     match client.parked_locks("").await {
         Ok(parked) => Ok(parked.into_iter().map(|lock| lock.session).collect()),
-        Err(error) if error.is_unsupported() => Ok(Vec::new()),
         // The right to end sessions does not include the right to list them.
         Err(QueryError::Denied(_)) => Err(Failure::new(
             exit::DENIED,

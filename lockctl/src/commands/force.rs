@@ -6,7 +6,6 @@ use lock_client::reservation::Reservation;
 use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError};
 use serde::Serialize;
 
-use crate::cluster::listings::if_supported;
 use crate::cluster::session::operator;
 use crate::options::arguments::{self, Common};
 use crate::output::failure::{Failure, exit, seconds};
@@ -93,13 +92,13 @@ async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant
     if !ended.is_empty() {
         return Ok(ended);
     }
-    Ok(if_supported(client.force_permit(force).await)?.unwrap_or_default())
+    client.force_permit(force).await
 }
 
 /// Omits the usual advice to run `lockctl status` from a refusal, which is about the holder and names its own remedy.
 fn failure(error: QueryError) -> Failure {
     match error {
-        QueryError::Refused(_) if !error.is_unsupported() => Failure::new(exit::UNAVAILABLE, error),
+        QueryError::Refused(_) => Failure::new(exit::UNAVAILABLE, error),
         _ => error.into(),
     }
 }

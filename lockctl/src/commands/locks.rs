@@ -12,7 +12,7 @@ use lock_client::{
 };
 use serde::Serialize;
 
-use crate::cluster::listings::{first_permits, if_supported, lock_with_values};
+use crate::cluster::listings::{first_permits, lock_with_values};
 use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
 use crate::cluster::session::{ask, operator};
 use crate::commands::dead_sessions;
@@ -210,10 +210,10 @@ impl Named {
         };
         let is_holder = |session: SessionId| lock.holders.iter().any(|held| held.holder.session == session);
         let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
-        let semaphore = if_supported(client.inspect_semaphore(name.as_str()).await)?;
-        let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
-        let jobs = if_supported(JobState::page(client, name.as_str(), None).await)?;
-        let job = jobs.and_then(|page| page.entries.into_iter().find(|state| state.job.run.name == *name));
+        let entry = client.inspect_semaphore(name.as_str()).await?;
+        let semaphore = if entry.holders.is_empty() && entry.waiters.is_empty() { None } else { Some(entry) };
+        let jobs = JobState::page(client, name.as_str(), None).await?;
+        let job = jobs.entries.into_iter().find(|state| state.job.run.name == *name);
         let reservations = client.reservations_of(name).await?;
         Ok(Named { parked: client.parked(&lock).await?, reservations, lock, forced, dead, semaphore, job })
     }

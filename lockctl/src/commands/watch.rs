@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lock_client::{LockName, SemaphoreEvent, WatchEvent};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::listings::if_supported;
 use crate::cluster::session::operator;
 use crate::commands::watch_lines::{event_json, event_text};
 use crate::commands::watch_permits::{change_json, change_text, state_json, state_text};
@@ -54,8 +53,6 @@ async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failu
 
     // The output begins with the state of the locks, so the semaphores wait for it.
     let mut has_state = false;
-    // Older members have no semaphores. The watch then goes on with only the locks.
-    let mut is_supported = true;
     loop {
         tokio::select! {
             event = locks.next() => {
@@ -72,10 +69,7 @@ async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failu
                     }
                 }
             }
-            event = semaphores.next(), if has_state && is_supported => match if_supported(event)? {
-                Some(event) => printer.print_semaphores(event)?,
-                None => is_supported = false,
-            },
+            event = semaphores.next(), if has_state => printer.print_semaphores(event?)?,
         }
     }
 }

@@ -105,7 +105,6 @@ impl From<QueryError> for Failure {
             QueryError::Name(error) => Failure::usage(error),
             QueryError::Refused(why) if why.starts_with(OTHER_WEIGHT) => Failure::usage(why),
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
-            _ if error.is_unsupported() => Failure::new(exit::UNAVAILABLE, format!("{error}; upgrade the members")),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
                 Failure::new(exit::UNAVAILABLE, format!("{error}; 'lockctl status' shows what the cluster waits for"))
             }

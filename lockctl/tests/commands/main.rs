@@ -7,7 +7,6 @@ mod command_line;
 mod completions;
 mod containers;
 mod deployment;
-mod earlier_release;
 mod encodings;
 mod forwarding;
 mod history;

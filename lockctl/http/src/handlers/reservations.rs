@@ -55,10 +55,7 @@ impl Api {
 
     async fn reservations(&self, (page, after_id): (Page, SessionId)) -> Result<HttpAnswer, Problem> {
         let (Page { names, after, limit }, reader) = (page, self.service.cluster.reader()?);
-        let page = match reader.reservations_page(names.prefix(), after.map(|name| (name, after_id))).await {
-            Err(error) if error.is_unsupported() => return ok(&json!({ "reservations": [], "more": false })),
-            page => page?,
-        };
+        let page = reader.reservations_page(names.prefix(), after.map(|name| (name, after_id))).await?;
         let found: Vec<_> = page.entries.iter().filter(|it| names.admits(&it.name)).collect();
         let more = found.len() > limit || page.more && found.len() == page.entries.len();
         ok(&json!({ "reservations": found.into_iter().take(limit).map(listed).collect::<Vec<_>>(), "more": more }))

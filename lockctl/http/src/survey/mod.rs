@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
-use lock_client::{Mark, Operator, QueryError, Resource, SemaphoreEvent, SessionEntry, WaitGraph, WatchEvent};
+use lock_client::{Mark, Operator, QueryError, Resource, SemaphoreEvent, SessionEntry, WatchEvent};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -120,10 +120,7 @@ impl Survey {
 
     /// Returns a temporary index of the locks and semaphores that have waiters, which the cluster lists quickly.
     async fn index_of_queues(&self, prefixes: &[String]) -> Result<OwnedMutexGuard<Index>, Refusal> {
-        let graph = match self.cluster.reader()?.wait_graph_among(prefixes).await {
-            Err(error) if error.is_unsupported() => WaitGraph::default(),
-            graph => graph?,
-        };
+        let graph = self.cluster.reader()?.wait_graph_among(prefixes).await?;
         // The mutex only gives it the same type as the shared index.
         Ok(Arc::new(Mutex::new(Index::of_queues(graph.queues(), self.now_ms()))).lock_owned().await)
     }

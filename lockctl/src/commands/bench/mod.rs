@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
-use lock_client::{AcquireError, Builder, Lock, LockClient, Mode, PermitError, Role};
+use lock_client::{AcquireError, Builder, Lock, LockClient, Mode, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
@@ -22,7 +22,6 @@ use crate::options::arguments::{Bench, Common};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
-use crate::output::text::one_line;
 use crate::output::{layout, print, print_json, say};
 use crate::platform::program_name;
 
@@ -63,8 +62,7 @@ struct Workloads {
     each_name_once: Measured,
     names_move: Measured,
     names_stay: Measured,
-    /// Null if a member is older than 0.1.2, which added semaphores.
-    permits: Option<Measured>,
+    permits: Measured,
 }
 
 /// `lockctl bench`: measures each workload in new sessions with the default settings, and then the other figures with
@@ -79,11 +77,7 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
         each_name_once: measure_workload(Workload::EachNameOnce).await?,
         names_move: measure_workload(Workload::NamesMove).await?,
         names_stay: measure_workload(Workload::NamesStay).await?,
-        permits: if has_semaphores(options, common).await? {
-            Some(measure_workload(Workload::Permits).await?)
-        } else {
-            None
-        },
+        permits: measure_workload(Workload::Permits).await?,
     };
 
     // These measurements come last, because one of them kills the primary.
@@ -97,26 +91,6 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
         print(&format!("{}\n{}", figures.table().render(layout), figures.workloads_text(layout)))?;
     }
     Ok(exit::OK)
-}
-
-/// Whether all members know semaphores. If not, reports the reason.
-async fn has_semaphores(options: &Bench, common: &Common) -> Result<bool, Failure> {
-    with_clients(
-        &Bench { clients: 1, ..options.clone() },
-        common,
-        |builder| builder,
-        async |clients| {
-            let name = Names::new(options, clients).stem;
-            match clients[0].semaphore(name, 1)?.try_acquire().await {
-                Err(PermitError::Unsupported(reason)) => {
-                    say(&format!("permits are not measured: {}", one_line(&reason)));
-                    Ok(false)
-                }
-                acquired => Ok(acquired.map(|_| true)?),
-            }
-        },
-    )
-    .await
 }
 
 /// Opens the sessions, measures, and closes them, which releases all their locks.
@@ -368,9 +342,13 @@ impl Figures {
             ("PER-SECOND", Right),
         ]);
         let Workloads { each_name_once, names_move, names_stay, permits } = &self.workloads;
-        let rows = [("each name once", each_name_once), ("names move", names_move), ("names stay", names_stay)];
-        let permits = permits.as_ref().map(|permits| ("permits, limit 1000", permits));
-        for (name, Measured { per_s, under_load_us: load, alone_us: alone }) in rows.into_iter().chain(permits) {
+        let rows = [
+            ("each name once", each_name_once),
+            ("names move", names_move),
+            ("names stay", names_stay),
+            ("permits, limit 1000", permits),
+        ];
+        for (name, Measured { per_s, under_load_us: load, alone_us: alone }) in rows {
             let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
             table.row([name.to_owned()].into_iter().chain(figures));
         }
@@ -406,7 +384,7 @@ mod tests {
                 each_name_once: measured(5.0),
                 names_move: measured(6.0),
                 names_stay: measured(7.0),
-                permits: None,
+                permits: measured(8.0),
             },
         };
         assert_eq!(figures.table().render(Layout::default()).lines().count(), 6);
