@@ -16,7 +16,7 @@ use wire::{Endpoint, Tls};
 use super::bucket::{Bucket, ReadError};
 use super::credentials::Credentials;
 use super::member::{Member, Report, context, status_of};
-use super::primary::{StoreClient, StoreError};
+use super::primary::StoreClient;
 use super::slow_traffic::SlowTraffic;
 use crate::model::change::{BucketUse, Command, CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
@@ -88,9 +88,9 @@ impl Copies {
         loop {
             store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
             match self.refresh().await?.into_iter().find(|(status, _)| status.is_primary) {
-                Some((_, details)) => return details.ok_or_else(|| StoreError::OldRelease.to_string()),
-                None if began.elapsed() >= OPERATION_TIMEOUT => return Err("no primary of the store answered".into()),
-                None => tokio::time::sleep(RETRY_PAUSE).await,
+                Some((_, Some(details))) => return Ok(details),
+                _ if began.elapsed() >= OPERATION_TIMEOUT => return Err("no primary of the store answered".into()),
+                _ => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }

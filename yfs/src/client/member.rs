@@ -12,9 +12,7 @@ use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
 use super::slow_traffic::SlowTraffic;
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::receipts;
-use crate::model::service::{
-    DATABASE_REVISION, Details, PATCH_REVISION, REPLAY_REVISION, StoreServiceClient, StoreStatus,
-};
+use crate::model::service::{Details, StoreServiceClient, StoreStatus};
 
 /// Deadline that tarpc gets. It must never expire: each request has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
@@ -27,11 +25,6 @@ pub(crate) struct Member {
     pub(super) endpoint: Endpoint,
     /// The id of the store's cluster, or 0 if the member does not know it yet.
     pub(crate) cluster: u128,
-    /// Whether its release knows databases, and the requests that came with them.
-    pub(super) is_recent: bool,
-    knows_patches: bool,
-    /// Whether it knows the commands of replays. An older primary would put them into its log.
-    pub(super) knows_replays: bool,
     pub(super) client: StoreServiceClient,
     dispatch: AbortHandle,
     /// The progress on this connection.
@@ -62,9 +55,6 @@ impl Member {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
         let (connection, cluster, _) = wire::dial(tls, endpoint, &hello, timeout).await?;
-        let is_recent = connection.revision() >= DATABASE_REVISION;
-        let knows_patches = connection.revision() >= PATCH_REVISION;
-        let knows_replays = connection.revision() >= REPLAY_REVISION;
         let traffic = SlowTraffic::default();
         let refuses = Arc::<AtomicBool>::default();
         let (own, shared, is_useless) = (traffic.clone(), link.clone(), Arc::clone(&refuses));
@@ -79,9 +69,6 @@ impl Member {
         Ok(Arc::new(Member {
             endpoint: endpoint.clone(),
             cluster,
-            is_recent,
-            knows_patches,
-            knows_replays,
             client: new.client,
             dispatch,
             traffic,
@@ -103,14 +90,11 @@ impl Member {
         }
     }
 
-    /// Sends a request that older releases do not know, once.
+    /// Sends a request once.
     pub(crate) async fn ask<'a, T, F>(&'a self, request: impl FnOnce(&'a StoreServiceClient) -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, RpcError>>,
     {
-        if !self.is_recent {
-            return Err("it has an older release of yfs".into());
-        }
         let answer = self.answer(OPERATION_TIMEOUT, request(&self.client)).await;
         answer.ok_or_else(|| format!("no answer within {OPERATION_TIMEOUT:?}"))?.map_err(|error| error.to_string())
     }
@@ -128,20 +112,15 @@ pub(crate) fn context() -> Context {
     context
 }
 
-/// Whether the member at this address knows the commands of replays. `None` if it does not answer.
-pub(crate) async fn knows_replays(address: &str, tls: Option<&Tls>) -> Option<bool> {
-    Some(Member::dial(&address.parse().ok()?, tls, STATUS_TIMEOUT).await.ok()?.knows_replays)
-}
-
-/// The state of a member. One of an older release has no details.
+/// The state of a member. It has no details if it is stopping.
 pub(crate) type Report = (StoreStatus, Option<Details>);
 
 /// Asks one member for its state.
 pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Report, String> {
     let member = Member::dial(endpoint, tls, STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
     let ask = async {
-        let mut details = if member.is_recent { member.client.details(context()).await? } else { None };
-        if let Some(details) = details.as_mut().filter(|_| member.knows_patches) {
+        let mut details = member.client.details(context()).await?;
+        if let Some(details) = &mut details {
             details.has_patches = member.client.has_patches(context()).await?;
         }
         Ok((member.client.status(context()).await?, details))

@@ -35,8 +35,8 @@ pub(crate) enum StoreError {
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
-    #[error("the primary of the store has an older release of yfs; upgrade all members first")]
-    OldRelease,
+    #[error("the primary of the store answered another question")]
+    WrongAnswer,
 }
 
 /// What happens to unused extents while a reader reads the state.
@@ -71,14 +71,6 @@ struct Search {
 
 /// The answer to a request that was sent once.
 type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
-
-/// The releases that know a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Needs {
-    AnyRelease,
-    Recent,
-    Replays,
-}
 
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
@@ -140,10 +132,10 @@ impl StoreClient {
             let commands = vec![command.clone()];
             async move { client.execute(context, commands).await }.boxed()
         };
-        match self.call_for(ANSWER_TIMEOUT, Needs::Replays, ask).await?.0.pop() {
+        match self.call_for(ANSWER_TIMEOUT, ask).await?.0.pop() {
             Some(Ok(Done::Executed(count))) => Ok(count),
             Some(Err(denial @ Denial::Impossible(_))) => Err(StoreError::Refused(Refusal::Denied(denial))),
-            _ => Err(StoreError::OldRelease),
+            _ => Err(StoreError::WrongAnswer),
         }
     }
 
@@ -157,16 +149,10 @@ impl StoreClient {
         .await
     }
 
-    /// Checks the whole file system. Returns one line for each problem.
-    pub(crate) async fn check(&self) -> Result<Vec<String>, StoreError> {
-        let check = |client: StoreServiceClient, context| async move { client.check(context).await }.boxed();
-        Ok(self.call_for(OPERATION_TIMEOUT, Needs::AnyRelease, check).await?.0)
-    }
-
     /// Gives the store a database. The inner error says why this is not possible.
     pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
         let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
-        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, upgrade).await?.0)
+        Ok(self.call_for(ANSWER_TIMEOUT, upgrade).await?.0)
     }
 
     /// Changes the members. The inner error says why this is not possible.
@@ -175,7 +161,7 @@ impl StoreClient {
             let change = change.clone();
             async move { client.change_members(context, change).await }.boxed()
         };
-        Ok(self.call_for(OPERATION_TIMEOUT, Needs::Recent, ask).await?.0)
+        Ok(self.call_for(OPERATION_TIMEOUT, ask).await?.0)
     }
 
     /// Those of the extents that will never be needed again.
@@ -184,7 +170,7 @@ impl StoreClient {
             let extents = extents.to_vec();
             async move { client.unneeded(context, extents).await }.boxed()
         };
-        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, ask).await?.0)
+        Ok(self.call_for(ANSWER_TIMEOUT, ask).await?.0)
     }
 
     /// Begins to read a state that includes all changes that were executed before the request.
@@ -192,7 +178,7 @@ impl StoreClient {
         let pins = extents == Extents::Pinned;
         let begin =
             move |client: StoreServiceClient, context| async move { client.read_state(context, pins).await }.boxed();
-        let (id, member) = self.call_for(ANSWER_TIMEOUT, Needs::Recent, begin).await?;
+        let (id, member) = self.call_for(ANSWER_TIMEOUT, begin).await?;
         Ok(Reader { member, id })
     }
 
@@ -201,31 +187,22 @@ impl StoreClient {
         &self,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<T, StoreError> {
-        Ok(self.call_for(ANSWER_TIMEOUT, Needs::AnyRelease, request).await?.0)
+        Ok(self.call_for(ANSWER_TIMEOUT, request).await?.0)
     }
 
     /// Sends a request until the primary answers it. Returns the answer, and the member that has given it.
     ///
-    /// `answer_timeout` is for the first attempt. Returns an error if the primary refuses the request itself, if its
-    /// version is too old for `needs`, or if no primary answers within [`OPERATION_TIMEOUT`].
+    /// `answer_timeout` is for the first attempt. Returns an error if the primary refuses the request itself, or
+    /// if no primary answers within [`OPERATION_TIMEOUT`].
     async fn call_for<T: Send + 'static>(
         &self,
         mut answer_timeout: Duration,
-        needs: Needs,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<(T, Arc<Member>), StoreError> {
         let began = Instant::now();
         loop {
             let member = self.member(began).await?;
-            let knows_request = match needs {
-                Needs::AnyRelease => true,
-                Needs::Recent => member.is_recent,
-                Needs::Replays => member.knows_replays,
-            };
-            let sent: Sent<T> = if !knows_request {
-                let refusal = probe_old_member(&member, answer_timeout).await?;
-                async move { Ok(Err(refusal)) }.boxed()
-            } else if self.is_retry_on_slow_link() {
+            let sent: Sent<T> = if self.is_retry_on_slow_link() {
                 // Repeating a slow request to a member that refuses it would count as progress, and hide an outage.
                 send_after_probe(member.client.clone(), request(member.client.clone(), context()))
             } else {
@@ -321,14 +298,4 @@ fn send_after_probe<T: Send + 'static>(client: StoreServiceClient, request: Sent
         }
     }
     .boxed()
-}
-
-/// Probes a member whose version does not know a request. Returns an error if it is the primary, because no other
-/// member can answer then. Otherwise returns its refusal, which may name the primary.
-async fn probe_old_member(member: &Member, limit: Duration) -> Result<Refusal, StoreError> {
-    match tokio::time::timeout(limit, member.client.execute(context(), probe())).await {
-        Ok(Ok(Ok(_))) => Err(StoreError::OldRelease),
-        Ok(Ok(Err(refusal))) => Ok(refusal),
-        Ok(Err(_)) | Err(_) => Ok(Refusal::Unavailable),
-    }
 }

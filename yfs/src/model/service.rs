@@ -10,11 +10,11 @@ use super::inode::{Entry, Ino, Inode, Name};
 use super::patches::Patched;
 use super::ranges::Ranges;
 
-/// [`wire::REVISION`] of the members that know the requests after `status`.
+/// [`wire::REVISION`] that a member needs for a store with a database.
 pub(crate) const DATABASE_REVISION: u32 = 4;
-/// [`wire::REVISION`] of the members that know patches.
+/// [`wire::REVISION`] that a member needs for a store with patches.
 pub(crate) const PATCH_REVISION: u32 = 5;
-/// [`wire::REVISION`] of the members that know replays.
+/// [`wire::REVISION`] that a member needs for a store with replays.
 pub(crate) const REPLAY_REVISION: u32 = 9;
 
 /// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`],
@@ -51,13 +51,13 @@ pub(crate) trait StoreService {
     async fn next_page(reader: ReaderId) -> Option<Page>;
     async fn end_reading(reader: ReaderId);
     /// Those of the extents that will never be needed again. Each serving replica answers from its own
-    /// state. Older versions answer only as the primary.
+    /// state.
     async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
     /// Reads extents. Returns for each whether this member has it without damage.
     async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
     /// Changes the members. The inner error says why this is not possible. It can be repeated.
     async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
-    /// Whether the store uses patches. It needs [`PATCH_REVISION`].
+    /// Whether the store uses patches.
     async fn has_patches() -> bool;
     /// Lets an empty member help to create a store during the next seconds. Before 0.2.0, a member needs no such
     /// request, and closes the connection.

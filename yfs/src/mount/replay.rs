@@ -69,7 +69,7 @@ impl Mount {
     /// Logs a warning if the store has no replays.
     pub(super) async fn warn_without_replays(self: Arc<Self>) {
         let counted = self.store.count_executed(MountId(0)).await;
-        if matches!(counted, Err(StoreError::OldRelease | StoreError::Refused(Refusal::Denied(_)))) {
+        if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
             tracing::warn!("the store has no replays until 'yfs upgrade', so an outage can lose changes");
         }
     }

@@ -17,7 +17,7 @@ use super::progress::Progress;
 use crate::client::bucket::{Bucket, ReadError};
 use crate::client::copies::Copies;
 use crate::client::member::Member;
-use crate::client::primary::{Extents, StoreClient, StoreError};
+use crate::client::primary::{Extents, StoreClient};
 use crate::client::reader::Reader;
 use crate::model::change::{Command, ExtentId};
 use crate::model::inode::Ino;
@@ -50,10 +50,7 @@ pub(super) async fn run(flags: CheckFlags) -> ExitCode {
 /// Returns one line for each problem. `skipped` gets one line for each part of a member that was not checked.
 async fn check(flags: CheckFlags, skipped: &mut BTreeSet<String>) -> Result<Vec<String>, String> {
     let store = flags.access.client()?;
-    let reader = match store.read_state(Extents::Unpinned).await {
-        Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
-        reader => reader.map_err(|error| error.to_string())?,
-    };
+    let reader = store.read_state(Extents::Unpinned).await.map_err(|error| error.to_string())?;
     let checker = check_rows(reader).await?;
     let mut lost = Vec::new();
     if flags.data {

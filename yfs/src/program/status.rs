@@ -58,7 +58,7 @@ fn print_json(members: &[(String, Report)], newest: &Report) {
         let bucket = &used.address;
         json!({ "name": bucket.name, "prefix": bucket.prefix, "endpoint": bucket.endpoint, "region": bucket.region })
     });
-    // A member of an older version reports no details. The totals are then null.
+    // A member that is stopping reports no details. The totals are then null.
     let totals = details.as_ref().map(|details| details.totals);
 
     let output = json!({

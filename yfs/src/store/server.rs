@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use rsm::limits::COMMAND_MAX_BYTES;
-use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, Slot, SlotState, StartError};
+use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, SlotState, StartError};
 use rsm_service::{
     BootstrapPolicy, Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, no_shortcut,
     serve_calls,
@@ -17,8 +16,8 @@ use tarpc::context::Context;
 use tarpc::server::Serve;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
-use wire::{Connection, Tls};
+use tokio::time::sleep;
+use wire::Connection;
 
 use super::catch_up::CatchUp;
 use super::copier::Copier;
@@ -34,13 +33,12 @@ use super::state::{answers, keys};
 use super::{chores, scrub, sweeper};
 use crate::client::copies::Copies;
 use crate::client::credentials::Credentials;
-use crate::client::member::knows_replays;
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::receipts;
 use crate::model::service::{
-    self, Ask, DATABASE_REVISION, Details, Fetch, Marker, MemberChange, MountStatus, PATCH_REVISION, ReaderId, Refusal,
-    StoreAnswer, StoreService, StoreStatus,
+    self, Ask, Details, Fetch, Marker, MemberChange, MountStatus, ReaderId, Refusal, StoreAnswer, StoreService,
+    StoreStatus,
 };
 use crate::program::PROGRAM;
 
@@ -83,8 +81,7 @@ pub(crate) async fn start(
         member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         member.spawn(sweeper::run(handle.clone(), deletions(), credentials));
-        let service =
-            Service { handle, extents, copier, files, catch_up, readers, older, tls, was_used: Arc::default() };
+        let service = Service { handle, extents, copier, files, catch_up, readers, older, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
     let mut store = Store::new(Box::new(disk));
@@ -137,7 +134,6 @@ struct Service {
     catch_up: Arc<CatchUp>,
     readers: Arc<Readers>,
     older: Arc<OlderMounts>,
-    tls: Option<Tls>,
     /// The store is known to have had a mount.
     was_used: Arc<AtomicBool>,
 }
@@ -366,7 +362,7 @@ impl Service {
 
         let upgraded = self.try_upgrade().await?;
         if let Err(reason) = upgraded {
-            if self.has_unconnected_member() && self.handle.view_age() < CONNECT_MAX {
+            if self.unconnected_member().is_some() && self.handle.view_age() < CONNECT_MAX {
                 return Err(Refusal::Unavailable);
             }
             tracing::warn!("the store keeps an older format until 'yfs upgrade': {reason}");
@@ -374,21 +370,15 @@ impl Service {
         Ok(())
     }
 
-    /// Whether another member has reported no revision. It is not connected, or has the first version.
-    fn has_unconnected_member(&self) -> bool {
+    /// The first other member that is not connected, so that its version is unknown.
+    fn unconnected_member(&self) -> Option<MemberId> {
         let status = self.handle.status();
-        let Some(view) = &status.view else { return false };
-        self.member_below_revision(&view.slots, 1).is_some()
+        let mut members = status.view.as_ref()?.slots.iter().map(|slot| slot.member);
+        members.find(|member| *member != self.handle.member() && self.handle.revision_of(*member) == 0)
     }
 
-    /// The first other member that is not known to have this revision of the protocol.
-    fn member_below_revision(&self, slots: &[Slot], revision: u32) -> Option<MemberId> {
-        let mut members = slots.iter().map(|slot| slot.member);
-        members.find(|member| *member != self.handle.member() && self.handle.revision_of(*member) < revision)
-    }
-
-    /// Enables the database, patches and replays, in this order. Each step needs a version on all members that knows
-    /// it, because a member stops at an unknown command. The steps can be repeated.
+    /// Enables the database, patches and replays, in this order. All members must be connected, which shows that their
+    /// versions know these commands: a member stops at an unknown one. The steps can be repeated.
     ///
     /// The inner error tells the operator why a step is not possible. After the outer one, the client retries.
     async fn try_upgrade(&self) -> Result<Result<(), String>, Refusal> {
@@ -403,40 +393,16 @@ impl Service {
         }
 
         let began = Instant::now();
-        let too_old = |member| format!("member {member} is not connected, or has an older release of yfs");
-        let upgrade = Command::Upgrade { id: rand::random() };
-        for (revision, command) in [(DATABASE_REVISION, upgrade), (PATCH_REVISION, Command::UsePatches)] {
-            while let Some(member) = self.member_below_revision(&slots, revision) {
-                if began.elapsed() >= WAIT_MAX {
-                    return Ok(Err(too_old(member)));
-                }
-                sleep(LOOK).await;
+        while let Some(member) = self.unconnected_member() {
+            if began.elapsed() >= WAIT_MAX {
+                return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
             }
+            sleep(LOOK).await;
+        }
+        for command in [Command::Upgrade { id: rand::random() }, Command::UsePatches, Command::UseReplays] {
             submit(&self.handle, &command).await?;
         }
-
-        if let Err((member, has_answered)) = self.check_members_know_replays(&slots).await {
-            let may_be_starting = !has_answered && self.handle.view_age() < CONNECT_MAX;
-            if may_be_starting {
-                return Err(Refusal::Unavailable);
-            }
-            return Ok(Err(too_old(member)));
-        }
-        submit(&self.handle, &Command::UseReplays).await?;
         Ok(Ok(()))
-    }
-
-    /// Asks all other members whether they know replays. The error has a member that does not confirm it, and whether
-    /// that member has answered.
-    async fn check_members_know_replays(&self, slots: &[Slot]) -> Result<(), (MemberId, bool)> {
-        let own = self.handle.member();
-        let ask = async |slot: &Slot| match timeout(WAIT_MAX, knows_replays(&slot.address, self.tls.as_ref())).await {
-            Ok(Some(true)) => Ok(()),
-            Ok(Some(false)) => Err((slot.member, true)),
-            Ok(None) | Err(_) => Err((slot.member, false)),
-        };
-        try_join_all(slots.iter().filter(|slot| slot.member != own).map(ask)).await?;
-        Ok(())
     }
 }
 
