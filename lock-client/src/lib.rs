@@ -163,7 +163,6 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod compat;
 mod core;
 #[doc(hidden)]
 pub mod cores;
@@ -187,7 +186,6 @@ pub use crate::api::operator::Operator;
 pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::watch::{SemaphoreWatch, Watch};
-pub use crate::compat::*;
 pub use crate::core::cache::uses::CacheMode;
 pub use crate::core::grace::{OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN};
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};

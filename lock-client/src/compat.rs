@@ -1,4 +1,0 @@
-//! Former names, which keep working.
-#![allow(deprecated, reason = "this file exports them")]
-
-pub use lock_protocol::{Answer, ForcedTenure, KeptLocks, Recovering};
