@@ -18,7 +18,7 @@ pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
-pub use crate::error::DATA_LOST;
+pub use crate::refusal_class::RefusalClass;
 pub use crate::shell::clerk::ClerkThread;
 pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};

@@ -9,19 +9,12 @@ use wire::EndpointError;
 use wire::balancer::{NO_OWN_PORT, may_be_own_port};
 
 use crate::fork;
-pub use wire::route::Tried;
-
-/// Begins the answer in the error for a cluster with smaller tokens. That error comes without a wait.
-pub const DATA_LOST: &str = "the cluster has lost data";
-/// Begins the answer of a server that has closed the connection without a message of TLS.
-const BROKEN_HANDSHAKE: &str = "the connection ended within the TLS handshake";
-/// Begins the answer of a member that is not the primary. The address of the primary can follow.
-const NOT_PRIMARY: &str = "not the primary";
+pub use wire::route::{Cause, Tried};
 
 /// Names each distinct answer once, after the servers that gave it.
 pub(crate) fn list(tried: &[Tried]) -> String {
     let mut answers: Vec<(&str, Vec<String>)> = Vec::new();
-    for Tried { endpoint, answer } in tried {
+    for Tried { endpoint, answer, .. } in tried {
         match answers.iter_mut().find(|(known, _)| known == answer) {
             Some((_, endpoints)) => endpoints.push(endpoint.to_string()),
             None => answers.push((answer, vec![endpoint.to_string()])),
@@ -80,21 +73,15 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns whether the cause may be an outage, in which case a retry may succeed. This is false if a
-    /// server rejected the request or a certificate, only one side speaks TLS, or the cluster has lost
-    /// data.
+    /// server rejected the request or a certificate, only one side speaks TLS, most servers are too old, or the
+    /// cluster has lost data.
     pub fn is_outage(&self) -> bool {
         let ConnectError::NoPrimary { tried, .. } = self else { return false };
-        !tried.iter().any(|tried| is_permanent_failure(&tried.answer))
+        let count = |cause| tried.iter().filter(|tried| tried.cause == cause).count();
+        // The other members can serve without a minority of outdated ones.
+        let is_outdated = count(Cause::Outdated) > tried.len() / 2;
+        !is_outdated && count(Cause::TlsMismatch) == 0 && count(Cause::DataLost) == 0
     }
-}
-
-/// Whether a server's answer shows a problem that waiting does not solve: a mismatch in TLS, or lost data.
-fn is_permanent_failure(answer: &str) -> bool {
-    let mentions_tls = answer.contains("TLS") || answer.contains("certificate");
-    // A handshake also ends when its member stops, or behind a load balancer without members. The address of
-    // the primary can contain any word.
-    let can_be_outage = answer.starts_with(BROKEN_HANDSHAKE) || answer.starts_with(NOT_PRIMARY);
-    (mentions_tls && !can_be_outage) || answer.starts_with(DATA_LOST)
 }
 
 /// Why a lock was not acquired.

@@ -170,6 +170,7 @@ mod error;
 mod fork;
 #[doc(hidden)]
 pub mod mutant;
+mod refusal_class;
 mod shell;
 
 pub use crate::api::backup::{BackupFailure, fetch_backup};
@@ -192,7 +193,7 @@ pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::error::{
-    AcquireError, ClaimError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError,
+    AcquireError, Cause, ClaimError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError,
     RecoveryError, TransferError, Tried,
 };
 pub use crate::shell::connection::cluster::ClusterIdentity;

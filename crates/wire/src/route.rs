@@ -28,7 +28,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::Endpoint;
+use crate::{DialError, Endpoint};
 
 /// Hints that are followed in a row, before the next server of the list.
 const HINTS_MAX: u32 = 3;
@@ -52,6 +52,9 @@ const DIALS_IN_LEASE: usize = 5;
 const MEMBERS_MAX: usize = 16;
 /// Most servers whose last answers are stored for an error message.
 const TRIED_MAX: usize = 16;
+/// Rounds in which every server must be outdated before the search is hopeless. One round is not enough, because an
+/// address can lead to another member each time. Their pauses add up to less than 1 s.
+const OUTDATED_ROUNDS: usize = 6;
 
 /// A server's last response during the search for the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +63,39 @@ pub struct Tried {
     pub endpoint: Endpoint,
     /// Its response, or the reason why it could not be queried.
     pub answer: String,
+    /// Whether waiting can help, and if not, why.
+    pub cause: Cause,
+}
+
+impl Tried {
+    /// Describes a failure that can be part of an outage.
+    pub fn new(endpoint: Endpoint, answer: String) -> Self {
+        Tried { endpoint, answer, cause: Cause::Other }
+    }
+}
+
+/// Why a server did not serve a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// One side rejected the other's certificate, or only one side speaks TLS.
+    TlsMismatch,
+    /// The server's version is too old for this client.
+    Outdated,
+    /// The cluster's tokens are lower than those that the client has seen.
+    DataLost,
+    /// Any other cause, such as a server that is down or is not the primary.
+    Other,
+}
+
+impl From<&DialError> for Cause {
+    fn from(error: &DialError) -> Self {
+        match error {
+            DialError::Outdated { .. } => Cause::Outdated,
+            error if error.is_tls_mismatch() || error.wants_tls() => Cause::TlsMismatch,
+            _ => Cause::Other,
+        }
+    }
 }
 
 impl fmt::Display for Tried {
@@ -89,6 +125,8 @@ pub struct Route {
     /// Duration of the last successful dial.
     last_dial: Duration,
     tried: Vec<Tried>,
+    /// Number of the latest failures that all had the cause [`Cause::Outdated`].
+    outdated_in_a_row: usize,
 }
 
 impl Route {
@@ -106,6 +144,7 @@ impl Route {
             silences: 0,
             last_dial: Duration::ZERO,
             tried: Vec::new(),
+            outdated_in_a_row: 0,
         })
     }
 
@@ -215,13 +254,24 @@ impl Route {
 
     /// A server could not be reached, or answered without being primary.
     pub fn on_failure(&mut self, endpoint: &Endpoint, answer: String, hint: Option<&str>) {
+        self.on_tried(Tried::new(endpoint.clone(), answer), hint);
+    }
+
+    /// Like [`Route::on_failure`], with any cause.
+    pub fn on_tried(&mut self, tried: Tried, hint: Option<&str>) {
         // The text comes from a peer, so it may be no endpoint.
-        self.hint = hint.and_then(|hint| hint.parse().ok()).filter(|hint| hint != endpoint);
-        self.tried.retain(|tried| tried.endpoint != *endpoint);
+        self.hint = hint.and_then(|hint| hint.parse().ok()).filter(|hint| *hint != tried.endpoint);
+        self.outdated_in_a_row = if tried.cause == Cause::Outdated { self.outdated_in_a_row + 1 } else { 0 };
+        self.tried.retain(|earlier| earlier.endpoint != tried.endpoint);
         if self.tried.len() >= TRIED_MAX {
             self.tried.remove(0);
         }
-        self.tried.push(Tried { endpoint: endpoint.clone(), answer });
+        self.tried.push(tried);
+    }
+
+    /// Whether only outdated members have answered for several rounds, so that a longer search would not help.
+    pub fn finds_only_outdated(&self) -> bool {
+        self.outdated_in_a_row >= OUTDATED_ROUNDS * self.endpoints.len()
     }
 
     /// A server is primary, but the request was too old. The client tries the same server again.
@@ -238,7 +288,7 @@ impl Route {
 
     /// A primary served a request.
     pub fn on_success(&mut self) {
-        (self.since_success, self.silences) = (0, 0);
+        (self.since_success, self.silences, self.outdated_in_a_row) = (0, 0, 0);
         self.hints_followed = 0;
         self.avoided = None;
         self.tried.clear();

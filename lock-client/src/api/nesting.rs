@@ -17,6 +17,6 @@ impl LockClient {
     pub async fn set_parent(&self, parent: SessionId) -> Result<bool, QueryError> {
         let (shared, nesting) = (self.shared(), Nesting { session: self.session(), parent });
         let ask = |service: Service| async move { service.set_parent(context(), nesting).await };
-        Ok(shared.ask(ask).await?)
+        shared.ask(ask).await
     }
 }

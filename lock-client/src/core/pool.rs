@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use wire::Endpoint;
-use wire::route::Tried;
+use wire::route::{Cause, Tried};
 
 use crate::core::session::nanoseconds;
 
@@ -42,7 +42,7 @@ pub enum PoolEvent {
     /// The dial has succeeded.
     Welcomed,
     /// The dial has failed for this reason.
-    DialFailed(String),
+    DialFailed(String, Cause),
     /// The connection has ended for this reason.
     Ended(String),
 }
@@ -204,9 +204,9 @@ impl Pool {
     }
 
     /// Takes in the event. Returns the reason if it has ended an attempt.
-    pub(crate) fn on_event(&mut self, now_ns: u64, endpoint: &Endpoint, event: PoolEvent) -> Option<String> {
+    pub(crate) fn on_event(&mut self, now_ns: u64, endpoint: &Endpoint, event: PoolEvent) -> Option<Tried> {
         let peer = self.peer(endpoint);
-        let is_new_connection_needed = !matches!(event, PoolEvent::DialFailed(_));
+        let is_new_connection_needed = !matches!(event, PoolEvent::DialFailed(..));
         if is_new_connection_needed && peer.attempt.is_some() {
             // The call is lost with the old connection, and is repeated on the next one.
             peer.attempt = Some(Attempt::Waiting);
@@ -217,13 +217,13 @@ impl Pool {
                 self.extend_visit(now_ns, endpoint);
                 return None;
             }
-            PoolEvent::DialFailed(reason) => {
+            PoolEvent::DialFailed(answer, cause) => {
                 peer.dial = None;
-                reason
+                Tried { endpoint: endpoint.clone(), answer, cause }
             }
             PoolEvent::Ended(reason) => {
                 peer.socket = None;
-                reason
+                Tried::new(endpoint.clone(), reason)
             }
         };
         let can_continue = peer.socket.is_some() || peer.dial.is_some();
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn an_attempt_fails_only_when_both_connections_of_a_race_have_failed() {
-        let failures = [PoolEvent::DialFailed("refused".into()), PoolEvent::Ended("reset".into())];
+        let failures = [PoolEvent::DialFailed("refused".into(), Cause::Other), PoolEvent::Ended("reset".into())];
         for (first, last) in [(0, 1), (1, 0)] {
             let mut pool = with_two_calls();
             visit(&mut pool, 3, 1);

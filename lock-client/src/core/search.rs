@@ -97,7 +97,7 @@ impl Search {
         let asks_back = std::mem::take(&mut progress.follows_hint);
 
         self.route.on_silence();
-        self.note(&endpoint, DialError::Timeout(timeout).to_string(), None);
+        self.note(Tried::new(endpoint, DialError::Timeout(timeout).to_string()), None);
         if asks_back {
             self.prefer_open_connection();
         }
@@ -106,8 +106,8 @@ impl Search {
 
     /// Takes in an event of the pool while the search is running.
     pub(crate) fn on_event(&mut self, now_ns: u64, endpoint: &Endpoint, event: PoolEvent) {
-        if let Some(reason) = self.pool.on_event(now_ns, endpoint, event) {
-            self.on_attempt_ended(now_ns, endpoint, reason, None);
+        if let Some(tried) = self.pool.on_event(now_ns, endpoint, event) {
+            self.on_attempt_ended(now_ns, tried, None);
         }
     }
 
@@ -117,7 +117,7 @@ impl Search {
         if self.has_refused_for_long(now_ns, endpoint) || !self.route.is_one_member(endpoint, hint) {
             self.pool.close(endpoint);
         }
-        self.on_attempt_ended(now_ns, endpoint, answer, hint);
+        self.on_attempt_ended(now_ns, Tried::new(endpoint.clone(), answer), hint);
     }
 
     /// The member at this address is probably the primary, but the call must be repeated there after a pause.
@@ -125,7 +125,7 @@ impl Search {
         if self.has_refused_for_long(now_ns, endpoint) {
             return self.on_refusal(now_ns, endpoint, answer, None);
         }
-        self.note(endpoint, answer, None);
+        self.note(Tried::new(endpoint.clone(), answer), None);
         self.pool.plan_visit(endpoint.clone(), now_ns.saturating_add(nanoseconds(BUSY_PAUSE)), self.timeouts());
     }
 
@@ -133,18 +133,18 @@ impl Search {
         self.pool.on_refusal(now_ns, endpoint) >= welcome_timeout(self.pace.lease)
     }
 
-    fn on_attempt_ended(&mut self, now_ns: u64, endpoint: &Endpoint, answer: String, hint: Option<&str>) {
+    fn on_attempt_ended(&mut self, now_ns: u64, tried: Tried, hint: Option<&str>) {
         // The failure of an earlier attempt does not cut the current visit short.
-        if hint.is_some() || self.pool.visited() == Some(endpoint) {
-            self.on_failure(now_ns, endpoint, answer, hint);
+        if hint.is_some() || self.pool.visited() == Some(&tried.endpoint) {
+            self.on_failure(now_ns, tried, hint);
         } else {
-            self.note(endpoint, answer, None);
+            self.note(tried, None);
         }
     }
 
     /// The client is done with this server for now, and goes to the hint or to the next address.
-    pub(crate) fn on_failure(&mut self, now_ns: u64, endpoint: &Endpoint, answer: String, hint: Option<&str>) {
-        self.note(endpoint, answer, hint);
+    pub(crate) fn on_failure(&mut self, now_ns: u64, tried: Tried, hint: Option<&str>) {
+        self.note(tried, hint);
         let Some(progress) = &mut self.progress else { return };
         progress.follows_hint = hint.is_some();
         // The successor usually needs only more time.
@@ -155,9 +155,9 @@ impl Search {
         self.move_on(now_ns);
     }
 
-    fn note(&mut self, endpoint: &Endpoint, answer: String, hint: Option<&str>) {
-        self.route.on_failure(endpoint, answer.clone(), hint);
-        self.pool.effects.push(PoolEffect::Report(Tried { endpoint: endpoint.clone(), answer }));
+    fn note(&mut self, tried: Tried, hint: Option<&str>) {
+        self.route.on_tried(tried.clone(), hint);
+        self.pool.effects.push(PoolEffect::Report(tried));
     }
 
     fn prefer_open_connection(&mut self) {

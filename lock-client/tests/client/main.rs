@@ -8,6 +8,7 @@ mod clusters;
 mod connecting;
 mod hooks;
 mod outages;
+mod outdated;
 mod over_sockets;
 mod releasing;
 mod semaphores;

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::cores::phrases;
-use lock_client::reservation::OTHER_WEIGHT;
+use lock_client::cores::RefusalClass;
 use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError, secret};
 
 use crate::output::text::one_line;
@@ -89,7 +88,7 @@ impl From<ConnectError> for Failure {
             ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
             ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
             // Programs match this enum exhaustively, so a denial has no variant of its own.
-            ConnectError::Refused(tried) if tried.answer.starts_with(phrases::NO_RULE) => {
+            ConnectError::Refused(tried) if RefusalClass::of(&tried.answer) == RefusalClass::Denied => {
                 Failure::new(exit::DENIED, tried)
             }
             ConnectError::Refused(tried) => Failure::new(exit::UNAVAILABLE, tried),
@@ -103,7 +102,7 @@ impl From<QueryError> for Failure {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::Name(error) => Failure::usage(error),
-            QueryError::Refused(why) if why.starts_with(OTHER_WEIGHT) => Failure::usage(why),
+            QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => Failure::usage(why),
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
                 Failure::new(exit::UNAVAILABLE, format!("{error}; 'lockctl status' shows what the cluster waits for"))
@@ -197,7 +196,7 @@ mod tests {
         assert!(refusals.iter().any(|row| row[0] == "no-rule"));
         for row in refusals {
             let endpoint = "localhost:1".parse().expect("an address");
-            let error = ConnectError::Refused(lock_client::Tried { endpoint, answer: row[2].into() });
+            let error = ConnectError::Refused(lock_client::Tried::new(endpoint, row[2].into()));
             assert_eq!(Failure::from(error).exit, if row[0] == "no-rule" { 77 } else { 69 }, "{row:?}");
         }
     }

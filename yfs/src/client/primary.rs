@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::sync::Mutex;
-use wire::route::Route;
+use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Tls};
 
 use super::member::{Member, context};
@@ -32,6 +32,9 @@ pub(crate) enum StoreError {
     /// No primary answered in time.
     #[error("no member of the store answered within {OPERATION_TIMEOUT:?}; {0}")]
     NoPrimary(String),
+    /// All members have a version that is too old.
+    #[error("{0}")]
+    Outdated(Tried),
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
@@ -67,6 +70,7 @@ struct Search {
     /// The addresses of the route.
     members: Vec<Endpoint>,
     member: Option<Arc<Member>>,
+    has_connected: bool,
 }
 
 /// The answer to a request that was sent once.
@@ -75,7 +79,12 @@ type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Option<Self> {
-        let search = Search { route: Route::new(endpoints.clone())?, members: endpoints.clone(), member: None };
+        let search = Search {
+            route: Route::new(endpoints.clone())?,
+            members: endpoints.clone(),
+            member: None,
+            has_connected: false,
+        };
         Some(StoreClient {
             tls,
             link: SlowTraffic::default(),
@@ -250,6 +259,13 @@ impl StoreClient {
                 let tried: Vec<String> = search.route.tried().iter().map(ToString::to_string).collect();
                 return Err(StoreError::NoPrimary(tried.join("; ")));
             }
+            // A mount that has been connected may have unsaved changes, so it treats this like any other outage.
+            if !search.has_connected
+                && search.route.finds_only_outdated()
+                && let Some(tried) = search.route.tried().last()
+            {
+                return Err(StoreError::Outdated(tried.clone()));
+            }
             let members = self.members.lock().clone();
             if members != search.members
                 && let Some(route) = Route::new(members.clone())
@@ -260,13 +276,13 @@ impl StoreClient {
             tokio::time::sleep(pause).await;
             let timeout = search.route.dial_timeout(OPERATION_TIMEOUT);
             match Member::dial_over(&self.link, &endpoint, self.tls.as_ref(), timeout).await {
-                Ok(member) => search.member = Some(member),
+                Ok(member) => (search.member, search.has_connected) = (Some(member), true),
                 Err(error) => {
                     if matches!(error, DialError::Timeout(_)) {
                         search.route.on_silence();
                     }
                     self.silent_since.lock().get_or_insert_with(Instant::now);
-                    search.route.on_failure(&endpoint, error.to_string(), None);
+                    search.route.on_tried(Tried { endpoint, answer: error.to_string(), cause: (&error).into() }, None);
                 }
             }
         }

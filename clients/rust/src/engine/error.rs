@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::cores::phrases;
+use lock_client::cores::RefusalClass;
 use lock_client::{
-    AcquireError, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PublishError, QueryError,
-    Ticket, TransferError,
+    AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PublishError,
+    QueryError, Ticket, TransferError,
 };
 
 const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
@@ -99,6 +99,8 @@ pub struct Error {
     is_spent: bool,
     /// Whether a search for a primary has failed for a cause that can pass by itself.
     pub(super) may_pass: bool,
+    /// Whether the search has found that the cluster has lost data (C4).
+    pub(super) is_data_lost: bool,
     /// Its `Debug` hides the secret.
     ticket: Option<Box<Ticket>>,
 }
@@ -161,6 +163,7 @@ impl Error {
             loss: None,
             is_spent: false,
             may_pass: false,
+            is_data_lost: false,
             ticket: None,
         }
     }
@@ -253,12 +256,15 @@ impl From<ConnectError> for Error {
             ConnectError::Thread(_) | ConnectError::ThreadEnded => ErrorKind::Other,
         };
         let is_limit = match &error {
-            ConnectError::NoPrimary { tried, .. } => tried.iter().any(|it| phrases::is_limit(&it.answer)),
-            ConnectError::Refused(tried) => phrases::is_limit(&tried.answer),
+            ConnectError::NoPrimary { tried, .. } => {
+                tried.iter().any(|it| RefusalClass::of(&it.answer) == RefusalClass::Limit)
+            }
+            ConnectError::Refused(tried) => RefusalClass::of(&tried.answer) == RefusalClass::Limit,
             _ => false,
         };
+        let is_data_lost = matches!(&error, ConnectError::NoPrimary { tried, .. } if tried.iter().any(|it| it.cause == Cause::DataLost));
         let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit(is_limit));
-        Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, ..error }
+        Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error }
     }
 }
 
@@ -286,7 +292,9 @@ impl From<QueryError> for Error {
             QueryError::Closed => ErrorKind::Closed,
         };
         let is_limit = match &error {
-            QueryError::NoPrimary { last: Some(answer), .. } | QueryError::Refused(answer) => phrases::is_limit(answer),
+            QueryError::NoPrimary { last: Some(answer), .. } | QueryError::Refused(answer) => {
+                RefusalClass::of(answer) == RefusalClass::Limit
+            }
             _ => false,
         };
         Error::new(kind, error).or_limit(is_limit)
@@ -368,7 +376,7 @@ mod tests {
         assert!(!examples.is_empty());
         for line in examples {
             let [class, variant, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-            let tried = |answer| Tried { endpoint: "localhost:1".parse().expect("an address"), answer };
+            let tried = |answer| Tried::new("localhost:1".parse().expect("an address"), answer);
             let refused = || ConnectError::Refused(tried(text.into()));
             let repeated = |refusal: Refusal| {
                 let (waited, answer) = (Duration::ZERO, refusal.to_string());

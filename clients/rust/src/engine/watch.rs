@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lock_client::cores::DATA_LOST;
 use lock_client::{LockChange, LockName, WatchEvent, WatchedLock, WatchedState};
 
 use super::session::Session;
@@ -96,7 +95,7 @@ impl Watching {
             match self.sessions.open().await {
                 Ok(session) => self.start(session)?,
                 // This error also counts as "unavailable", but waiting does not end it (C4).
-                Err(error) if error.message().contains(DATA_LOST) => return Err(error),
+                Err(error) if error.is_data_lost => return Err(error),
                 Err(error) if error.is_unavailable() && self.has_begun => return Ok(WatchEvent::Silent),
                 Err(error) => return Err(error),
             }

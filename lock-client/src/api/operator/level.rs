@@ -1,7 +1,7 @@
 //! Functions for operators: the settings of one member, and the switch to clock tokens.
 
 use lock_protocol::{AddedAnswer, AddedCall, Level, Refusal};
-use wire::{Endpoint, Tls};
+use wire::{DialError, Endpoint, Tls};
 
 use super::Operator;
 use crate::shell::connection::calls::QUERY_TIMEOUT;
@@ -11,7 +11,7 @@ impl Operator {
     /// Returns the features enabled in a member's state, and the files it uses. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`Refusal::Unknown`] if the member did not respond, or its rejection.
+    /// [`Refusal::Invalid`] if the member is too old, or [`Refusal::Unknown`] if it did not respond.
     pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
         ask_level(member, tls, AddedCall::Level).await
     }
@@ -59,7 +59,10 @@ async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> R
 
 /// Asks one member. Returns [`Refusal::Unknown`] if it does not answer.
 pub(super) async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<AddedAnswer, Refusal> {
-    let connected = dial_service(endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|_| Refusal::Unknown)?;
+    let connected = dial_service(endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|error| match error {
+        DialError::Outdated { .. } => Refusal::Invalid(error.to_string()),
+        _ => Refusal::Unknown,
+    })?;
     match tokio::time::timeout(QUERY_TIMEOUT, connected.server.service.added(context(), call)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) | Err(_) => Err(Refusal::Unknown),

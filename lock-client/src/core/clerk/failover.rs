@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lock_protocol::{Refusal, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary};
 use wire::Endpoint;
+use wire::route::Tried;
 
 use super::schedule::Entry;
 use super::{Clerk, ClerkEffect, Pause};
@@ -165,7 +166,7 @@ impl<L: SharedSession> Clerk<L> {
         connection.attach_all(self.sessions.ids());
         for Entry { locks, exchange, .. } in self.sessions.all() {
             if let Some(exchange) = exchange {
-                exchange.wait_check.on_notices_lost(&mut locks.outbox().queued);
+                exchange.wait_check.on_notices_lost(&locks.outbox().queued);
             }
         }
     }
@@ -181,7 +182,7 @@ impl<L: SharedSession> Clerk<L> {
     fn search_beyond_server(&mut self, now_ns: u64, Departure { answer, hint }: Departure) {
         // If the server has named no primary, its successor is the best guess.
         let hint = hint.or_else(|| self.successor().as_ref().map(Endpoint::to_string));
-        self.search.on_failure(now_ns, &self.endpoint, answer, hint.as_deref());
+        self.search.on_failure(now_ns, Tried::new(self.endpoint.clone(), answer), hint.as_deref());
         if let Some(connection) = &mut self.connection {
             connection.view_check.stop();
         }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use lock_protocol::{SessionId, ViewSummary};
-use wire::route::{Route, Tried};
+use wire::route::{Cause, Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
-use crate::error::DATA_LOST;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
@@ -135,7 +134,7 @@ impl Cluster {
         let dialled = dial_service(endpoint, self.tls.as_ref(), timeout, greetings).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled
-            && (error.is_tls_mismatch() || error.wants_tls())
+            && Cause::from(error) == Cause::TlsMismatch
         {
             let limit = "no grace helps if all members refuse this client";
             self.identity.set_refusal(Some(format!("{limit}; the last refusal: {endpoint}: {error}")));
@@ -227,13 +226,13 @@ impl Cluster {
             return Ok(());
         }
         let answer = format!(
-            "{DATA_LOST}, because its tokens are at {session} and this client has seen {seen}; \
+            "the cluster has lost data, because its tokens are at {session} and this client has seen {seen}; \
              restore the cluster with `lock-server restore --token-floor {seen}`, or restart this program"
         );
         Err(self
             .endpoints
             .iter()
-            .map(|endpoint| Tried { endpoint: endpoint.clone(), answer: answer.clone() })
+            .map(|endpoint| Tried { endpoint: endpoint.clone(), answer: answer.clone(), cause: Cause::DataLost })
             .collect())
     }
 

@@ -71,7 +71,7 @@ impl<T> Finder<T> {
     }
 
     /// Visits servers until one answers the call. Pass the verdict to [`Finder::on_refusal`], [`Finder::on_postponed`]
-    /// or [`Finder::finish`]. Returns an error when the time of the search is over.
+    /// or [`Finder::finish`]. Returns an error when the time of the search is over, or all members are outdated.
     pub(crate) async fn next_answer<Fut>(
         &mut self,
         mut call: impl FnMut(Server) -> Fut,
@@ -82,7 +82,7 @@ impl<T> Finder<T> {
         loop {
             let now_ns = self.now_ns();
             let end_ns = self.end_ns();
-            if now_ns >= end_ns {
+            if now_ns >= end_ns || self.search.route.finds_only_outdated() {
                 return Err(self.failure());
             }
 
@@ -165,7 +165,7 @@ impl<T> Finder<T> {
             } else {
                 DialError::Timeout(self.search.timeouts().timeout).to_string()
             };
-            tried.push(Tried { endpoint: endpoint.clone(), answer });
+            tried.push(Tried::new(endpoint.clone(), answer));
         }
         ConnectError::NoPrimary { waited: self.started.elapsed(), tried }
     }

@@ -99,7 +99,7 @@ impl<T> Sockets<T> {
                     self.open.push(Open { connected, call: None });
                     PoolEvent::Welcomed
                 }
-                Err(error) => PoolEvent::DialFailed(error.to_string()),
+                Err(error) => PoolEvent::DialFailed(error.to_string(), (&error).into()),
             };
             return Poll::Ready((endpoint, Happened::Event(event)));
         }

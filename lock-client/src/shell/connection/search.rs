@@ -64,7 +64,7 @@ impl Search {
                         Err(answer) => finder.on_refusal(&endpoint, answer, None),
                     }
                 }
-                OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
+                OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried::new(endpoint, answer))),
                 OpenStep::Again { answer, hint } => finder.on_refusal(&endpoint, answer, hint.as_deref()),
                 OpenStep::Anew { answer } => finder.on_postponed(&endpoint, answer),
             }
@@ -79,7 +79,7 @@ impl Search {
             loop {
                 let server = primary.wait_for(Option::is_some).await.ok().and_then(|server| server.clone());
                 let Server { endpoint, service } = server.expect("`calls` keeps the channel open");
-                last.get_or_insert_with(|| Tried { endpoint: endpoint.clone(), answer: UNANSWERED.to_owned() });
+                last.get_or_insert_with(|| Tried::new(endpoint.clone(), UNANSWERED.to_owned()));
                 let permit = calls.questions.acquire().await;
                 let step = match self.open(service).await {
                     Ok(answered) => self.on_answer(answered),
@@ -87,9 +87,9 @@ impl Search {
                 };
                 match step {
                     OpenStep::Opened(session, nonce) => return Ok((session, nonce)),
-                    OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
+                    OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried::new(endpoint, answer))),
                     OpenStep::Again { answer, .. } | OpenStep::Anew { answer } => {
-                        last = Some(Tried { endpoint, answer })
+                        last = Some(Tried::new(endpoint, answer))
                     }
                 }
                 drop(permit);

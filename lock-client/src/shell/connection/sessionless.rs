@@ -135,8 +135,18 @@ impl Prober {
             }
             drop(primary);
             self.calls.set_server(None);
-            let Ok(found) = self.search(route, Duration::MAX).await else { unreachable!("this search has no limit") };
-            (primary, route) = found;
+            (primary, route) = self.search_forever(route).await;
+        }
+    }
+
+    /// Also outlasts a time in which all members are outdated.
+    async fn search_forever(self: &Arc<Self>, mut route: Route) -> (Connected, Route) {
+        loop {
+            match self.search(route, Duration::MAX).await {
+                Ok(found) => return found,
+                Err(error) => tracing::debug!(%error, "looking for the primary"),
+            }
+            route = self.cluster.route().expect("the first search had endpoints");
         }
     }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_client::cores::Hold;
-use lock_client::reservation::{OTHER_WEIGHT, ReservationAnswer, ReservationCall, Take};
+use lock_client::cores::RefusalClass;
+use lock_client::reservation::{ReservationAnswer, ReservationCall, Take};
 use lock_client::{LockClient, Mode, QueryError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -107,7 +108,9 @@ impl From<QueryError> for Failed {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::NoPrimary { .. } | QueryError::Closed => Failed::Outage(error.into()),
-            QueryError::Refused(why) if why.starts_with(OTHER_WEIGHT) => Failed::Refused(Refusal::Conflict(why)),
+            QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => {
+                Failed::Refused(Refusal::Conflict(why))
+            }
             error => Failed::Refused(error.into()),
         }
     }

@@ -209,7 +209,7 @@ impl Script {
 
     /// The latest dial fails.
     fn fail_dial(&mut self) {
-        self.end_dial(self.last_dial(), PoolEvent::DialFailed("refused".into()));
+        self.end_dial(self.last_dial(), PoolEvent::DialFailed("refused".into(), crate::Cause::Other));
     }
 
     fn connect(&mut self) {

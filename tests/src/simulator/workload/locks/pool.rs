@@ -1,5 +1,6 @@
 //! The dials and connections of a client that carry no session.
 
+use lock_client::Cause;
 use lock_client::cores::{ClerkEvent, PoolEffect, PoolEvent};
 use lock_protocol::{Role, ViewMember, ViewSummary};
 use rsm::View;
@@ -98,7 +99,7 @@ impl World {
             }
             (Some(endpoint), _, Packet::End) => {
                 let failed = remove(dials, &endpoint);
-                (ClerkEvent::Pool(endpoint, PoolEvent::DialFailed("no welcome".to_owned())), failed)
+                (ClerkEvent::Pool(endpoint, PoolEvent::DialFailed("no welcome".to_owned(), Cause::Other)), failed)
             }
             (_, Some(endpoint), Packet::End) => {
                 let ended = remove(open, &endpoint);
