@@ -90,7 +90,6 @@
 //!   the process by SIGBUS, without a message. In an unmapped file, an unreadable page is treated
 //!   as damage.
 
-mod compat;
 mod core;
 pub mod medium;
 #[doc(hidden)]
@@ -101,10 +100,6 @@ pub mod sim;
 #[cfg(test)]
 mod tests;
 
-#[expect(deprecated, reason = "programs may use the former name")]
-pub use crate::compat::Recovery;
-#[doc(hidden)]
-pub use crate::compat::Witness;
 pub use crate::core::control::CONTROL_MAX_BYTES;
 pub use crate::core::error::{Error, Part};
 pub use crate::core::frame::Frame;

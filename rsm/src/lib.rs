@@ -125,15 +125,11 @@
 //! - If a mirror dies and its host does not report it, the members that depend on it wait for 250 ms.
 #![forbid(unsafe_code)]
 
-mod compat;
 mod core;
 #[doc(hidden)]
 pub mod mutant;
 mod shell;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "programs may use the former names")]
-pub use crate::compat::{Answer, Answers, Founding, Guard, Recovered, Standing, Token, Word};
 pub use crate::core::change::{Change, ChangeError};
 pub use crate::core::control::{Control, Identity};
 pub use crate::core::entry::{Entry, Payload};
@@ -150,13 +146,13 @@ pub use crate::core::replica::timeless;
 pub use crate::core::ring::{MemoryId, Mirror, Ring, RingMember, RingMessage, RingOutput};
 pub use shell::{
     Backend, BreakPoint, CopyAnswer, CopyRequest, Durability, FormatError, Handle, MemberService, Node, NodeSettings,
-    PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store, read_store,
+    PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store,
 };
 
 #[doc(hidden)]
 pub use shell::{
     OldStore, RestoreOptions, make_restored_store_with, make_restored_store_with_learners, read_old_store,
-    store_before_restore, stored_cluster, stored_view,
+    store_before_restore, stored_view,
 };
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
@@ -169,14 +165,6 @@ pub mod storage {
     pub use crate::shell::{
         Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, identity_of, stored_state,
     };
-
-    /// Former name of [`WriterEvent`]. Programs can use its variants under this name, too.
-    #[doc(hidden)]
-    pub use crate::shell::WriterEvent as Told;
-
-    #[doc(hidden)]
-    #[expect(deprecated, reason = "programs may use the former name")]
-    pub use crate::compat::recovered;
 }
 
 #[doc(hidden)]

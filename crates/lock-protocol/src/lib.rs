@@ -153,7 +153,6 @@
 mod added;
 mod backup;
 mod command;
-mod compat;
 mod connection;
 mod force;
 pub mod history;
@@ -185,7 +184,6 @@ pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
 pub use added::{BACKUP_VIEW_REVISION, BOOTSTRAP_REVISION, IDENTITY_REVISION};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
-pub use compat::*;
 pub use connection::{
     ATTACH_REVISION, Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof,
 };

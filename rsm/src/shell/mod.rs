@@ -51,9 +51,7 @@ pub use crate::shell::net::link::MemberService;
 pub use crate::shell::storage::durability::Durability;
 pub use crate::shell::storage::format::FormatError;
 pub use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
-pub use crate::shell::storage::old_store::{
-    OldStore, highest_op, read_old_store, read_store, stored_cluster, stored_view,
-};
+pub use crate::shell::storage::old_store::{OldStore, highest_op, read_old_store, stored_view};
 pub use crate::shell::storage::record_writer::{RecordWriter, WriterEvent};
 pub use crate::shell::storage::restored_store::{
     RestoreOptions, make_restored_store, make_restored_store_with, make_restored_store_with_learners,

@@ -78,7 +78,6 @@
 
 mod apply;
 mod changes;
-mod compat;
 mod effects;
 mod eviction;
 mod force;
@@ -121,8 +120,6 @@ mod window;
 mod tests;
 
 pub use apply::Machine;
-#[expect(deprecated, reason = "the name was released")]
-pub use compat::KeptCounts;
 pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;

@@ -130,14 +130,8 @@ fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option
     Some(memory)
 }
 
-/// The cluster of a store in any durability mode, without a read of its log. `None` if the store names no cluster,
-/// is in use, or cannot be read.
-#[doc(hidden)]
-pub fn stored_cluster(dir: &Path) -> Option<ClusterId> {
-    stored_view(dir).map(|view| view.cluster)
-}
-
-/// Like [`stored_cluster`], but returns the last view that the store knows as decided.
+/// The last view that a store in any durability mode knows as decided, without a read of its log. `None` if the store
+/// has no view, is in use, or cannot be read.
 #[doc(hidden)]
 pub fn stored_view(dir: &Path) -> Option<View> {
     let blob = Store::read_control(dir).ok()??;
@@ -154,16 +148,6 @@ pub fn stored_view(dir: &Path) -> Option<View> {
 /// There is no store, it is in use, or it cannot be read.
 pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
     contents_of(dir).map(|contents| highest_op_in(&contents))
-}
-
-/// The snapshot and the readable entries of a store that is not in use. The control record is left empty.
-///
-/// # Errors
-/// There is no store, it is in use, or it cannot be read.
-pub fn read_store(dir: &Path) -> Result<StoredState, StartError> {
-    let mut contents = contents_of(dir)?;
-    contents.control = None; // Its format depends on the durability mode.
-    decode(contents).map_err(|error| StartError::Format { dir: dir.to_owned(), error })
 }
 
 fn contents_of(dir: &Path) -> Result<StoreContents, StartError> {

@@ -45,13 +45,7 @@ pub trait RecordStore: Send + 'static {
     }
     /// Stores which memory has a copy of this member's log (S14). Durable on return. Does nothing
     /// by default.
-    #[expect(deprecated, reason = "a store may implement it under its old name")]
-    fn set_mirror(&mut self, mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
-        self.set_guard(mirror)
-    }
-    #[deprecated(note = "renamed to `set_mirror`")]
-    #[doc(hidden)]
-    fn set_guard(&mut self, _: Option<Mirror>) -> Result<(), nvm_log::Error> {
+    fn set_mirror(&mut self, _mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
         Ok(())
     }
     /// Writes a part of a snapshot at this offset. Offset 0 starts a new snapshot. The parts have
