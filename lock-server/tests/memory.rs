@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, Request, RequestNumber, SessionId,
 };
-use lock_server::machine::{AddedOp, Limits, Machine, Op, Reply};
+use lock_server::machine::{Limits, Machine, Op, Reply};
 use rsm::StateMachine;
 
 /// The system's allocator with a count of the bytes in use.
@@ -70,8 +70,8 @@ impl Client {
                 let floor = RequestNumber(self.op);
                 let request = Request { number: floor, command };
                 let op = match claims {
-                    true => AddedOp::Claim { session, floor, request, digest: 1, quota: None },
-                    false => AddedOp::Transfer { session, floor, request, digest: 1, within_ms: 1000, quota: None },
+                    true => Op::Claim { session, floor, request, digest: 1, quota: None },
+                    false => Op::Transfer { session, floor, request, digest: 1, within_ms: 1000, quota: None },
                 };
                 self.machine.apply(self.op, &op.encode());
             }

@@ -15,7 +15,7 @@ use rsm_service::BootstrapPolicy;
 use tokio::sync::watch;
 
 use crate::core::history::Standing;
-use crate::core::machine::{AddedOp, Machine, Reply};
+use crate::core::machine::{Machine, Op, Reply};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::edge::features;
 use crate::shell::history::{History, OutageReporter, Recording};
@@ -128,11 +128,11 @@ impl LockApplication {
     }
 
     /// The op that enables all features that this member's settings allow. `None` if the state has them.
-    pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<AddedOp> {
+    pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<Op> {
         let floor =
             (self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens()).then_some(majority_time_us);
         let is_needed = floor.is_some() || self.machine.needed_revision() < RESERVATION_REVISION;
-        is_needed.then_some(AddedOp::EnableLevel10 { floor })
+        is_needed.then_some(Op::EnableLevel10 { floor })
     }
 
     /// See [`Watches::read`].
@@ -262,7 +262,7 @@ impl Application for LockApplication {
     }
 
     fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
-        self.machine.lags_behind(majority_time_us).then(|| AddedOp::RaiseTokens { floor: majority_time_us }.encode())
+        self.machine.lags_behind(majority_time_us).then(|| Op::RaiseTokens { floor: majority_time_us }.encode())
     }
 
     fn defers_bootstrap(&self) -> Option<&'static str> {
@@ -278,11 +278,11 @@ impl Application for LockApplication {
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
         self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
-        let raise = AddedOp::RaiseTokens { floor: start.majority_time_us };
+        let raise = Op::RaiseTokens { floor: start.majority_time_us };
         let op = match start.founding_revision.filter(|_| self.machine.applied() == 0) {
             Some(RESERVATION_REVISION..) => self.upgrade_op(start.majority_time_us),
             Some(CLOCK_REVISION..) if self.settings.wants_clock_tokens() => Some(raise),
-            Some(CLOCK_REVISION..) => Some(AddedOp::EnableLevel7),
+            Some(CLOCK_REVISION..) => Some(Op::EnableLevel7),
             _ => self.machine.has_clock_tokens().then_some(raise),
         };
         op.map(|op| op.encode())

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lock_protocol::{Command, Query};
-use lock_server::machine::{AddedOp, Op};
+use lock_server::machine::Op;
 use rsm::{Message, Record};
 
 use super::variants::{name_of, names};
@@ -260,7 +260,7 @@ impl Counters {
 
     /// The ops, commands and queries that were never executed.
     pub fn missed_ops(&self) -> Vec<&'static str> {
-        let all = [names::<Op>(), names::<AddedOp>(), names::<Command>(), names::<Query>()].concat();
+        let all = [names::<Op>(), names::<Command>(), names::<Query>()].concat();
         all.into_iter().filter(|name| self.get(name) == 0).collect()
     }
 }

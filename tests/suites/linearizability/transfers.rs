@@ -5,7 +5,7 @@
 use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, Request, RequestNumber, SessionId,
 };
-use lock_server::machine::{AddedOp, Machine, Op, Reply};
+use lock_server::machine::{Machine, Op, Reply};
 use lock_server::mutant::{self, Mutant};
 use plumeria_tests::linearizability::locks::{Action, Answer, Claim, History, Operation, Transfer, View, check};
 use rsm::StateMachine;
@@ -34,7 +34,7 @@ impl Table {
         let (session, floor) = (SessionId(self.machine.applied()), RequestNumber(1));
         let request = Request { number: floor, command: Command::Acquire { name: name(), mode: Mode::Exclusive } };
         let reply = self.apply(&match ticket {
-            Some(from) => AddedOp::Claim { session, floor, request, digest: from.into(), quota: None }.encode(),
+            Some(from) => Op::Claim { session, floor, request, digest: from.into(), quota: None }.encode(),
             None => Op::Request { session, floor, request }.encode(),
         });
         let token = if let Reply::Outcome(Outcome::Granted { token, .. }) = reply { Some(token.0) } else { None };
@@ -50,7 +50,7 @@ impl Table {
     fn transfer(&mut self, (session, token): (SessionId, FencingToken)) -> u64 {
         let (floor, digest) = (RequestNumber(2), token.0.into());
         let request = Request { number: floor, command: Command::Release { name: name(), token, requeue: None } };
-        self.apply(&AddedOp::Transfer { session, floor, request, digest, within_ms: 1000, quota: None }.encode());
+        self.apply(&Op::Transfer { session, floor, request, digest, within_ms: 1000, quota: None }.encode());
         self.history.add_transfer("a", Transfer { from: token.0, until: self.machine.applied() + 1000 });
         token.0
     }

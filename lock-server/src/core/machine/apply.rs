@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lock_protocol::phrases::AT_MOST;
-use lock_protocol::reservation::RESERVATION_REVISION;
 use lock_protocol::{LEASE_MAX, LockName, Open, Opened, RequestNumber, SessionId, SessionOptions};
 use rsm::{RunningHash, SnapshotPart, StateMachine};
 
 use super::JobFault;
 use super::effects::Effects;
 use super::eviction::Evict;
+use super::level;
 use super::limits::Limits;
 use super::marks::Marks;
-use super::op::{AddedOp, Op, Reply, ReservationReply};
+use super::op::{Op, Reply};
 use super::owners::quota_reached;
 use super::permits::PermitStatistics;
 use super::semaphores::Semaphores;
@@ -145,13 +145,19 @@ impl Machine {
         RunningHash::of(&self.snapshot())
     }
 
+    fn execute_op(&mut self, op: Op) -> Reply {
+        let level = op.level();
+        self.raise_level(level);
+        let reply = self.dispatch(op);
+        // The ops of higher levels leave pending recoveries to the next op. An assignment contains the number of its
+        // op, so all versions must make it in the same one.
+        if level < level::TRANSFERS {
+            self.assign();
+        }
+        reply
+    }
+
     fn dispatch(&mut self, op: Op) -> Reply {
-        if op.needs_permits() {
-            self.enable_permits();
-        }
-        if op.needs_teams() {
-            self.enable_teams();
-        }
         match op {
             Op::Open(open) => self.on_open(open, SessionOptions::default(), "", None),
             Op::OpenWith(with) => self.on_open(with.open, with.options, "", None),
@@ -171,7 +177,9 @@ impl Machine {
             Op::ForceRelease(force) => self.on_force(&force),
             Op::Publish(publish) => self.on_publish(publish, None),
             Op::PublishWithin { publish, quota } => self.on_publish(publish, Some(quota)),
-            Op::EnablePermits | Op::EnableTeams => Reply::Enabled,
+            Op::EnablePermits | Op::EnableTeams | Op::EnableLevel7 | Op::EnableLevel10 { floor: None } => {
+                Reply::Enabled
+            }
             Op::ForcePermit(force) => self.on_force_permit(&force),
             Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark.into(), "", None, None)),
             Op::BeginRun { run, owner, quota } => self.on_begin_run(run, &owner, quota, None),
@@ -180,33 +188,19 @@ impl Machine {
             Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied, nesting)),
             Op::DeleteMarks { prefix, after } => Reply::DeletedMarks(self.on_delete_marks(&prefix, after.as_ref())),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),
-        }
-    }
-
-    fn dispatch_added(&mut self, op: AddedOp) -> Vec<u8> {
-        self.enable_teams();
-        self.sessions.has_level_7 = true;
-        self.has_level_10 |= op.revision() >= RESERVATION_REVISION;
-        let reply = match op {
-            AddedOp::Reservation { call, owner, quota } => {
-                return ReservationReply(self.on_reservation(call, &owner, quota)).encode();
-            }
-            AddedOp::RaiseTokens { floor } | AddedOp::EnableLevel10 { floor: Some(floor) } => {
-                self.on_raise_tokens(floor)
-            }
-            AddedOp::EnableLevel7 | AddedOp::EnableLevel10 { floor: None } => Reply::Enabled,
-            AddedOp::BeginRunAt { run, owner, quota, time_ms } => self.on_begin_run(run, &owner, quota, Some(time_ms)),
-            AddedOp::Transfer { session, floor, request, digest, within_ms, quota } => {
+            Op::Reservation { call, owner, quota } => Reply::Reservation(self.on_reservation(call, &owner, quota)),
+            Op::RaiseTokens { floor } | Op::EnableLevel10 { floor: Some(floor) } => self.on_raise_tokens(floor),
+            Op::BeginRunAt { run, owner, quota, time_ms } => self.on_begin_run(run, &owner, quota, Some(time_ms)),
+            Op::Transfer { session, floor, request, digest, within_ms, quota } => {
                 let transfer =
                     |machine: &mut Self, request: &_| machine.transfer(session, request, digest, within_ms, quota);
                 Reply::Outcome(self.execute_once(session, floor, &request, transfer))
             }
-            AddedOp::Claim { session, floor, request, digest, quota } => {
+            Op::Claim { session, floor, request, digest, quota } => {
                 let claim = |machine: &mut Self, request: &_| machine.claim(session, request, digest, quota);
                 Reply::Outcome(self.execute_once(session, floor, &request, claim))
             }
-        };
-        reply.encode()
+        }
     }
 
     /// Opens a session, or returns the one that an earlier open with the same nonce has made (L3). `quota` is the most
@@ -297,12 +291,8 @@ impl StateMachine for Machine {
         }
         self.applied = op;
         let reply = match Op::decode(command) {
-            Ok(op) => {
-                let reply = self.dispatch(op);
-                self.assign();
-                reply.encode()
-            }
-            Err(_) => AddedOp::decode(command).map_or_else(|_| Reply::Malformed.encode(), |op| self.dispatch_added(op)),
+            Ok(op) => self.execute_op(op).encode(),
+            Err(_) => Reply::Malformed.encode(),
         };
         self.hash.absorb(op, command, &reply);
         reply

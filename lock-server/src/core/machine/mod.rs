@@ -83,6 +83,7 @@ mod eviction;
 mod force;
 mod history;
 mod leases;
+pub mod level;
 mod limits;
 mod listings;
 mod lock;
@@ -123,9 +124,7 @@ pub use apply::Machine;
 pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
-#[doc(hidden)]
-pub use op::ReservationReply;
-pub use op::{AddedOp, FormatError, Op, Reply};
+pub use op::{FormatError, Op, Reply};
 pub(crate) use owners::quota_reached;
 pub(crate) use permits::PermitStatistics;
 pub use retained::RetainedCounts;

@@ -1,99 +1,29 @@
 //! The ops in the log, and their replies.
 //!
-//! Both consist of a byte for the format version and one postcard value. Logs and snapshots are
-//! read by later versions, so the enums are append-only: the number of a variant is its position.
-//! Tests compare their bytes with fixed values. Bytes that are not decoded completely are refused,
-//! so a member stops at an op that this version knows only in part.
+//! Both consist of a format byte and one postcard value. Logs and snapshots are read by later versions, so the enums
+//! are append-only: the number of a variant is its position. Tests compare their bytes with fixed values. Bytes that
+//! are not decoded completely are refused, so a member stops at an op that this version knows only in part.
+//!
+//! The ops from [`Op::RaiseTokens`] on are stored in a second format, whose numbers begin at 0 again. The only reply in
+//! that format is [`Reply::Reservation`], which has no number.
 
-use lock_protocol::reservation::{RESERVATION_REVISION, ReservationAnswer, ReservationCall};
+use lock_protocol::reservation::{ReservationAnswer, ReservationCall};
 use lock_protocol::{
-    BeginRun, Begun, CLOCK_REVISION, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName,
-    Mark, Marked, Nesting, Open, OpenWith, Opened, Outcome, Publish, Published, Query, QueryAnswer, RecoveryAnswer,
-    RecoveryReport, Refusal, Request, RequestNumber, SessionEnd, SessionId, SetMark,
+    BeginRun, Begun, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked,
+    Nesting, Open, OpenWith, Opened, Outcome, Publish, Published, Query, QueryAnswer, RecoveryAnswer, RecoveryReport,
+    Refusal, Request, RequestNumber, SessionEnd, SessionId, SetMark,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The version byte before each op and reply.
-const FORMAT: u8 = 1;
-/// The version byte before an [`AddedOp`].
-const ADDED_FORMAT: u8 = 2;
+use super::level;
 
-/// A command in the replicated log that came after [`Op`]. Append-only. Each of these ops needs
-/// [`lock_protocol::CLOCK_REVISION`] or a later revision of all members, and records that.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum AddedOp {
-    /// Makes all later fencing tokens greater than `floor`. Reply: `Enabled`.
-    RaiseTokens {
-        /// A wall-clock time in µs since 1970. A value of 2^52 or more raises nothing.
-        floor: u64,
-    },
-    /// Only records the revision, so the tokens keep their numbering. Reply: `Enabled`.
-    EnableLevel7,
-    /// Like [`Op::BeginRun`], but after a change of the schedule, a period can run before the marked one has
-    /// ended. Reply: `Begun`.
-    BeginRunAt {
-        /// The run and its period.
-        run: BeginRun,
-        /// Identity of the client.
-        owner: String,
-        /// Most marks of the owner.
-        quota: Option<u64>,
-        /// The primary's wall-clock time in ms since 1970.
-        time_ms: u64,
-    },
-    /// Parks a lock (L40). Reply: `Outcome`.
-    Transfer {
-        /// Session that sent the request.
-        session: SessionId,
-        /// The client's floor when it sent the request.
-        floor: RequestNumber,
-        /// A release with its request number.
-        request: Request,
-        /// See [`lock_protocol::TicketSecret::digest`].
-        digest: u128,
-        /// Time for the claim, ms.
-        within_ms: u64,
-        /// Most lock entries of the session's owner.
-        quota: Option<u64>,
-    },
-    /// Takes a parked lock. Reply: `Outcome`.
-    Claim {
-        /// Session that sent the request.
-        session: SessionId,
-        /// The client's floor when it sent the request.
-        floor: RequestNumber,
-        /// An exclusive acquire with its request number.
-        request: Request,
-        /// See [`lock_protocol::TicketSecret::digest`].
-        digest: u128,
-        /// Most lock entries of the session's owner.
-        quota: Option<u64>,
-    },
-    /// Records revision 10. Reply: `Enabled`.
-    #[doc(hidden)]
-    EnableLevel10 {
-        /// If set, the op also acts as [`AddedOp::RaiseTokens`].
-        floor: Option<u64>,
-    },
-    /// Executes a call for reservations. It needs revision 10. The reply is a [`ReservationReply`].
-    #[doc(hidden)]
-    Reservation {
-        /// The call, within its limits.
-        call: ReservationCall,
-        /// Identity of the client.
-        owner: String,
-        /// Most lock entries of the owner.
-        quota: Option<u64>,
-    },
-}
+const FIRST_FORMAT: u8 = 1;
+const SECOND_FORMAT: u8 = 2;
+/// Number of ops in the first format, and so the position of [`Op::RaiseTokens`].
+const FIRST_FORMAT_OPS: u32 = 26;
 
-/// The reply to [`AddedOp::Reservation`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReservationReply(pub Result<ReservationAnswer, Refusal>);
-
-/// A command in the replicated log. Programs match all its variants, so new ones belong in [`AddedOp`].
+/// A command in the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Opens a session, or finds the live session with the same nonce. Reply: `Opened` or `Busy`.
@@ -146,12 +76,9 @@ pub enum Op {
         /// The fencing token of the dead session's grant.
         token: FencingToken,
     },
-    /// Publishes a value with a lock. Reply: `Published`. Needs revision 1 of all members; see
-    /// [`wire::REVISION`].
+    /// Publishes a value with a lock. Reply: `Published`.
     Publish(Publish),
-    /// Records that all members know permits and marks (L36). Reply: `Enabled`. This op, the ops
-    /// below and the requests for permits need [`lock_protocol::PERMIT_REVISION`] of all members.
-    /// Each of them records that, too.
+    /// Only raises the level to [`level::PERMITS`]. Reply: `Enabled`.
     EnablePermits,
     /// Takes a permit from its holder. Reply: `Forced` or `Busy`.
     ForcePermit(ForceRelease),
@@ -164,7 +91,7 @@ pub enum Op {
         /// Fencing token in the mark.
         token: FencingToken,
     },
-    /// Like `EnablePermits`, for [`lock_protocol::TEAM_REVISION`] and the ops below.
+    /// Only raises the level to [`level::TEAMS`]. Reply: `Enabled`.
     EnableTeams,
     /// Like `OpenWith`, for an owner. The reply is `Refused` if the quota is used up.
     OpenAs {
@@ -228,9 +155,70 @@ pub enum Op {
         /// Last name of the previous step.
         after: Option<LockName>,
     },
+    /// Makes all later fencing tokens greater than `floor`. Reply: `Enabled`.
+    RaiseTokens {
+        /// A wall-clock time in µs since 1970. A value of 2^52 or more raises nothing.
+        floor: u64,
+    },
+    /// Only raises the level, so the tokens keep their numbering. Reply: `Enabled`.
+    EnableLevel7,
+    /// Like [`Op::BeginRun`], but after a change of the schedule, a period can run before the marked one has
+    /// ended. Reply: `Begun`.
+    BeginRunAt {
+        /// The run and its period.
+        run: BeginRun,
+        /// Identity of the client.
+        owner: String,
+        /// Most marks of the owner.
+        quota: Option<u64>,
+        /// The primary's wall-clock time in ms since 1970.
+        time_ms: u64,
+    },
+    /// Parks a lock (L40). Reply: `Outcome`.
+    Transfer {
+        /// Session that sent the request.
+        session: SessionId,
+        /// The client's floor when it sent the request.
+        floor: RequestNumber,
+        /// A release with its request number.
+        request: Request,
+        /// See [`lock_protocol::TicketSecret::digest`].
+        digest: u128,
+        /// Time for the claim, ms.
+        within_ms: u64,
+        /// Most lock entries of the session's owner.
+        quota: Option<u64>,
+    },
+    /// Takes a parked lock. Reply: `Outcome`.
+    Claim {
+        /// Session that sent the request.
+        session: SessionId,
+        /// The client's floor when it sent the request.
+        floor: RequestNumber,
+        /// An exclusive acquire with its request number.
+        request: Request,
+        /// See [`lock_protocol::TicketSecret::digest`].
+        digest: u128,
+        /// Most lock entries of the session's owner.
+        quota: Option<u64>,
+    },
+    /// Raises the level to 10. Reply: `Enabled`.
+    EnableLevel10 {
+        /// If set, the op also acts as [`Op::RaiseTokens`].
+        floor: Option<u64>,
+    },
+    /// Executes a call for reservations. Reply: `Reservation`.
+    Reservation {
+        /// The call, within its limits.
+        call: ReservationCall,
+        /// Identity of the client.
+        owner: String,
+        /// Most lock entries of the owner.
+        quota: Option<u64>,
+    },
 }
 
-/// The reply to an op. Like [`Op`], it cannot grow.
+/// The reply to an op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// To `Open` and `OpenWith`.
@@ -280,7 +268,7 @@ pub enum Reply {
     SessionGone,
     /// To `Publish`.
     Published(Published),
-    /// To `EnablePermits` and `EnableTeams`.
+    /// To `RaiseTokens`, and to the ops that raise the level.
     Enabled,
     /// To `SetMark`.
     Marked(Marked),
@@ -299,13 +287,16 @@ pub enum Reply {
     Begun(Box<Begun>),
     /// To `DeleteMarks`.
     DeletedMarks(DeletedMarks),
+    /// To `Reservation`. It has no number, so it must stay behind all other variants.
+    #[serde(skip)]
+    Reservation(Result<ReservationAnswer, Refusal>),
 }
 
 /// Why bytes are not an op or reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Written in another format.
-    #[error("format version {found}, this release reads {FORMAT}")]
+    #[error("format version {found}, this release reads {FIRST_FORMAT} and {SECOND_FORMAT}")]
     Version {
         /// Its version byte.
         found: u8,
@@ -316,34 +307,50 @@ pub enum FormatError {
 }
 
 impl Op {
-    /// Whether only members of [`lock_protocol::PERMIT_REVISION`] know this op.
-    pub fn needs_permits(&self) -> bool {
+    /// The [`level`] that introduced this op.
+    pub fn level(&self) -> u32 {
         match self {
-            Op::Request { request, .. } => request.command.is_for_permit(),
-            other => matches!(other, Op::EnablePermits | Op::ForcePermit(_) | Op::SetMark(_) | Op::DeleteMark { .. }),
-        }
-    }
-
-    /// Whether only members of [`lock_protocol::TEAM_REVISION`] know this op.
-    pub fn needs_teams(&self) -> bool {
-        matches!(
-            self,
+            Op::Request { request, .. } if request.command.is_for_permit() => level::PERMITS,
+            Op::Open(_)
+            | Op::Request { .. }
+            | Op::Tick { .. }
+            | Op::Sweep
+            | Op::Close { .. }
+            | Op::Read(_)
+            | Op::ForceRelease(_)
+            | Op::OpenWith(_)
+            | Op::End { .. }
+            | Op::Recovery(_)
+            | Op::ForceKept { .. } => level::FIRST,
+            Op::Publish(_) => level::VALUES,
+            Op::EnablePermits | Op::ForcePermit(_) | Op::SetMark(_) | Op::DeleteMark { .. } => level::PERMITS,
             Op::EnableTeams
-                | Op::OpenAs { .. }
-                | Op::RequestWithin { .. }
-                | Op::PublishWithin { .. }
-                | Op::Withdraw { .. }
-                | Op::Evict { .. }
-                | Op::SetParent(_)
-                | Op::BeginRun { .. }
-                | Op::EndRun(_)
-                | Op::DeleteMarks { .. }
-        )
+            | Op::OpenAs { .. }
+            | Op::RequestWithin { .. }
+            | Op::PublishWithin { .. }
+            | Op::Withdraw { .. }
+            | Op::Evict { .. }
+            | Op::SetParent(_)
+            | Op::BeginRun { .. }
+            | Op::EndRun(_)
+            | Op::DeleteMarks { .. } => level::TEAMS,
+            Op::RaiseTokens { .. }
+            | Op::EnableLevel7
+            | Op::BeginRunAt { .. }
+            | Op::Transfer { .. }
+            | Op::Claim { .. } => level::TRANSFERS,
+            Op::EnableLevel10 { .. } | Op::Reservation { .. } => level::RESERVATIONS,
+        }
     }
 
     /// The op as it is written to the log.
     pub fn encode(&self) -> Vec<u8> {
-        encode(FORMAT, self)
+        let bytes = encode(FIRST_FORMAT, self);
+        let (position, fields) = split_number(&bytes[1..]).expect("an enum begins with its position");
+        match position.checked_sub(FIRST_FORMAT_OPS) {
+            Some(number) => [&encode(SECOND_FORMAT, &number), fields].concat(),
+            None => bytes,
+        }
     }
 
     /// Decodes an op. Allocates at most one megabyte and a small multiple of the input's size.
@@ -351,51 +358,34 @@ impl Op {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(FORMAT, bytes)
-    }
-}
-
-impl ReservationReply {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        encode(ADDED_FORMAT, self)
-    }
-
-    /// Decodes a reply.
-    ///
-    /// # Errors
-    /// See [`FormatError`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(ADDED_FORMAT, bytes)
-    }
-}
-
-impl AddedOp {
-    /// The revision that all members need for this op.
-    pub(crate) fn revision(&self) -> u32 {
-        match self {
-            AddedOp::EnableLevel10 { .. } | AddedOp::Reservation { .. } => RESERVATION_REVISION,
-            _ => CLOCK_REVISION,
+        match bytes {
+            [FIRST_FORMAT, body @ ..] => {
+                let (number, _) = split_number(body)?;
+                if number >= FIRST_FORMAT_OPS {
+                    return Err(FormatError::Damaged);
+                }
+                decode(body)
+            }
+            [SECOND_FORMAT, body @ ..] => {
+                let (number, fields) = split_number(body)?;
+                let position = number.checked_add(FIRST_FORMAT_OPS).ok_or(FormatError::Damaged)?;
+                let mut body = postcard::to_stdvec(&position).expect("a number can be encoded");
+                body.extend_from_slice(fields);
+                decode(&body)
+            }
+            [found, ..] => Err(FormatError::Version { found: *found }),
+            [] => Err(FormatError::Damaged),
         }
-    }
-
-    /// The op as it is written to the log.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(ADDED_FORMAT, self)
-    }
-
-    /// Decodes an op.
-    ///
-    /// # Errors
-    /// See [`FormatError`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(ADDED_FORMAT, bytes)
     }
 }
 
 impl Reply {
     /// The reply as bytes.
     pub fn encode(&self) -> Vec<u8> {
-        encode(FORMAT, self)
+        match self {
+            Reply::Reservation(answer) => encode(SECOND_FORMAT, answer),
+            reply => encode(FIRST_FORMAT, reply),
+        }
     }
 
     /// Decodes a reply.
@@ -403,7 +393,12 @@ impl Reply {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(FORMAT, bytes)
+        match bytes {
+            [FIRST_FORMAT, body @ ..] => decode(body),
+            [SECOND_FORMAT, body @ ..] => decode(body).map(Reply::Reservation),
+            [found, ..] => Err(FormatError::Version { found: *found }),
+            [] => Err(FormatError::Damaged),
+        }
     }
 }
 
@@ -413,15 +408,16 @@ fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("postcard fails only for sequences of unknown length")
 }
 
-fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, FormatError> {
-    match bytes.split_first() {
-        Some((&found, body)) if found == format => match postcard::take_from_bytes(body) {
-            Ok((value, [])) => Ok(value),
-            _ => Err(FormatError::Damaged),
-        },
-        Some((&found, _)) => Err(FormatError::Version { found }),
-        None => Err(FormatError::Damaged),
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, FormatError> {
+    match postcard::take_from_bytes(body) {
+        Ok((value, [])) => Ok(value),
+        _ => Err(FormatError::Damaged),
     }
+}
+
+/// Splits an encoded variant into its number and its fields.
+fn split_number(body: &[u8]) -> Result<(u32, &[u8]), FormatError> {
+    postcard::take_from_bytes(body).map_err(|_| FormatError::Damaged)
 }
 
 #[cfg(test)]
@@ -512,7 +508,34 @@ mod tests {
             assert!(Op::decode(&bytes[..length]).is_err());
         }
         assert_eq!(Op::decode(&[bytes.clone(), vec![0]].concat()), Err(FormatError::Damaged));
-        assert_eq!(Op::decode(&[2, 3]), Err(FormatError::Version { found: 2 }));
+        assert_eq!(Op::decode(&[3, 3]), Err(FormatError::Version { found: 3 }));
+    }
+
+    #[test]
+    fn the_numbers_of_ops_begin_again_in_the_second_format() {
+        let last_of_first_format = Op::DeleteMarks { prefix: "p".into(), after: None };
+        let ops: [(Op, &[u8]); 4] = [
+            (last_of_first_format, &[1, 25, 1, b'p', 0]),
+            (Op::RaiseTokens { floor: 300 }, &[2, 0, 0xac, 2]),
+            (Op::EnableLevel7, &[2, 1]),
+            (Op::EnableLevel10 { floor: None }, &[2, 5, 0]),
+        ];
+        for (op, bytes) in ops {
+            assert_eq!(op.encode(), bytes);
+            assert_eq!(Op::decode(bytes), Ok(op));
+        }
+        assert_eq!(Op::decode(&[1, 27]), Err(FormatError::Damaged), "the position of `EnableLevel7`");
+        assert_eq!(Op::decode(&[2, 0xff, 0xff, 0xff, 0xff, 0x0f]), Err(FormatError::Damaged));
+    }
+
+    #[test]
+    fn the_reply_to_a_reservation_has_the_second_format_and_no_number() {
+        for (answer, bytes) in [(Ok(ReservationAnswer::Gone), [2, 0, 2]), (Err(Refusal::SessionGone), [2, 1, 4])] {
+            let reply = Reply::Reservation(answer);
+            assert_eq!(reply.encode(), bytes);
+            assert_eq!(Reply::decode(&bytes), Ok(reply));
+        }
+        assert_eq!(Reply::decode(&[1, 22, 0, 2]), Err(FormatError::Damaged), "the position of `Reservation`");
     }
 
     #[test]

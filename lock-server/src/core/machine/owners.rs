@@ -11,8 +11,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use lock_protocol::phrases::QUOTA;
-use lock_protocol::reservation::RESERVATION_REVISION;
-use lock_protocol::{Amounts, CLOCK_REVISION, Command, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION};
+use lock_protocol::{Amounts, Command, Outcome, SessionId};
 
 use super::Machine;
 use super::limits::{PERMIT_ENTRIES, entries_of_acquire};
@@ -56,25 +55,6 @@ pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
 }
 
 impl Machine {
-    /// The [`wire::REVISION`] that a member needs to execute the ops and read the snapshots (L36).
-    pub fn needed_revision(&self) -> u32 {
-        // Each flag says that the log has had an op of that revision. The newest one decides.
-        if self.has_level_10 {
-            return RESERVATION_REVISION;
-        }
-        if self.sessions.has_level_7 {
-            return CLOCK_REVISION;
-        }
-        if self.has_teams_enabled {
-            return TEAM_REVISION;
-        }
-        if self.has_permits_enabled {
-            return PERMIT_REVISION;
-        }
-        // Published values need revision 1.
-        u32::from(self.has_published)
-    }
-
     /// From here on, marks have a budget of their own, and each session has its own cap on a tick.
     pub(super) fn enable_teams(&mut self) {
         self.enable_permits();

@@ -90,7 +90,7 @@ pub(super) struct Sessions {
     /// The locks that wait for a claim.
     pub(super) parked: BTreeSet<LockName>,
     pub(super) reservations: Reservations,
-    /// Whether the log has had an [`super::AddedOp`]. [`Sessions::is_eligible`] depends on it.
+    /// Whether the log has had an op of level 7 or higher. [`Sessions::is_eligible`] depends on it.
     pub(super) has_level_7: bool,
 }
 

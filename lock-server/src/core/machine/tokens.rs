@@ -8,7 +8,7 @@
 
 use rsm::{Payload, StateMachine, StoredState};
 
-use super::{AddedOp, Machine, Reply};
+use super::{Machine, Op, Reply};
 use crate::mutant::{self, Mutant};
 
 /// A raise stays below this number. That leaves 2^52 ops until floating-point numbers round a token.
@@ -17,7 +17,7 @@ pub(super) const FLOOR_END: u64 = 1 << 52;
 const LAG_MAX_US: u64 = 2_000_000;
 
 impl Machine {
-    /// Whether the log has had an [`AddedOp::RaiseTokens`].
+    /// Whether the log has had an [`Op::RaiseTokens`].
     pub fn has_clock_tokens(&self) -> bool {
         self.token_offset.is_some()
     }
@@ -68,7 +68,7 @@ impl Machine {
         for entry in &stored.entries {
             let Payload::Batch(commands) = &entry.payload else { continue };
             for (op, command) in (entry.first_op()..).zip(commands) {
-                if let Ok(AddedOp::RaiseTokens { .. } | AddedOp::EnableLevel10 { .. }) = AddedOp::decode(command) {
+                if let Ok(Op::RaiseTokens { .. } | Op::EnableLevel10 { .. }) = Op::decode(command) {
                     machine.apply(op, command);
                 }
             }

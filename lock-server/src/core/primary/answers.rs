@@ -7,6 +7,7 @@
 //! releases that can work together. Some of them are replaced by clearer ones here; see
 //! `REWORDED`.
 
+use lock_protocol::reservation::ReservationAnswer;
 use lock_protocol::{
     Begun, DeletedMarks, Evicted, ForcedGrant, Mark, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer,
     Refusal,
@@ -185,6 +186,17 @@ pub(crate) fn recorded(bytes: &[u8]) -> Result<bool, Refusal> {
 pub(crate) fn deleted_marks(bytes: &[u8]) -> Result<DeletedMarks, Refusal> {
     match reply(bytes)? {
         Reply::DeletedMarks(deleted) => Ok(deleted),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to a call for reservations.
+///
+/// # Errors
+/// The call was refused, or the reply belongs to another op.
+pub fn reservation(bytes: &[u8]) -> Result<ReservationAnswer, Refusal> {
+    match reply(bytes)? {
+        Reply::Reservation(answer) => answer,
         other => Err(unexpected(&other)),
     }
 }

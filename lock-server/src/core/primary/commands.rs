@@ -7,7 +7,7 @@ use lock_protocol::{
 };
 use rsm::limits::COMMAND_MAX_BYTES;
 
-use crate::core::machine::{AddedOp, Op};
+use crate::core::machine::Op;
 
 /// Checks that a submission is not too large.
 ///
@@ -61,19 +61,13 @@ impl Tickets {
     }
 
     /// The op of a transfer or claim, which has only the hash of the secret. `None` for any other request.
-    pub fn op(
-        &self,
-        session: SessionId,
-        floor: RequestNumber,
-        request: &Request,
-        quota: Option<u64>,
-    ) -> Option<AddedOp> {
+    pub fn op(&self, session: SessionId, floor: RequestNumber, request: &Request, quota: Option<u64>) -> Option<Op> {
         match (*self.0.get(&request.number)?, request.clone()) {
             (TicketUse::Transfer { secret, within_ms }, request) => {
-                Some(AddedOp::Transfer { session, floor, request, digest: secret.digest(), within_ms, quota })
+                Some(Op::Transfer { session, floor, request, digest: secret.digest(), within_ms, quota })
             }
             (TicketUse::Claim { secret }, request) => {
-                Some(AddedOp::Claim { session, floor, request, digest: secret.digest(), quota })
+                Some(Op::Claim { session, floor, request, digest: secret.digest(), quota })
             }
             _ => None,
         }

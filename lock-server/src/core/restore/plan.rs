@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rsm::{MemberId, Slot, StateMachine};
 
-use crate::core::machine::{AddedOp, Machine};
+use crate::core::machine::{Machine, Op};
 use crate::core::restore::members::{conflict, first_slots, shares_address};
 use crate::core::restore::other_clusters::{Answer, against_restore};
 use crate::core::restore::sources::{Inheritance, Source, inherit};
@@ -132,7 +132,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     // `Some` makes fencing tokens follow the wall-clock time, and `None` lets them count ops. The floor can be 0,
     // because `into_restored` has already raised the tokens above `last_old_op`.
     let floor = if request.has_counter_tokens() { None } else { Some(0) };
-    machine.apply(op, &AddedOp::EnableLevel10 { floor }.encode());
+    machine.apply(op, &Op::EnableLevel10 { floor }.encode());
 
     Ok(Plan {
         machine,

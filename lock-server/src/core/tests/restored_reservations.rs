@@ -4,7 +4,7 @@ use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, Term}
 use rsm::StateMachine;
 
 use super::{ms, name};
-use crate::core::machine::{AddedOp, Machine, ReservationReply};
+use crate::core::machine::{Machine, Op, Reply};
 
 /// L44: the old cluster has promised a lock after the backup. Another holder asks the restored cluster at once.
 pub(super) fn lock_is_promised_twice() -> bool {
@@ -18,7 +18,7 @@ pub(super) fn lock_is_promised_twice() -> bool {
 
 fn is_promised(machine: &mut Machine, lock: &str, holder: &str) -> bool {
     let take = Take { wants_promise: true, ..Take::new(vec![name(lock)], holder, Term::Ms(5_000)) };
-    let op = AddedOp::Reservation { call: ReservationCall::Take(Box::new(take)), owner: String::new(), quota: None };
-    let reply = ReservationReply::decode(&machine.apply(machine.applied() + 1, &op.encode())).expect("replies decode");
-    matches!(reply.0, Ok(ReservationAnswer::Reserved(reserved)) if reserved.promise_ms.is_some())
+    let op = Op::Reservation { call: ReservationCall::Take(Box::new(take)), owner: String::new(), quota: None };
+    let reply = Reply::decode(&machine.apply(machine.applied() + 1, &op.encode())).expect("replies decode");
+    matches!(reply, Reply::Reservation(Ok(ReservationAnswer::Reserved(reserved))) if reserved.promise_ms.is_some())
 }

@@ -20,7 +20,7 @@ use wire::Tls;
 use super::Edge;
 use super::access::{Access, Action};
 use super::service::Service;
-use crate::core::machine::{AddedOp, Machine, Op};
+use crate::core::machine::{Machine, Op, level};
 use crate::core::primary::answers;
 use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::metrics::Request;
@@ -44,17 +44,11 @@ pub(crate) async fn enable_in_new_cluster(handle: Handle, mut pulse: watch::Rece
 
 /// See [`rsm::Application::revision_of_command`].
 pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
-    if let Ok(op) = AddedOp::decode(command) {
-        return op.revision();
+    // No op has a higher level, so a current cluster decodes nothing here.
+    if machine.needed_revision() == level::RESERVATIONS {
+        return level::RESERVATIONS;
     }
-    if machine.needed_revision() >= TEAM_REVISION {
-        return TEAM_REVISION;
-    }
-    match Op::decode(command) {
-        Ok(op) if op.needs_teams() => TEAM_REVISION,
-        Ok(op) if op.needs_permits() => PERMIT_REVISION,
-        other => u32::from(matches!(other, Ok(Op::Publish(_)))),
-    }
+    Op::decode(command).map_or(level::FIRST, |op| op.level())
 }
 
 /// The oldest version of the server that has this revision.

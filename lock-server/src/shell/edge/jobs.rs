@@ -11,7 +11,7 @@ use lock_protocol::{
 use super::access::Action;
 use super::limits::shares::Lane;
 use super::service::Service;
-use crate::core::machine::{AddedOp, Op};
+use crate::core::machine::Op;
 use crate::core::primary::answers;
 
 impl Service {
@@ -82,7 +82,7 @@ impl Service {
         let (owner, quota) = (self.caller.identity(), self.caller.quota().marks);
         let time_ms = u64::try_from(self.edge.handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         let command = match self.edge.uses_revision(CLOCK_REVISION) {
-            true => AddedOp::BeginRunAt { run, owner, quota, time_ms }.encode(),
+            true => Op::BeginRunAt { run, owner, quota, time_ms }.encode(),
             false => Op::BeginRun { run, owner, quota }.encode(),
         };
         Ok(self.visible(answers::begun(&self.submit_encoded(Lane::Acquire, command).await?)?))

@@ -8,7 +8,8 @@ use lock_protocol::{LockName, Page, Refusal, SessionId, Ticket};
 use super::access::Action;
 use super::limits::shares::Lane;
 use super::service::Service;
-use crate::core::machine::{AddedOp, ReservationReply, quota_reached};
+use crate::core::machine::{Op, quota_reached};
+use crate::core::primary::answers;
 
 const NOT_ENABLED: &str =
     "this cluster has no reservations yet: install 0.1.7 on all members, and run `lockctl upgrade`";
@@ -79,9 +80,9 @@ impl Service {
         call: ReservationCall,
         quota: Option<u64>,
     ) -> Result<ReservationAnswer, Refusal> {
-        let op = AddedOp::Reservation { call, owner: self.caller.identity(), quota };
+        let op = Op::Reservation { call, owner: self.caller.identity(), quota };
         let reply = self.submit_encoded(lane, op.encode()).await?;
-        ReservationReply::decode(&reply).map_err(|_| Refusal::Unknown)?.0
+        answers::reservation(&reply)
     }
 
     /// Executes a take-over that may only replace a reservation of the caller's identity.

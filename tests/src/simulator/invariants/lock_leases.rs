@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{LEASE_MAX, RequestNumber, SessionId, TEAM_REVISION};
+use lock_protocol::{LEASE_MAX, RequestNumber, SessionId};
+use lock_server::machine::level;
 
 use super::lock_grants::cap_us;
 use super::lock_truth::{LockTruth, Seen};
@@ -61,7 +62,7 @@ impl Invariants {
         keep_alives: &[(SessionId, RequestNumber)],
         gone: &[SessionId],
     ) -> Check {
-        let has_own_caps = seen.machine.needed_revision() >= TEAM_REVISION;
+        let has_own_caps = seen.machine.needed_revision() >= level::TEAMS;
         let shortest_us =
             seen.machine.shortest_lease().filter(|_| !has_own_caps).unwrap_or(LEASE_MAX).as_micros() as u64;
         let time_us = seen.machine.service_time_us();

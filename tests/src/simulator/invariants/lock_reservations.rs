@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
 use lock_protocol::{Listed, Listing, LockEntry, LockName, Mode, PermitEntry, Query, QueryAnswer, SessionId};
-use lock_server::machine::{AddedOp, Effect, Op, Reply, ReservationReply};
+use lock_server::machine::{Effect, Op, Reply, level};
 
 use super::lock_leases::SLACK_US;
 use super::{Check, Invariants, Seen, Violation, ensure};
@@ -64,7 +64,7 @@ enum End {
 }
 
 impl ReservationTruth {
-    pub(crate) fn note_sent(&mut self, op: &AddedOp, now: u64) {
+    pub(crate) fn note_sent(&mut self, op: &Op, now: u64) {
         self.sent.entry(op.encode()).or_insert(now);
     }
 
@@ -101,11 +101,11 @@ impl Invariants {
     /// An op of a run with reservations was committed.
     pub(super) fn seen_with_reservations(&mut self, seen: &Seen<'_>) -> Check {
         let mut rule = TERM;
-        match (Op::decode(seen.command), AddedOp::decode(seen.command)) {
-            (Ok(op), _) if Reply::decode(seen.reply).is_ok() => self.note_ordinary_op(seen, &op)?,
-            (_, Ok(added)) => {
-                self.counters.hit(name_of(&added));
-                if let AddedOp::Reservation { call, owner, .. } = added {
+        match (Op::decode(seen.command), Reply::decode(seen.reply)) {
+            (Ok(op), Ok(_)) if op.level() < level::TRANSFERS => self.note_ordinary_op(seen, &op)?,
+            (Ok(op), Ok(_)) => {
+                self.counters.hit(name_of(&op));
+                if let Op::Reservation { call, owner, .. } = op {
                     rule = if matches!(call, ReservationCall::Free { .. }) { FREE } else { TERM };
                     self.reservation_called(seen, call, owner)?;
                 }
@@ -139,9 +139,10 @@ impl Invariants {
     }
 
     fn reservation_called(&mut self, seen: &Seen<'_>, call: ReservationCall, owner: String) -> Check {
-        let reply = ReservationReply::decode(seen.reply);
-        let reply = reply.map_err(|_| Violation::new("ops and replies decode", format!("op {}", seen.op)))?;
-        let (truth, answer) = (&mut self.locks.reservations, reply.0.ok());
+        let Ok(Reply::Reservation(answer)) = Reply::decode(seen.reply) else {
+            return Err(Violation::new("ops and replies decode", format!("op {}", seen.op)));
+        };
+        let (truth, answer) = (&mut self.locks.reservations, answer.ok());
         match (call, answer) {
             (ReservationCall::Take(take), Some(answer)) => return self.taken(seen, &take, owner, &answer),
             (ReservationCall::Extend { id, term }, answer) => {

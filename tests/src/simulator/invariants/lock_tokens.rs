@@ -3,7 +3,7 @@
 //!
 //! A token is the number of an op. A raise moves these numbers up to its floor, and never down.
 
-use lock_server::machine::{AddedOp, Machine};
+use lock_server::machine::{Machine, Op};
 
 use super::lock_truth::{Granted, Seen};
 use super::{Check, Invariants, Violation, ensure};
@@ -15,8 +15,8 @@ impl Invariants {
     /// Checks and returns the number that the machine has given to the op at this position of the log.
     pub(super) fn number_of(&mut self, position: u64, command: &[u8], machine: &Machine) -> Result<u64, Violation> {
         let mut number = position + self.locks.token_offset;
-        let added = AddedOp::decode(command).ok();
-        if let Some(AddedOp::RaiseTokens { floor } | AddedOp::EnableLevel10 { floor: Some(floor) }) = added {
+        let op = Op::decode(command).ok();
+        if let Some(Op::RaiseTokens { floor } | Op::EnableLevel10 { floor: Some(floor) }) = op {
             self.counters.hit(match floor {
                 FLOOR_END.. => "raises by a clock beyond the limit",
                 _ if floor <= number => "raises by a slow clock",
@@ -27,7 +27,7 @@ impl Invariants {
             });
             self.locks.token_offset = number - position;
         }
-        let detail = || format!("op {position} ({added:?}) has the number {}, not {number}", machine.applied());
+        let detail = || format!("op {position} ({op:?}) has the number {}, not {number}", machine.applied());
         ensure(machine.applied() == number, "tokens rise to each floor below 2^52, and never fall", detail)?;
         Ok(number)
     }

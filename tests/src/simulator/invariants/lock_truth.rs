@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use lock_protocol::{
     Command, FencingToken, LockName, LockSet, Mode, Nesting, OpenWith, Outcome, RequestNumber, Requeued, SessionId,
 };
-use lock_server::machine::{AddedOp, Effect, Machine, Op, Reply};
+use lock_server::machine::{Effect, Machine, Op, Reply, level};
 
 use super::lock_grants::HeldGrants;
 use super::lock_history::LockHistory;
@@ -86,7 +86,7 @@ pub(crate) struct LockTruth {
     pub(super) last_token: BTreeMap<LockName, FencingToken>,
     /// Sum of all raises.
     pub(super) token_offset: u64,
-    /// Whether the log has had an [`AddedOp`].
+    /// Whether the log has had an op of level 7 or higher.
     pub(crate) has_level_7: bool,
     /// Token granted for each request.
     pub(super) granted: BTreeMap<(SessionId, RequestNumber), FencingToken>,
@@ -137,21 +137,20 @@ impl Invariants {
             return self.seen_with_reservations(seen);
         }
         let (mut op, mut is_timed) = (Op::decode(seen.command), false);
-        if let Ok(added) = AddedOp::decode(seen.command) {
+        if let Ok(added) = Op::decode(seen.command)
+            && added.level() >= level::TRANSFERS
+        {
             self.counters.hit(name_of(&added));
             self.locks.has_level_7 = true;
-            is_timed = matches!(added, AddedOp::BeginRunAt { .. });
+            is_timed = matches!(added, Op::BeginRunAt { .. });
             op = Ok(match (added, Reply::decode(seen.reply)) {
-                (AddedOp::BeginRunAt { run, owner, quota, .. }, _) => Op::BeginRun { run, owner, quota },
-                (
-                    AddedOp::Transfer { session, floor, request, digest, within_ms, quota },
-                    Ok(Reply::Outcome(outcome)),
-                ) => {
+                (Op::BeginRunAt { run, owner, quota, .. }, _) => Op::BeginRun { run, owner, quota },
+                (Op::Transfer { session, floor, request, digest, within_ms, quota }, Ok(Reply::Outcome(outcome))) => {
                     self.entries_stay_within(seen, session, quota)?;
                     self.transferred(seen, session, &request, (digest, within_ms), &outcome)?;
                     Op::Request { session, floor, request }
                 }
-                (AddedOp::Claim { session, floor, request, digest, quota }, Ok(Reply::Outcome(outcome))) => {
+                (Op::Claim { session, floor, request, digest, quota }, Ok(Reply::Outcome(outcome))) => {
                     self.entries_stay_within(seen, session, quota)?;
                     self.claimed(seen, session, &request, digest, &outcome)?;
                     Op::Request { session, floor, request }

@@ -12,7 +12,7 @@ use lock_protocol::{
     Changes, ForcedGrant, LocksPage, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal,
     Submission,
 };
-use lock_server::machine::{AddedOp, Op, Reply, ReservationReply};
+use lock_server::machine::{Op, Reply};
 use lock_server::primary::answers;
 use rsm::Rejection;
 
@@ -52,7 +52,6 @@ pub(crate) enum Caller {
 #[derive(Clone, Debug)]
 pub(crate) enum Asking {
     Op(Op),
-    Added(AddedOp),
     Submission(Submission),
     Watch(WatchQuestion),
 }
@@ -107,6 +106,7 @@ impl Kind {
             Op::Publish(_) => Kind::Publish,
             Op::SetMark(_) => Kind::Mark,
             Op::BeginRun { .. } => Kind::Run,
+            Op::Reservation { .. } => Kind::Reservation,
             Op::Read(_) => Kind::Read,
             _ => Kind::Other,
         }
@@ -123,9 +123,7 @@ impl Kind {
                 Ok(Reply::Begun(begun)) => Ok(CallAnswer::Marked(begun.marked)),
                 other => panic!("a run is answered {other:?}"),
             },
-            Kind::Reservation => {
-                ReservationReply::decode(&bytes).expect("replies decode").0.map(CallAnswer::Reservation)
-            }
+            Kind::Reservation => answers::reservation(&bytes).map(CallAnswer::Reservation),
             Kind::Read => answers::answer(&bytes).map(CallAnswer::Answer),
             Kind::Force => answers::forced(&bytes).map(CallAnswer::Forced),
             Kind::Recovery => answers::recovery(&bytes).map(CallAnswer::Recovery),
@@ -173,12 +171,11 @@ impl World {
                 self.on_submission(Submitter::Call(call), member, submission, &tickets);
             }
             Asking::Watch(question) => self.on_watch_question(member, call, question),
-            Asking::Added(op @ AddedOp::Reservation { .. }) => {
-                self.submit_command(member, op.encode(), false, Asked::Call(call, Kind::Reservation));
+            Asking::Op(op @ (Op::RaiseTokens { .. } | Op::EnableLevel7 | Op::EnableLevel10 { .. })) => {
+                self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other));
             }
-            Asking::Added(op) => self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other)),
             Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
-                let op = AddedOp::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
+                let op = Op::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
                 self.submit_command(member, op.encode(), false, Asked::Call(call, Kind::Run));
             }
             Asking::Op(op) => match answers::command(&self.under_rules(op.clone())) {

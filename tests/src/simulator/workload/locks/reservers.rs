@@ -8,7 +8,7 @@ use lock_protocol::{
     ClientIdentity, Command, FencingToken, ForceRelease, LockName, Mode, Open, OpenWith, Outcome, PermitSize, Request,
     RequestNumber, SessionId, SessionOptions, Submission,
 };
-use lock_server::machine::{AddedOp, Limits, Op};
+use lock_server::machine::{Limits, Op};
 
 use super::LockEvent;
 use super::calls::{Asking, CallAnswer, Caller};
@@ -148,7 +148,7 @@ impl ReservationPlan {
     }
 
     fn asking(&self, owner: &str, call: ReservationCall) -> Asking {
-        Asking::Added(AddedOp::Reservation { call, owner: owner.to_owned(), quota: self.quota })
+        Asking::Op(Op::Reservation { call, owner: owner.to_owned(), quota: self.quota })
     }
 
     /// A call without a session, or `None` if the act belongs to a session.
@@ -237,7 +237,7 @@ impl World {
     pub(super) fn begin_reservers(&mut self) {
         let Some(plan) = self.plan.locks.reservations else { return };
         let floor = self.feature_dice.chance(500_000).then_some(1 << 50);
-        self.call(Caller::Operator, Asking::Added(AddedOp::EnableLevel10 { floor }));
+        self.call(Caller::Operator, Asking::Op(Op::EnableLevel10 { floor }));
         for caller in 0..plan.callers {
             self.locks.reservers.agents.push(plan.draw_agent(&mut self.feature_dice, &self.locks.names, None));
             self.on_reserver(caller);
@@ -262,7 +262,7 @@ impl World {
             Some(asking) => (None, asking),
             None => (Some(agent.nonce), agent.act(&plan, dice)),
         };
-        if let Asking::Added(op) = &asking {
+        if let Asking::Op(op @ Op::Reservation { .. }) = &asking {
             self.invariants.locks.reservations.note_sent(op, self.now);
         }
         self.call(Caller::Reserver(nonce), asking);

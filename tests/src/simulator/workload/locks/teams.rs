@@ -4,7 +4,7 @@
 //! Quotas and denials apply only while faults happen, so that every client is served at the end.
 
 use lock_protocol::{Command, FencingToken, LockName, Nesting, OpenWith, Quota, SessionId, SessionOptions};
-use lock_server::machine::{AddedOp, Op};
+use lock_server::machine::Op;
 
 use super::LockEvent;
 use super::calls::{Asking, Caller};
@@ -121,7 +121,7 @@ impl World {
         let name = dice.pick(&self.locks.names).clone();
         let op = match dice.below(8) {
             0..3 if !self.invariants.locks.has_level_7 && dice.chance(plan.raises) => {
-                return self.call(Caller::Operator, Asking::Added(AddedOp::EnableLevel7));
+                return self.call(Caller::Operator, Asking::Op(Op::EnableLevel7));
             }
             _ if dice.chance(plan.raises) => return self.raise_tokens(),
             _ if dice.chance(plan.evicts) => Op::Evict { session, now: dice.chance(plan.evicts_now) },
@@ -148,7 +148,7 @@ impl World {
             true => *dice.pick(&WRONG_US),
             false => TODAY_US + self.now - dice.spread((1, 60_000_000)),
         };
-        self.call(Caller::Operator, Asking::Added(AddedOp::RaiseTokens { floor }));
+        self.call(Caller::Operator, Asking::Op(Op::RaiseTokens { floor }));
     }
 
     /// A new quota can be below the current use.

@@ -60,10 +60,7 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
             (run.primary.applied, run.primary.hash) = (applied, hash);
             assert!(run.primary.snapshot() == snapshot, "{bytes:?} has changed the state");
         }
-        assert_eq!(
-            reply == Reply::Malformed,
-            Op::decode(&bytes).is_err() && crate::machine::AddedOp::decode(&bytes).is_err()
-        );
+        assert_eq!(reply == Reply::Malformed, Op::decode(&bytes).is_err());
         let noise: Vec<u8> = (0..random.below(40)).map(|_| random.number() as u8).collect();
         number += 1;
         run.primary.apply(number, &noise);

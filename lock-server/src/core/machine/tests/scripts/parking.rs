@@ -7,7 +7,6 @@ use lock_protocol::{
 };
 
 use super::*;
-use crate::core::machine::AddedOp;
 
 const DIGEST: u128 = 77;
 const PARKED: Outcome = Outcome::Released { requeued: None };
@@ -19,7 +18,7 @@ impl Script {
         Request { number: RequestNumber(self.next - 1), command }
     }
 
-    fn outcome_of(&mut self, op: &AddedOp) -> Outcome {
+    fn outcome_of(&mut self, op: &Op) -> Outcome {
         self.op += 1;
         match Reply::decode(&self.machine.apply(self.op, &op.encode())) {
             Ok(Reply::Outcome(outcome)) => outcome,
@@ -29,12 +28,12 @@ impl Script {
 
     fn transfer(&mut self, session: SessionId, token: FencingToken, within_ms: u64, quota: Option<u64>) -> Outcome {
         let request = self.request(Command::Release { name: name("a"), token, requeue: None });
-        self.outcome_of(&AddedOp::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms, quota })
+        self.outcome_of(&Op::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms, quota })
     }
 
     fn claim_with(&mut self, session: SessionId, digest: u128, quota: Option<u64>) -> Outcome {
         let request = self.request(Command::Acquire { name: name("a"), mode: X });
-        self.outcome_of(&AddedOp::Claim { session, floor: FLOOR, request, digest, quota })
+        self.outcome_of(&Op::Claim { session, floor: FLOOR, request, digest, quota })
     }
 
     pub(super) fn claim(&mut self, session: SessionId) -> Outcome {
@@ -107,7 +106,7 @@ fn a_transfer_can_requeue_its_session_and_parks_the_lock_even_if_that_requeue_wa
         if requeued.is_none() {
             script.cancel(session, "a", request.number.0);
         }
-        let op = AddedOp::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 1, quota: None };
+        let op = Op::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 1, quota: None };
         assert_eq!(script.outcome_of(&op), Outcome::Released { requeued });
         script.restart_from_snapshot();
         assert!(matches!(script.claim(session), Outcome::Granted { others_waiting: false, .. }));
@@ -228,10 +227,10 @@ fn l37_a_parked_lock_takes_eight_entries_of_its_sender_and_keeps_no_worker_out()
 fn the_bytes_of_a_logged_transfer_and_claim_never_change() {
     let (mut script, session) = (Script::new(), SessionId(7));
     let request = script.request(Command::Release { name: name("a"), token: FencingToken(9), requeue: None });
-    let op = AddedOp::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 5, quota: Some(8) };
+    let op = Op::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 5, quota: Some(8) };
     assert_eq!(op.encode(), [2, 3, 7, 1, 1, 2, 1, b'a', 9, 0, 77, 5, 1, 8]);
     let request = script.request(Command::Acquire { name: name("a"), mode: X });
-    let op = AddedOp::Claim { session, floor: FLOOR, request, digest: DIGEST, quota: None };
+    let op = Op::Claim { session, floor: FLOOR, request, digest: DIGEST, quota: None };
     assert_eq!(op.encode(), [2, 4, 7, 1, 2, 0, 1, b'a', 1, 77, 0]);
 }
 

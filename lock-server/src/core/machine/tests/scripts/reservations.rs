@@ -7,7 +7,6 @@ use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Reserved, T
 use lock_protocol::{ForceRelease, OpenWith, PermitSize, Refusal, SessionOptions};
 
 use super::*;
-use crate::core::machine::{AddedOp, ReservationReply};
 
 const MINUTE: Term = Term::Ms(60_000);
 const RESERVED: ReservationAnswer = InUse { is_reserved: true };
@@ -32,12 +31,13 @@ impl Script {
         call: ReservationCall,
     ) -> Result<ReservationAnswer, Refusal> {
         self.op += 1;
-        let reply = self.machine.apply(self.op, &AddedOp::Reservation { call, owner: owner.into(), quota }.encode());
+        let reply = self.machine.apply(self.op, &Op::Reservation { call, owner: owner.into(), quota }.encode());
         let (used, snapshot) = (self.machine.resources(), self.machine.snapshot());
         self.machine.restore(&snapshot).expect("its own snapshot");
         self.machine.set_serving(true);
         assert_eq!((self.machine.resources(), self.machine.snapshot()), (used, snapshot));
-        ReservationReply::decode(&reply).expect("a reply").0
+        let Ok(Reply::Reservation(answer)) = Reply::decode(&reply) else { panic!("{reply:?}") };
+        answer
     }
 
     fn call(&mut self, call: ReservationCall) -> ReservationAnswer {
@@ -237,7 +237,7 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
 
 #[test]
 fn the_ops_replies_and_snapshots_of_level_10_keep_their_bytes() {
-    assert_eq!(AddedOp::EnableLevel10 { floor: Some(9) }.encode(), [2, 5, 1, 9]);
+    assert_eq!(Op::EnableLevel10 { floor: Some(9) }.encode(), [2, 5, 1, 9]);
     let mut script = Script::new();
     let id = script.reserve(&Take { note: "test".into(), ..promised("ann", MINUTE) }).reservation.id;
     script.reserve(&permit("ann"));

@@ -3,7 +3,7 @@
 use lock_protocol::{BeginRun, Marked, Period, Schedule, SetMark};
 
 use super::*;
-use crate::core::machine::{AddedOp, JobFault};
+use crate::core::machine::JobFault;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -27,7 +27,7 @@ impl Script {
 }
 
 fn timed(run: BeginRun) -> Vec<u8> {
-    AddedOp::BeginRunAt { time_ms: run.mark.started_ms, run, owner: String::new(), quota: None }.encode()
+    Op::BeginRunAt { time_ms: run.mark.started_ms, run, owner: String::new(), quota: None }.encode()
 }
 
 fn results<const N: usize>(calls: [Call; N], op: fn(BeginRun) -> Vec<u8>) -> ([bool; N], Vec<JobFault>) {

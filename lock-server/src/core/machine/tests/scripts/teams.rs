@@ -5,7 +5,7 @@ use lock_protocol::{
 };
 
 use super::*;
-use crate::core::machine::{AddedOp, SWEEP_MAX_STEPS};
+use crate::core::machine::SWEEP_MAX_STEPS;
 use crate::core::primary::answers;
 use crate::error_spec::assert_listed;
 
@@ -15,7 +15,7 @@ impl Script {
         let mut script = Script::new();
         if has_it {
             script.op += 1;
-            script.machine.apply(script.op, &AddedOp::EnableLevel7.encode());
+            script.machine.apply(script.op, &Op::EnableLevel7.encode());
         }
         script
     }

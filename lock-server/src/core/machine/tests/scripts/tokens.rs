@@ -1,14 +1,13 @@
 //! Raises of the tokens.
 
 use super::*;
-use crate::machine::AddedOp;
 
 const NOW_US: u64 = 1_798_000_000_000_000;
 
 impl Script {
     fn raise(&mut self, floor: u64) {
         self.op += 1;
-        assert_eq!(self.machine.apply(self.op, &AddedOp::RaiseTokens { floor }.encode()), Reply::Enabled.encode());
+        assert_eq!(self.machine.apply(self.op, &Op::RaiseTokens { floor }.encode()), Reply::Enabled.encode());
     }
 }
 
@@ -22,7 +21,7 @@ fn tokens_rise_above_each_valid_floor_and_ignore_all_others() {
     for (floor, expected) in floors.into_iter().zip(expected) {
         script.raise(floor);
         script.restart_from_snapshot();
-        assert_eq!(script.machine.needed_revision(), lock_protocol::CLOCK_REVISION);
+        assert_eq!(script.machine.needed_revision(), crate::machine::level::TRANSFERS);
         script.release(session, "a", held, None);
         held = token(&script.acquire(session, "a", X));
         assert_eq!(held.0, expected, "after the floor {floor}");
@@ -43,7 +42,7 @@ fn ops_before_a_raise_and_the_raise_itself_are_not_executed_again() {
 
 #[test]
 fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
-    assert_eq!(AddedOp::RaiseTokens { floor: 300 }.encode(), [2, 0, 0xac, 2]);
+    assert_eq!(Op::RaiseTokens { floor: 300 }.encode(), [2, 0, 0xac, 2]);
     let mut script = Script::new();
     script.raise(300);
     let snapshot = script.machine.snapshot();
@@ -65,9 +64,9 @@ fn a_time_that_cannot_raise_the_tokens_is_a_problem() {
 #[test]
 fn level_7_alone_keeps_the_numbering() {
     let mut script = Script::new();
-    assert_eq!(AddedOp::EnableLevel7.encode(), [2, 1]);
+    assert_eq!(Op::EnableLevel7.encode(), [2, 1]);
     script.op += 1;
-    script.machine.apply(script.op, &AddedOp::EnableLevel7.encode());
+    script.machine.apply(script.op, &Op::EnableLevel7.encode());
     script.restart_from_snapshot();
     assert_eq!((script.machine.needed_revision(), script.machine.has_clock_tokens()), (7, false));
     assert_eq!(script.open(1, 60_000), SessionId(2));

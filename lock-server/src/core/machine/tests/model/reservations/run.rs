@@ -13,7 +13,7 @@ use test_size::Random;
 
 use super::case_of;
 use super::state::{Entry, Holder, LEASE_US, Model, Session};
-use crate::core::machine::{AddedOp, Machine, Op, Reply, ReservationReply};
+use crate::core::machine::{Machine, Op, Reply};
 
 /// Each name is that of a lock and of a semaphore.
 const NAMES: [&str; 2] = ["a", "b"];
@@ -134,8 +134,8 @@ impl Run {
         // A quota near the present use shows an error of one entry.
         let near_use = (self.model.lock_entries_of(holder.identity) + self.random.below(14)).saturating_sub(1);
         let quota = self.pick(&[None, None, None, Some(near_use)]);
-        let op = AddedOp::Reservation { call: call.clone(), owner: holder.identity.into(), quota };
-        let answer = ReservationReply::decode(&self.execute(&op, &op.encode())).expect("a reply").0;
+        let op = Op::Reservation { call: call.clone(), owner: holder.identity.into(), quota };
+        let Ok(Reply::Reservation(answer)) = Reply::decode(&self.execute(&op, &op.encode())) else { panic!("{op:?}") };
         let expected = self.model.call(&call, holder, quota);
         self.compare("answer", &answer, &expected);
         self.reached.insert(case_of(&call, &answer));
