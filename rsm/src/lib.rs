@@ -170,5 +170,5 @@ pub mod storage {
 #[doc(hidden)]
 pub use crate::core::clock_comparison::ClockComparison;
 pub use crate::core::running_hash::RunningHash;
-pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine, ViewStart};
+pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine};
 pub use crate::core::view::{Kind, MEMBERS_MAX, Slot, SlotState, View};

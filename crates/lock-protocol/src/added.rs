@@ -34,7 +34,7 @@ const ADDED: u32 = 100;
 pub enum AddedCall {
     /// Reads the level from this member's state, whatever its role.
     Level,
-    /// Enables all features of the primary's version, and returns the new level. It needs the right
+    /// Switches to clock tokens if the primary's settings allow them, and returns the new level. It needs the right
     /// `members`. Repeating the call is safe.
     Upgrade,
     /// Reads this member's history. The filter applies before the query's limit.
@@ -112,7 +112,7 @@ pub enum AddedAnswer {
     /// To `PreferredPrimaries`, ascending.
     #[doc(hidden)]
     PreferredPrimaries(Vec<u64>),
-    /// To `BackupView`. Empty while the cluster can go back to a version that reads no backup with a view.
+    /// To `BackupView`. Empty if the member has no view to add.
     #[doc(hidden)]
     BackupView(Vec<u8>),
     /// To `Forwards`.
@@ -134,7 +134,7 @@ pub struct Level {
     pub oldest_version: String,
     /// Whether tokens are based on wall-clock time.
     pub has_clock_tokens: bool,
-    /// Whether [`AddedCall::Upgrade`] would enable a feature.
+    /// Whether [`AddedCall::Upgrade`] would switch to clock tokens.
     pub can_upgrade: bool,
     /// Human-readable reason why tokens could decrease after data loss. Only a primary reports it.
     pub warning: Option<String>,

@@ -8,16 +8,14 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use lock_protocol::reservation::RESERVATION_REVISION;
-use lock_protocol::{CLOCK_REVISION, Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
-use rsm::{Application, SnapshotPart, StateMachine, ViewStart};
+use lock_protocol::{Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
+use rsm::{Application, Handle, SnapshotPart, StateMachine};
 use rsm_service::BootstrapPolicy;
 use tokio::sync::watch;
 
 use crate::core::history::Standing;
-use crate::core::machine::{Machine, Op, Reply};
+use crate::core::machine::{Machine, Op, Reply, level};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
-use crate::shell::edge::features;
 use crate::shell::history::{History, OutageReporter, Recording};
 use crate::shell::metrics::Counters;
 use crate::shell::options::added::AddedFlags;
@@ -116,23 +114,20 @@ impl LockApplication {
         &self.settings
     }
 
-    /// The features that this member's state has enabled.
+    /// The level and the kind of tokens of this member's state.
     pub(crate) fn level(&self, majority_time_us: u64) -> Level {
         let mut level = Level::default();
-        level.oldest_version = features::first_version_with(self.machine.needed_revision()).into();
+        level.oldest_version = level::oldest_version(self.machine.needed_revision()).into();
         level.has_clock_tokens = self.machine.has_clock_tokens();
         level.wants_clock_tokens = self.settings.wants_clock_tokens();
-        level.can_upgrade = self.upgrade_op(majority_time_us).is_some();
+        level.can_upgrade = self.can_upgrade();
         level.warning = self.outlets.pulse.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
         level
     }
 
-    /// The op that enables all features that this member's settings allow. `None` if the state has them.
-    pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<Op> {
-        let floor =
-            (self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens()).then_some(majority_time_us);
-        let is_needed = floor.is_some() || self.machine.needed_revision() < RESERVATION_REVISION;
-        is_needed.then_some(Op::EnableLevel10 { floor })
+    /// Whether the cluster has counter tokens, although this member's settings allow clock tokens.
+    pub(crate) fn can_upgrade(&self) -> bool {
+        self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens()
     }
 
     /// See [`Watches::read`].
@@ -202,6 +197,16 @@ impl LockApplication {
     }
 }
 
+/// Raises the level of a new or old cluster without waiting for a client, so that an idle cluster reports its final
+/// level and kind of tokens. Any command has that effect, because [`Application::first_command`] precedes it.
+pub(crate) async fn raise_level(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
+    while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.revision < level::RESERVATIONS).await.is_ok() {
+        if handle.submit(Op::Sweep.encode(), true).await.is_ok() || pulse.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 impl StateMachine for LockApplication {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| Reply::Malformed.encode());
@@ -258,7 +263,11 @@ impl Application for LockApplication {
     }
 
     fn revision_of_command(&self, command: &[u8]) -> u32 {
-        features::revision_of_command(&self.machine, command)
+        // No op can raise this state, so a current cluster decodes nothing here.
+        if self.machine.needed_revision() == level::HIGHEST {
+            return level::HIGHEST;
+        }
+        Op::decode(command).map_or(level::FIRST, |op| op.level())
     }
 
     fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
@@ -276,16 +285,11 @@ impl Application for LockApplication {
         self.bootstrap.awaits_operator().then_some(advice)
     }
 
-    fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
-        self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
-        let raise = Op::RaiseTokens { floor: start.majority_time_us };
-        let op = match start.founding_revision.filter(|_| self.machine.applied() == 0) {
-            Some(RESERVATION_REVISION..) => self.upgrade_op(start.majority_time_us),
-            Some(CLOCK_REVISION..) if self.settings.wants_clock_tokens() => Some(raise),
-            Some(CLOCK_REVISION..) => Some(Op::EnableLevel7),
-            _ => self.machine.has_clock_tokens().then_some(raise),
-        };
-        op.map(|op| op.encode())
+    fn first_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        if let Some(problem) = self.machine.clock_problem(majority_time_us) {
+            tracing::warn!("{problem}");
+        }
+        self.machine.first_op_of_view(self.settings.wants_clock_tokens(), majority_time_us).map(|op| op.encode())
     }
 
     fn may_bootstrap(&self) -> bool {

@@ -9,14 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_protocol::{
-    BACKUP_PART_MAX_BYTES, BACKUP_VIEW_REVISION, BackupAnswer, BackupError, BackupHeader, BackupRequest, Refusal,
-};
+use lock_protocol::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, Refusal};
 use parking_lot::Mutex;
 use rsm::{Handle, SnapshotImage, View};
 use tokio::time::Instant;
-
-use crate::shell::application::LockApplication;
 
 /// Longest pause between two requests of a client. After it, another client may start a backup.
 const IDLE_MAX: Duration = Duration::from_secs(20);
@@ -88,14 +84,10 @@ impl Backups {
         }
     }
 
-    /// Encodes this member's view for a backup file, as in the control record. It is empty while the members can go
-    /// back to a version that could not restore such a file.
-    pub(crate) async fn view(&self) -> Result<Vec<u8>, Refusal> {
-        let level = self.handle.visit(|application: &mut LockApplication| application.machine().needed_revision());
-        let level = level.await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
+    /// Encodes this member's view for a backup file, as in the control record. It is empty before the first view.
+    pub(crate) fn view(&self) -> Vec<u8> {
         let status = self.handle.status();
-        let view = status.view.as_ref().filter(|_| level >= BACKUP_VIEW_REVISION);
-        Ok(view.and_then(|view| postcard::to_stdvec(view).ok()).unwrap_or_default())
+        status.view.as_ref().and_then(|view| postcard::to_stdvec(view).ok()).unwrap_or_default()
     }
 
     async fn begin(self: &Arc<Self>, connection: Weak<()>) -> Result<BackupHeader, Refusal> {

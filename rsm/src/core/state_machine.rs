@@ -109,9 +109,10 @@ pub trait Application: StateMachine + Any + Send {
     }
 
     /// A command that precedes all others of this view. The primary asks once in each view, when it has
-    /// executed the earlier views and the first command arrives. The default is `None`.
-    fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
-        let _ = start;
+    /// executed the earlier views and the first command arrives. It passes [`crate::Handle::majority_time_us`].
+    /// The default is `None`.
+    fn first_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        let _ = majority_time_us;
         None
     }
 
@@ -135,15 +136,4 @@ pub trait Application: StateMachine + Any + Send {
     fn may_bootstrap(&self) -> bool {
         true
     }
-}
-
-/// What a primary knows about the members before the first command of its view.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct ViewStart {
-    /// See [`crate::Handle::majority_time_us`].
-    pub majority_time_us: u64,
-    /// The lowest [`wire::REVISION`] with which a member has first answered this process. `None` unless
-    /// this process has helped to create the cluster.
-    pub founding_revision: Option<u32>,
 }

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use crate::{Application, Entry, Payload, SnapshotPart, StateMachine, ViewStart};
+use crate::{Application, Entry, Payload, SnapshotPart, StateMachine};
 
 /// The application of a member.
 pub(super) struct AnyApplication(Box<dyn Application>);
@@ -38,17 +38,12 @@ impl AnyApplication {
         self.0.defers_bootstrap()
     }
 
-    pub(super) fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
-        self.0.first_command(start)
+    pub(super) fn first_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
+        self.0.first_command(majority_time_us)
     }
 
     pub(super) fn may_bootstrap(&self) -> bool {
         self.0.may_bootstrap()
-    }
-
-    /// The revision that a member needs for the state alone.
-    pub(super) fn state_revision(&self) -> u32 {
-        self.0.needed_revision()
     }
 
     /// The revision that a member needs for the state and for these entries.

@@ -223,6 +223,11 @@ impl Handle {
         self.shared.has_caught_up.load(Ordering::Acquire)
     }
 
+    /// Whether this process has helped to create the cluster, so that no op is older than the process.
+    pub fn is_founder(&self) -> bool {
+        self.shared.inbox.is_founder.load(Ordering::Acquire)
+    }
+
     /// Whether the process of `store` has a connection to this member.
     pub fn is_connected(&self, store: Identity) -> bool {
         self.shared.incoming.is_connected(store)

@@ -107,6 +107,8 @@ pub(super) struct Inbox {
     dropped_messages: AtomicU64,
     /// The revision that the store must name before its next records.
     pub(super) needed_revision: AtomicU32,
+    /// See [`crate::Handle::is_founder`].
+    pub(super) is_founder: AtomicBool,
     pub(super) commit_note: CommitNote,
     pub(super) counts: Counts,
 }
@@ -127,6 +129,7 @@ impl Inbox {
             fault: Mutex::new(None),
             dropped_messages: AtomicU64::new(0),
             needed_revision: AtomicU32::new(0),
+            is_founder: AtomicBool::new(false),
             commit_note: CommitNote::default(),
             counts: Counts::default(),
         };

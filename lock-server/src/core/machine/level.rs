@@ -3,8 +3,12 @@
 //! A *level* is the oldest [`wire::REVISION`] whose members can execute all ops of a log and read its snapshots. Each
 //! op raises the state to the level that introduced it. Some ops act differently at lower levels, and old logs replay
 //! through those rules. The numbers are stored, so they never change.
+//!
+//! **Every view that this version serves has level 10 from its first op on**, see [`Machine::first_op_of_view`]. So no
+//! handler has to ask whether a feature is enabled. That op is safe at any time, because members connect only to
+//! members that know it.
 
-use super::Machine;
+use super::{Machine, Op};
 
 /// Locks and sessions.
 pub const FIRST: u32 = 0;
@@ -18,8 +22,38 @@ pub const TEAMS: u32 = 6;
 pub const TRANSFERS: u32 = 7;
 /// Reservations.
 pub const RESERVATIONS: u32 = 10;
+/// The highest level of any op.
+pub const HIGHEST: u32 = RESERVATIONS;
+
+/// The oldest version of the server that can run a state of this level.
+pub(crate) fn oldest_version(level: u32) -> &'static str {
+    match level {
+        FIRST => "0.1.0",
+        VALUES..PERMITS => "0.1.1",
+        PERMITS..TEAMS => "0.1.2",
+        TEAMS => "0.1.3",
+        TRANSFERS..RESERVATIONS => "0.1.4",
+        RESERVATIONS.. => "0.1.7",
+    }
+}
 
 impl Machine {
+    /// The op that must precede all others of a view, given the state after all earlier views. It raises the level to
+    /// 10, and clock tokens to the majority's wall-clock time.
+    ///
+    /// Only a new cluster follows the setting `tokens`. Any other keeps its kind of tokens, because its users may store
+    /// them in 32 bits. A cluster is new until it has executed an op, and so has issued no token. That is a fact of the
+    /// replicated state, so it holds for whichever member serves first, and never for a restored cluster.
+    pub(crate) fn first_op_of_view(&self, wants_clock_tokens: bool, majority_time_us: u64) -> Option<Op> {
+        let is_new = self.applied == 0;
+        let follows_clock = self.has_clock_tokens() || (is_new && wants_clock_tokens);
+        let floor = follows_clock.then_some(majority_time_us);
+        if self.needed_revision() < RESERVATIONS {
+            return Some(Op::EnableLevel10 { floor });
+        }
+        floor.map(|floor| Op::RaiseTokens { floor })
+    }
+
     /// The level of the state.
     pub fn needed_revision(&self) -> u32 {
         // Each flag says that the log has had an op of that level. The newest one decides.

@@ -64,13 +64,6 @@ pub fn outcomes(answers: Vec<Result<Vec<u8>, Rejection>>) -> Result<Vec<Outcome>
     answers.into_iter().map(outcome).collect()
 }
 
-/// Merges the outcomes of denied and executed requests, in the order of the submission. `denied`
-/// has an entry for each request.
-pub fn in_place(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
-    let mut executed = executed.into_iter();
-    denied.into_iter().filter_map(|denied| denied.or_else(|| executed.next())).collect()
-}
-
 /// The answer to an open.
 ///
 /// # Errors
@@ -128,17 +121,6 @@ pub fn published(bytes: &[u8]) -> Result<Published, Refusal> {
     match reply(bytes)? {
         Reply::Published(Published::LimitReached { limit }) => Ok(Published::LimitReached { limit: reword(limit) }),
         Reply::Published(answer) => Ok(answer),
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// The answer to the op that enables permits.
-///
-/// # Errors
-/// The reply belongs to another op.
-pub fn enabled(bytes: &[u8]) -> Result<(), Refusal> {
-    match reply(bytes)? {
-        Reply::Enabled => Ok(()),
         other => Err(unexpected(&other)),
     }
 }
@@ -265,14 +247,6 @@ mod tests {
         let gone = Ok(Reply::Outcome(Outcome::Gone).encode());
         assert_eq!(outcomes(vec![queued(), gone]), Ok(vec![Outcome::Queued, Outcome::Gone]));
         assert_eq!(outcomes(vec![]), Ok(vec![]));
-    }
-
-    #[test]
-    fn outcomes_of_denied_requests_keep_their_places_among_the_others() {
-        let denied = || Outcome::Denied { reason: "no".into() };
-        let all = in_place(vec![None, Some(denied()), None], vec![Outcome::Queued, Outcome::Gone]);
-        assert_eq!(all, [Outcome::Queued, denied(), Outcome::Gone]);
-        assert_eq!(in_place(vec![Some(denied())], vec![]), [denied()]);
     }
 
     #[test]

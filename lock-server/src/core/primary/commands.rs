@@ -56,10 +56,6 @@ impl Tickets {
         }
     }
 
-    pub(crate) fn contains(&self, request: &Request) -> bool {
-        self.0.contains_key(&request.number)
-    }
-
     /// The op of a transfer or claim, which has only the hash of the secret. `None` for any other request.
     pub fn op(&self, session: SessionId, floor: RequestNumber, request: &Request, quota: Option<u64>) -> Option<Op> {
         match (*self.0.get(&request.number)?, request.clone()) {

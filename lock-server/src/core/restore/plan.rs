@@ -126,8 +126,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     let restored = old.machine.into_restored(last_old_op, wait);
     let mut machine = restored.map_err(|problem| Refusal::Unusable(format!("{origin}: {problem}")))?;
 
-    // The first op enables all features by raising the cluster level. So the cluster has them from its start like any
-    // new cluster, even while a member is down.
+    // The first op fixes the kind of tokens, which a view would otherwise take from the old state.
     let op = machine.applied() + 1;
     // `Some` makes fencing tokens follow the wall-clock time, and `None` lets them count ops. The floor can be 0,
     // because `into_restored` has already raised the tokens above `last_old_op`.

@@ -1,6 +1,6 @@
 //! The handler that ends a session for an operator (L38).
 
-use lock_protocol::{Evicted, ForceRelease, Refusal, SessionId, TEAM_REVISION};
+use lock_protocol::{Evicted, ForceRelease, Refusal, SessionId};
 
 use super::access::Action;
 use super::service::Service;
@@ -10,7 +10,6 @@ use crate::core::primary::answers;
 impl Service {
     pub(super) async fn on_end_session(&self, session: SessionId, now: bool) -> Result<Evicted, Refusal> {
         self.caller.may(Action::ForceRelease, "")?;
-        self.check_revision(TEAM_REVISION, "forced ends of sessions").await?;
         // Each op removes the session from more queues, and it joins no new ones.
         loop {
             let Some(answer) = answers::evicted(&self.submit_one(Op::Evict { session, now }).await?)? else { continue };

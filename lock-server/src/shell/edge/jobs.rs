@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    BeginRun, Begun, CLOCK_REVISION, DeletedMarks, EndRun, FencingToken, LockName, Mark, Marked, Nesting,
-    PERIOD_LEAD_MAX, Period, Refusal, SCHEDULE_MAX_BYTES, Schedule, SessionId, SetMark, TEAM_REVISION,
-    TIME_ZONE_MAX_BYTES,
+    BeginRun, Begun, DeletedMarks, EndRun, FencingToken, LockName, Mark, Marked, Nesting, PERIOD_LEAD_MAX, Period,
+    Refusal, SCHEDULE_MAX_BYTES, Schedule, SessionId, SetMark, TIME_ZONE_MAX_BYTES,
 };
 
 use super::access::Action;
-use super::limits::shares::Lane;
 use super::service::Service;
 use crate::core::machine::Op;
 use crate::core::primary::answers;
@@ -17,23 +15,13 @@ use crate::core::primary::answers;
 impl Service {
     pub(super) async fn on_set_mark(&self, mark: SetMark) -> Result<Marked, Refusal> {
         self.check_mark(&mark).await?;
-        // Without a reason, a client of an earlier version does not prevent a downgrade of the members.
-        let has_reason = self.caller.quota().marks.is_some() || self.edge.pulse.borrow().is_crowded;
-        if self.edge.uses_revision(TEAM_REVISION) || (has_reason && self.edge.allows_revision(TEAM_REVISION)) {
-            return Ok(self.begin(mark.into()).await?.marked);
-        }
-        self.check_permits().await?;
-        let marked = answers::marked(&self.submit_one(Op::SetMark(mark)).await?)?;
-        Ok(self.visible(Begun { marked, latest: None }).marked)
+        Ok(self.begin(mark.into()).await?.marked)
     }
 
-    pub(super) async fn on_begin_run(&self, run: BeginRun) -> Result<Option<Begun>, Refusal> {
+    pub(super) async fn on_begin_run(&self, run: BeginRun) -> Result<Begun, Refusal> {
         self.check_mark(&run.mark).await?;
         run.schedule.as_ref().map_or(Ok(()), check_schedule)?;
-        match self.may_use_revision(TEAM_REVISION).await? {
-            true => self.begin(run).await.map(Some),
-            false => Ok(None),
-        }
+        self.begin(run).await
     }
 
     pub(super) async fn on_end_run(&self, end: EndRun) -> Result<bool, Refusal> {
@@ -46,8 +34,8 @@ impl Service {
 
     pub(super) async fn on_delete_mark(&self, name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal> {
         self.caller.may(Action::ForceRelease, name.as_str())?;
-        let Some(reply) = self.submit_if_enabled(Op::DeleteMark { name, token }).await? else { return Ok(None) };
-        let deleted = answers::deleted_mark(&reply)?;
+        let _turn = self.query_turn().await;
+        let deleted = answers::deleted_mark(&self.submit_one(Op::DeleteMark { name, token }).await?)?;
         if let Some(mark) = &deleted {
             tracing::warn!(name = %mark.name, client = %self.caller, "an operator deleted this mark");
         }
@@ -60,7 +48,6 @@ impl Service {
         after: Option<LockName>,
     ) -> Result<DeletedMarks, Refusal> {
         self.caller.may(Action::ForceRelease, &prefix)?;
-        self.check_revision(TEAM_REVISION, "deletions by prefix").await?;
         let op = Op::DeleteMarks { prefix: prefix.clone(), after };
         let deleted = answers::deleted_marks(&self.submit_one(op).await?)?;
         if deleted.count > 0 {
@@ -81,16 +68,13 @@ impl Service {
     async fn begin(&self, run: BeginRun) -> Result<Begun, Refusal> {
         let (owner, quota) = (self.caller.identity(), self.caller.quota().marks);
         let time_ms = u64::try_from(self.edge.handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
-        let command = match self.edge.uses_revision(CLOCK_REVISION) {
-            true => Op::BeginRunAt { run, owner, quota, time_ms }.encode(),
-            false => Op::BeginRun { run, owner, quota }.encode(),
-        };
-        Ok(self.visible(answers::begun(&self.submit_encoded(Lane::Acquire, command).await?)?))
+        let reply = self.submit_one(Op::BeginRunAt { run, owner, quota, time_ms }).await?;
+        Ok(self.visible(answers::begun(&reply)?))
     }
 
     async fn record(&self, session: SessionId, op: Op) -> Result<bool, Refusal> {
         self.check_owner(session).await?;
-        Ok(self.may_use_revision(TEAM_REVISION).await? && answers::recorded(&self.submit_one(op).await?)?)
+        answers::recorded(&self.submit_one(op).await?)
     }
 
     /// Removes who ran the job, unless the client may list it.

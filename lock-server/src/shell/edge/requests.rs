@@ -5,7 +5,7 @@
 //!
 //! A *submission* has the requests of one session in one call. A *round* has the ops that one network thread passes to
 //! the replica together. Ops first need *room* in their client's share of the queue, and each [`Lane`] has its own
-//! room. A *revision* is a level of features: [`TEAM_REVISION`] adds quotas and withdrawals.
+//! room.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,8 +13,7 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use lock_protocol::{
-    Command, Mode, Outcome, PERMIT_REVISION, Refusal, Request, RequestNumber, SessionId, Submission, TEAM_REVISION,
-    TRANSFER_REVISION, Ticket, TicketUse,
+    Command, Mode, Outcome, Refusal, Request, RequestNumber, SessionId, Submission, Ticket, TicketUse,
 };
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -39,16 +38,6 @@ struct Arrived {
     span: Span,
 }
 
-/// What the checks that can wait have found.
-#[derive(Default)]
-struct Checked {
-    tickets: Tickets,
-    /// Why the cluster cannot grant permits yet.
-    permit_denial: Option<String>,
-    /// Why it cannot pass locks yet.
-    ticket_denial: Option<&'static str>,
-}
-
 /// The commands of one call.
 struct Ops {
     lane: Lane,
@@ -58,14 +47,11 @@ struct Ops {
 }
 
 impl Visitor {
-    /// Whether this submission passes [`Service::check`] without a wait or a denial.
+    /// Whether this submission passes [`Service::check`] without a wait or a refusal.
     pub(super) fn is_ready_for(&self, submission: &Submission) -> bool {
-        let (edge, pulse) = (&self.edge, *self.edge.pulse.borrow());
-        pulse.serving.is_some()
+        self.edge.pulse.borrow().serving.is_some()
             && commands::bounded(submission).is_ok()
-            && edge.is_owner(submission.session, self.names.as_ref())
-            && (!has_permits(&submission.requests) || edge.uses_revision(PERMIT_REVISION))
-            && (!pulse.is_crowded || edge.uses_revision(TEAM_REVISION))
+            && self.edge.is_owner(submission.session, self.names.as_ref())
     }
 
     /// Submits the requests, for which [`Visitor::is_ready_for`] is true.
@@ -75,7 +61,7 @@ impl Visitor {
         call: &Span,
         respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
     ) -> Option<Wait> {
-        self.submit_checked(self.on_arrival(submission, call), &Checked::default(), respond)
+        self.submit_checked(self.on_arrival(submission, call), &Tickets::default(), respond)
     }
 
     fn on_arrival(&self, submission: Submission, call: &Span) -> Arrived {
@@ -93,22 +79,16 @@ impl Visitor {
     fn submit_checked(
         self: &Arc<Self>,
         Arrived { mut submission, at, acquires, span }: Arrived,
-        checked: &Checked,
+        tickets: &Tickets,
         respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
     ) -> Option<Wait> {
         let mut denied = self.caller.restrict(&mut submission.requests);
         deny_tickets_as_names(&mut submission.requests, &mut denied);
-        checked.deny(&submission.requests, &mut denied);
-
-        // A denied acquire can repeat one that was queued while a rule allowed it. A withdrawal ends that wait.
-        let withdraws = denied.iter().any(Option::is_some) && self.edge.uses_revision(TEAM_REVISION);
-        let ops = self.encode(submission, &checked.tickets, &denied, withdraws);
+        let ops = self.encode(submission, tickets, &denied);
 
         let refusals = Arc::clone(&self.refusals);
         self.join_round(ops, move |replies| {
-            // A denied request has a reply only if it was submitted as a withdrawal.
-            let merge = if withdraws { after_withdrawals } else { answers::in_place };
-            let outcomes = replies.and_then(answers::outcomes).map(|executed| merge(denied, executed));
+            let outcomes = replies.and_then(answers::outcomes).map(|executed| after_withdrawals(denied, executed));
             if let Ok(outcomes) = &outcomes {
                 refusals.outcomes(outcomes);
                 refusals.counters.acquired(acquires, at.elapsed());
@@ -118,17 +98,17 @@ impl Visitor {
         })
     }
 
-    /// Encodes one op for each request. A denied request becomes a withdrawal if `withdraws`, and has no op otherwise.
-    fn encode(&self, submission: Submission, tickets: &Tickets, denied: &[Option<Outcome>], withdraws: bool) -> Ops {
+    /// Encodes one op for each request. A denied request becomes a withdrawal, because it can repeat an acquire that
+    /// was queued while a rule allowed it.
+    fn encode(&self, submission: Submission, tickets: &Tickets, denied: &[Option<Outcome>]) -> Ops {
         let Submission { session, floor, requests } = submission;
-        let quota = self.within(self.caller.quota().lock_entries);
+        let quota = self.caller.quota().lock_entries;
         let lane = if requests.iter().all(only_frees) { Lane::Release } else { Lane::Acquire };
         let frees = requests.iter().any(releases);
 
-        let commands = requests.into_iter().zip(denied).filter_map(|(request, denial)| match denial {
-            None => Some(encode_request(session, floor, request, tickets, quota)),
-            Some(_) if withdraws => Some(Op::Withdraw { session, request }.encode()),
-            Some(_) => None,
+        let commands = requests.into_iter().zip(denied).map(|(request, denial)| match denial {
+            None => encode_request(session, floor, request, tickets, quota),
+            Some(_) => Op::Withdraw { session, request }.encode(),
         });
         Ops { lane, commands: commands.collect(), frees }
     }
@@ -159,29 +139,6 @@ impl Visitor {
         }
         Some(wait.boxed())
     }
-
-    /// The quota, if all members know the ops with quotas.
-    pub(super) fn within(&self, quota: Option<u64>) -> Option<u64> {
-        let quota = quota?;
-        if self.edge.allows_revision(TEAM_REVISION) { Some(quota) } else { None }
-    }
-}
-
-impl Checked {
-    /// Denies the requests that need a feature that the cluster lacks. `denied` has an entry for each request.
-    fn deny(&self, requests: &[Request], denied: &mut [Option<Outcome>]) {
-        for (request, denied) in requests.iter().zip(denied).filter(|(_, denied)| denied.is_none()) {
-            if let Some(reason) = &self.permit_denial
-                && request.command.is_for_permit()
-            {
-                *denied = Some(Outcome::Denied { reason: reason.clone() });
-            } else if let Some(reason) = self.ticket_denial
-                && self.tickets.contains(request)
-            {
-                *denied = Some(Outcome::Denied { reason: reason.into() });
-            }
-        }
-    }
 }
 
 impl Service {
@@ -192,50 +149,18 @@ impl Service {
         uses: &[(RequestNumber, TicketUse)],
     ) -> Result<Vec<Outcome>, Refusal> {
         let arrived = self.on_arrival(submission, &Span::current());
-        let checked = self.refusals.answer(self.check(&arrived, uses).await)?;
+        let tickets = self.refusals.answer(self.check(&arrived.submission, uses).await)?;
         let (send, answer) = oneshot::channel();
-        answer_after(self.visitor.submit_checked(arrived, &checked, |outcomes| drop(send.send(outcomes))), answer).await
+        answer_after(self.visitor.submit_checked(arrived, &tickets, |outcomes| drop(send.send(outcomes))), answer).await
     }
 
     /// The checks that can wait. [`Visitor::is_ready_for`] must know each of them.
-    async fn check(&self, arrived: &Arrived, uses: &[(RequestNumber, TicketUse)]) -> Result<Checked, Refusal> {
-        let (edge, submission) = (&self.edge, &arrived.submission);
-        edge.wait_for_primary().await;
+    async fn check(&self, submission: &Submission, uses: &[(RequestNumber, TicketUse)]) -> Result<Tickets, Refusal> {
+        self.edge.wait_for_primary().await;
         commands::bounded(submission)?;
-        let mut checked = Checked { tickets: Tickets::new(&submission.requests, uses)?, ..Checked::default() };
+        let tickets = Tickets::new(&submission.requests, uses)?;
         self.check_owner(submission.session).await?;
-
-        // In a cluster without permits, only the requests for them are denied, and not the whole submission.
-        if has_permits(&submission.requests) {
-            match self.check_permits().await {
-                Err(Refusal::Invalid(reason)) => checked.permit_denial = Some(reason),
-                other => other?,
-            }
-        }
-
-        // Transfers and claims are denied until the operator has given up the way back to an older version (L36).
-        if !uses.is_empty() && !edge.uses_revision(TRANSFER_REVISION) {
-            // A member that was replaced as primary may not know of the upgrade.
-            Box::pin(self.confirm_primary()).await?;
-            let reason = "this cluster cannot pass locks yet: install 0.1.4 on all members, and run `lockctl upgrade`";
-            if !edge.uses_revision(TRANSFER_REVISION) {
-                checked.ticket_denial = Some(reason);
-            }
-        }
-
-        // Most entries of the lock table are in use, and these acquires need further ones.
-        if arrived.acquires > 0 && edge.pulse.borrow().is_crowded {
-            Box::pin(self.free_entries_of_marks()).await?;
-        }
-        Ok(checked)
-    }
-
-    /// In a state of an earlier version, marks take lock entries until they get their own budget.
-    async fn free_entries_of_marks(&self) -> Result<(), Refusal> {
-        if !self.edge.uses_revision(TEAM_REVISION) && self.edge.allows_revision(TEAM_REVISION) {
-            return answers::enabled(&self.submit_one(Op::EnableTeams).await?);
-        }
-        Ok(())
+        Ok(tickets)
     }
 
     pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
@@ -280,10 +205,6 @@ fn encode_request(
         Some(quota) if !only_frees(&request) => Op::RequestWithin { session, floor, request, quota }.encode(),
         _ => Op::Request { session, floor, request }.encode(),
     }
-}
-
-fn has_permits(requests: &[Request]) -> bool {
-    requests.iter().any(|request| request.command.is_for_permit())
 }
 
 /// An acquire of a ticket's text would succeed, but would not get the parked lock.

@@ -1,8 +1,6 @@
 //! The handlers for reservations.
 
-use lock_protocol::reservation::{
-    RESERVATION_REVISION, Reservation, ReservationAnswer, ReservationCall, Take, TakeOver,
-};
+use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver};
 use lock_protocol::{LockName, Page, Refusal, SessionId, Ticket};
 
 use super::access::Action;
@@ -11,22 +9,11 @@ use super::service::Service;
 use crate::core::machine::{Op, quota_reached};
 use crate::core::primary::answers;
 
-const NOT_ENABLED: &str =
-    "this cluster has no reservations yet: install 0.1.7 on all members, and run `lockctl upgrade`";
-
 impl Service {
-    /// Checks that the cluster has reservations and that the caller may make this call. Then submits the call as one
-    /// op, and returns the answer of the lock table.
+    /// Checks that the caller may make this call, submits it as one op, and returns the answer of the lock table.
     pub(super) async fn on_reservation(&self, call: ReservationCall) -> Result<ReservationAnswer, Refusal> {
         call.check().map_err(Refusal::Invalid)?;
         self.edge.wait_for_primary().await;
-        if !self.edge.uses_revision(RESERVATION_REVISION) {
-            // A member that was replaced as primary may not know of the upgrade.
-            self.confirm_primary().await?;
-            if !self.edge.uses_revision(RESERVATION_REVISION) {
-                return Err(Refusal::Invalid(NOT_ENABLED.into()));
-            }
-        }
 
         // Operators lock a client out with this quota, and these calls need no session.
         if self.caller.quota().sessions == Some(0)

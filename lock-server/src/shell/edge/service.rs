@@ -13,9 +13,9 @@ use lock_protocol::{
     About, Activity, BackupAnswer, BackupHeader, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun,
     Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
     Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith,
-    Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, Quota, ReadLocks,
+    Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
     RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
-    SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, TEAM_REVISION, Usage,
+    SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
 use rsm::limits::ADDRESS_MAX_BYTES;
 use rsm::{Change, ChangeError, Kind, MemberId};
@@ -53,12 +53,12 @@ impl Deref for Service {
 
 impl LockService for Service {
     async fn open(self, _: Context, open: Open) -> Result<Opened, Refusal> {
-        let work = self.open_session(open, None);
+        let work = self.open_session(open, SessionOptions::default());
         self.count(Request::Open, work).await
     }
 
     async fn open_with(self, _: Context, open: OpenWith) -> Result<Opened, Refusal> {
-        let work = self.open_session(open.open, Some(open.options));
+        let work = self.open_session(open.open, open.options);
         self.count(Request::Open, work).await
     }
 
@@ -217,8 +217,7 @@ impl LockService for Service {
         let work = async {
             self.check_owner(publish.session).await?;
             self.caller.may(Action::Acquire, publish.name.as_str())?;
-            self.check_revision(1, "values").await?;
-            let op = match self.within(self.caller.quota().lock_entries) {
+            let op = match self.caller.quota().lock_entries {
                 Some(quota) => Op::PublishWithin { publish, quota },
                 None => Op::Publish(publish),
             };
@@ -245,7 +244,7 @@ impl LockService for Service {
     }
 
     async fn enable_permits(self, _: Context, name: LockName) -> Result<(), Refusal> {
-        self.count(Request::EnablePermits, self.on_enable_permits(&name)).await
+        self.count(Request::EnablePermits, async { self.caller.may(Action::Acquire, name.as_str()) }).await
     }
 
     async fn force_permit(self, _: Context, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
@@ -279,7 +278,8 @@ impl LockService for Service {
 
     async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Box<Begun>>, Refusal> {
         let begun = self.count(Request::SetMark, self.on_begin_run(run)).await?;
-        Ok(begun.inspect(|begun| self.edge.counters.marked(&begun.marked)).map(Box::new))
+        self.edge.counters.marked(&begun.marked);
+        Ok(Some(Box::new(begun)))
     }
 
     async fn end_run(self, _: Context, end: EndRun) -> Result<bool, Refusal> {
@@ -402,7 +402,7 @@ impl Service {
     }
 
     /// Opens a session. Its nonce proves that the session belongs to this client.
-    async fn open_session(&self, mut open: Open, options: Option<SessionOptions>) -> Result<Opened, Refusal> {
+    async fn open_session(&self, mut open: Open, options: SessionOptions) -> Result<Opened, Refusal> {
         // The state cuts these texts in the same way, but only after they have taken room in the log.
         for text in [&mut open.identity.client, &mut open.identity.host] {
             text.truncate(text.floor_char_boundary(IDENTITY_MAX_BYTES));
@@ -426,7 +426,8 @@ impl Service {
             quota.sessions = Some(quota.sessions.unwrap_or(u64::MAX).min(SESSIONS_WITHOUT_RIGHTS));
         }
 
-        let reply = self.submit_one(self.open_op(open, options, quota)).await?;
+        let op = Op::OpenAs { open: OpenWith { open, options }, owner: self.caller.identity(), quota: quota.sessions };
+        let reply = self.submit_one(op).await?;
         let opened = match answers::opened(&reply) {
             Ok(opened) => opened,
             Err(refusal) => {
@@ -441,20 +442,6 @@ impl Service {
             self.edge.bind(opened.session, names.clone());
         }
         Ok(opened)
-    }
-
-    /// Chooses the op that opens a session. Only `OpenAs` has an owner and a quota, but it prevents a downgrade of the
-    /// members. So a cluster that has not used its revision yet gets it only for a client with a quota.
-    fn open_op(&self, open: Open, options: Option<SessionOptions>, quota: Quota) -> Op {
-        let has_quota = quota != Quota::default();
-        if self.edge.uses_revision(TEAM_REVISION) || (has_quota && self.edge.allows_revision(TEAM_REVISION)) {
-            let open = OpenWith { open, options: options.unwrap_or_default() };
-            return Op::OpenAs { open, owner: self.caller.identity(), quota: quota.sessions };
-        }
-        match options {
-            Some(options) => Op::OpenWith(OpenWith { open, options }),
-            None => Op::Open(open),
-        }
     }
 
     /// Returns a line for the operator if this member is the primary of a cluster that waits for old members.

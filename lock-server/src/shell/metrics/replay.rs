@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Ends the replay of a backup. A primary ends it before it serves, so it misses no event.
 pub(crate) async fn count_after_replay(handle: Handle) {
     loop {
-        let was_old = handle.founding_revision().is_none();
+        let was_old = !handle.is_founder();
         let end = move |application: &mut LockApplication| application.end_replay(was_old);
         if (!was_old || handle.has_caught_up()) && handle.visit(end).await.is_some() {
             // In a rolling restart, this member can be the primary before its next regular sample.

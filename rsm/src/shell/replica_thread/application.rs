@@ -6,9 +6,8 @@ use tokio::sync::oneshot;
 
 use super::ReplicaThread;
 use crate::shell::net::clocks::time_of_day_us;
-use crate::shell::storage::format::MARKED_REVISION_MIN;
 use crate::shell::storage::store::RecordStore;
-use crate::{Input, Micros, Record, ViewStart};
+use crate::{Input, Micros, Record};
 
 /// Shortest time between two calls of [`crate::Application::clock_command`], in µs.
 const ASK_INTERVAL_US: u64 = 100_000;
@@ -74,9 +73,8 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.state.asked_at_us = now_us;
 
         let Some(view) = self.replica.view() else { return };
-        let start = self.links.view_start(view);
-        let times = Times { monotonic: self.clock.now(), majority_us: start.majority_time_us };
-        let Some(command) = self.ask_for_own_command(is_first, &start, times) else { return };
+        let times = Times { monotonic: self.clock.now(), majority_us: self.links.majority_time_us(view) };
+        let Some(command) = self.ask_for_own_command(is_first, times) else { return };
 
         if let Some(last) = self.state.own_command
             && let Some(step_s) = times.step_since(last)
@@ -92,15 +90,15 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     /// The application's command for the start of the view, or else for the clock. `None` if it needs none.
-    fn ask_for_own_command(&self, is_first: bool, start: &ViewStart, times: Times) -> Option<Vec<u8>> {
+    fn ask_for_own_command(&self, is_first: bool, times: Times) -> Option<Vec<u8>> {
         let application = self.replica.machine();
         if is_first {
-            return application.first_command(start);
+            return application.first_command(times.majority_us);
         }
         if self.state.own_command.is_some_and(|last| times.is_close_to(last)) {
             return None; // The application may not have executed its last command yet, and would repeat it.
         }
-        application.clock_command(start.majority_time_us)
+        application.clock_command(times.majority_us)
     }
 
     /// Passes [`crate::Application::defers_bootstrap`] to a replica without a view.
@@ -119,18 +117,6 @@ impl<S: RecordStore> ReplicaThread<S> {
         let revision = self.replica.machine().needed_revision(entries);
         self.links.revisions().require(revision);
         self.inbox.needed_revision.fetch_max(revision, Ordering::SeqCst);
-    }
-
-    /// Asks for a snapshot if the state has reached a revision that the control record cannot name. Older
-    /// programs refuse that snapshot, whereas they would skip the ops in the log.
-    pub(super) fn mark_revision_by_snapshot(&mut self) {
-        let revision = self.replica.machine().state_revision();
-        if revision > self.state.snapshot_revision
-            && revision < MARKED_REVISION_MIN
-            && self.replica.want_snapshot().is_some()
-        {
-            self.state.snapshot_revision = revision;
-        }
     }
 }
 

@@ -10,6 +10,7 @@ mod break_points;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, TryRecvError};
@@ -109,8 +110,6 @@ pub(super) struct ThreadState {
     asked_at_us: u64,
     /// The clocks at the application's last own command.
     own_command: Option<application::Times>,
-    /// The revision of the state when a snapshot was last requested because of it.
-    snapshot_revision: u32,
     blocking_flushes: BlockingFlushes,
     snapshot_timer: SnapshotTimer,
     /// Callers that wait for a snapshot, each with the entry that it must include.
@@ -339,7 +338,6 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// Lets the replica form entries and execute commits. Under load, it forms no entry while commands gather, see
     /// [`GATHER_MAX`].
     fn settle_replica(&mut self, now: Micros) {
-        self.mark_revision_by_snapshot();
         let before = self.replica.uncommitted_ops();
         if before > CALM_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
             return self.replica.settle_without_entries(now, &mut self.state.output);
@@ -435,8 +433,11 @@ impl<S: RecordStore> ReplicaThread<S> {
                     let view = control.config.as_ref().map_or(0, |config| config.last.number);
                     if let Some(config) = &control.config {
                         self.links.follow(&config.last);
-                        if self.state.view == 0 {
-                            self.links.revisions().on_first_view(&config.last, self.replica.identity());
+                        // Only a bootstrap lists a store in its first view. Any other store needs a view before it can
+                        // ask to be listed.
+                        let own = self.replica.identity();
+                        if self.state.view == 0 && config.last.lists(own.member, own.incarnation) {
+                            self.inbox.is_founder.store(true, Ordering::Release);
                         }
                     }
                     if view != self.state.view {

@@ -35,7 +35,7 @@ const MIRRORED_LIFE_VERSION: u8 = 3;
 const MEMORY_VERSION: u8 = 4;
 const MARKED_VERSION: u8 = 5;
 /// First [`wire::REVISION`] whose programs read a control record that names a revision.
-pub(crate) const MARKED_REVISION_MIN: u32 = 7;
+pub(super) const MARKED_REVISION_MIN: u32 = 7;
 
 /// Why stored bytes cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,6 +2,7 @@
 
 mod formats;
 mod history;
+mod levels;
 mod lock_delay;
 mod locks;
 mod parking;
