@@ -150,10 +150,7 @@ pub use shell::{
 };
 
 #[doc(hidden)]
-pub use shell::{
-    OldStore, RestoreOptions, make_restored_store_with, make_restored_store_with_learners, read_old_store,
-    store_before_restore, stored_view,
-};
+pub use shell::{OldStore, read_old_store, store_before_restore, stored_view};
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
 /// content of an opened store.

@@ -32,55 +32,13 @@ const UNFINISHED: &str = "restoring";
 /// Beginning of the name of a subdirectory with the earlier content of the data directory.
 const SET_ASIDE: &str = "before-restore-";
 
-/// Choices for [`make_restored_store_with`].
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RestoreOptions {
-    /// The data directory has a store, which moves into a subdirectory with all other files.
-    pub replaces_store: bool,
-    /// The other configured members are learners, so they join when they start with empty stores. Until then,
-    /// their slots have [`Incarnation::BEFORE_RESTORE`].
-    pub adds_members: bool,
-}
-
-/// Creates the store of the first member of a new cluster. The cluster starts with `state`, and its
-/// ops continue after `op`. Add the other members when it serves. Returns the new cluster's id.
-///
-/// # Errors
-/// The settings are invalid, the directory is not empty, or the store cannot be written. Nothing
-/// was overwritten.
-pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Result<ClusterId, StartError> {
-    make_restored_store_with(settings, op, state, RestoreOptions::default()).map(|(cluster, _)| cluster)
-}
-
-/// Like [`make_restored_store`]. Also returns the subdirectory with the replaced store.
-///
-/// # Errors
-/// See [`make_restored_store`].
-#[doc(hidden)]
-pub fn make_restored_store_with(
-    settings: &NodeSettings,
-    op: u64,
-    state: &[u8],
-    choices: RestoreOptions,
-) -> Result<(ClusterId, Option<PathBuf>), StartError> {
-    let mut learners = Vec::new();
-    if choices.adds_members {
-        for (member, address, kind) in &settings.members {
-            learners.push(Slot::before_restore(*member, address.to_string(), *kind));
-        }
-    }
-    make_restored_store_with_learners(settings, op, state, choices.replaces_store, &learners)
-}
-
 /// Creates the first store of a new cluster, with `state` as its snapshot after `op`. View 1 lists this member, and the
 /// other members in `learners`, which have no vote yet. With `replaces_store`, the old content of the data directory
 /// moves into a subdirectory. Returns the new cluster's id and that subdirectory.
 ///
 /// # Errors
-/// See [`make_restored_store`].
-#[doc(hidden)]
-pub fn make_restored_store_with_learners(
+/// The settings are invalid, the directory is not empty, or the store cannot be written. Nothing was overwritten.
+pub fn make_restored_store(
     settings: &NodeSettings,
     op: u64,
     state: &[u8],
@@ -211,7 +169,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = settings(dir.path());
         fs::create_dir_all(settings.data_dir.join("lost+found")).expect("like a new file system");
-        let cluster = make_restored_store(&settings, 1 << 50, b"state").expect("made");
+        let (cluster, _) = make_restored_store(&settings, 1 << 50, b"state", false, &[]).expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 1 << 50);
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
         let (opened, contents) = store::open(&settings.data_dir, &options, MemberId(2)).expect("it is whole");
@@ -235,11 +193,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = settings(dir.path());
         let volatile = NodeSettings { durability: crate::Durability::EpochSs, ..settings.clone() };
-        let refused = make_restored_store(&volatile, 9, b"state").expect_err("in memory").to_string();
+        let refused = make_restored_store(&volatile, 9, b"state", false, &[]).expect_err("in memory").to_string();
         assert!(refused.contains("restore into nvm or full-ss"), "{refused}");
         assert!(!settings.data_dir.exists());
-        make_restored_store(&settings, 9, b"state").expect("made");
-        let refused = make_restored_store(&settings, 9, b"state").expect_err("it is there").to_string();
+        make_restored_store(&settings, 9, b"state", false, &[]).expect("made");
+        let refused = make_restored_store(&settings, 9, b"state", false, &[]).expect_err("it is there").to_string();
         assert!(refused.contains("is not empty"), "{refused}");
         assert_eq!(highest_op(&settings.data_dir).expect("as it was"), 9);
     }
@@ -251,9 +209,9 @@ mod tests {
         let dir = tempfile::tempdir_in(program.parent().expect("its directory")).expect("a directory");
         let settings = settings(dir.path());
         let needs_tmpfs = NodeSettings { backend: crate::Backend::Shm, allow_volatile: true, ..settings.clone() };
-        if make_restored_store(&needs_tmpfs, 9, b"state").is_err() {
+        if make_restored_store(&needs_tmpfs, 9, b"state", false, &[]).is_err() {
             assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
-            make_restored_store(&settings, 9, b"state").expect("made");
+            make_restored_store(&settings, 9, b"state", false, &[]).expect("made");
         }
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 9);
     }
@@ -265,7 +223,7 @@ mod tests {
         let identity = Identity { member: MemberId(2), incarnation: Incarnation(1) };
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
         drop(Store::format(&settings.data_dir.join(UNFINISHED), &options, identity_of(identity)).expect("formatted"));
-        make_restored_store(&settings, 9, b"state").expect("made");
+        make_restored_store(&settings, 9, b"state", false, &[]).expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 9);
     }
 }
