@@ -153,6 +153,7 @@
 mod added;
 mod backup;
 mod command;
+mod condition;
 mod connection;
 mod force;
 pub mod history;
@@ -184,6 +185,7 @@ pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
 pub use added::{BACKUP_VIEW_REVISION, BOOTSTRAP_REVISION, IDENTITY_REVISION};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
+pub use condition::Condition;
 pub use connection::{
     ATTACH_REVISION, Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof,
 };

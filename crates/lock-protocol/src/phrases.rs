@@ -16,10 +16,6 @@ pub const PREFIXES: &str = "clients watch ";
 /// `Denied`: the access rules do not allow the call.
 pub const NO_RULE: &str = "no access rule allows";
 
-/// Not a refusal, but part of a restored primary's status while its countdown is paused. Only this text shows that
-/// state to other processes.
-pub const COUNTDOWN_PAUSED: &str = "restored from a backup, and waiting for";
-
 /// Whether a limit or a quota is the cause. `answer` is the refusal as `Display` writes it.
 pub fn is_limit(answer: &str) -> bool {
     let (text, phrases) = match answer.strip_prefix("busy: ") {

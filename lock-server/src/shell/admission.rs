@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use lock_protocol::Condition;
 use rsm::Status;
 
 use crate::shell::application::Pulse;
@@ -52,10 +53,11 @@ impl fmt::Display for Obstacle {
             Obstacle::OldMembers(old) => write!(f, "opens no sessions: {old}"),
             Obstacle::Restore(wait) => write!(
                 f,
-                "opens no sessions for {} s: restored from a backup, and leases of the old cluster may still run; if \
-                 --max-lease was too long, stop all members, and restore again from the original sources, as in \
-                 'Shorten the wait' in docs/reference/restore.md",
-                wait.as_millis().div_ceil(1000)
+                "opens no sessions for {} s: {} of the old cluster may still run; if --max-lease was too long, stop all \
+                 members, and restore again from the original sources, as in 'Shorten the wait' in \
+                 docs/reference/restore.md",
+                wait.as_millis().div_ceil(1000),
+                Condition::AwaitsOldLeases
             ),
             Obstacle::LogFull => f.write_str(
                 "opens no sessions and grants no locks: the log is full until a snapshot is written; check the free \

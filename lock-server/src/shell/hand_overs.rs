@@ -11,14 +11,13 @@
 
 use std::time::Duration;
 
+use lock_protocol::Condition;
 use rsm::{ClockComparison, Handle, Identity, Kind, MemberId, Slot, SlotState};
 use wire::Tls;
 
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::probe::probe;
 
-/// Part of the status of a member with a full disk. Members of other versions search for it, so it must not change.
-pub(crate) const DISK_FULL: &str = "no room for a snapshot";
 /// Longest wait for the status of a possible successor. It needs four round trips, also to another region.
 const PROBE_MAX: Duration = Duration::from_secs(2);
 /// Time between two checks.
@@ -96,8 +95,8 @@ fn can_be_primary(slot: &Slot, handle: &Handle, clocks: Option<&ClockComparison>
 /// connection with TLS.
 async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<MemberId> {
     for slot in candidates {
-        let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_MAX).await?.0.waits_for };
-        if !report.await.is_some_and(|line| line.contains(DISK_FULL)) {
+        let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_MAX).await };
+        if !report.await.is_some_and(|(status, _)| Condition::DiskFull.is_reported_by(&status)) {
             return Some(slot.member);
         }
     }

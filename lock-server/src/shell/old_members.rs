@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::phrases::COUNTDOWN_PAUSED;
+use lock_protocol::Condition;
 use parking_lot::Mutex;
 use rsm::{Handle, MemberId, Status};
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ impl fmt::Display for OldMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ids: Vec<_> = self.ids.iter().map(MemberId::to_string).collect();
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
-        write!(f, "{COUNTDOWN_PAUSED} {members} {}: ", ids.join(", "))?;
+        write!(f, "{} {members} {}: ", Condition::AwaitsOldMembers, ids.join(", "))?;
         match &self.running {
             Some(running) => write_advice(f, running),
             None => write!(

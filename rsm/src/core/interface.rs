@@ -121,6 +121,9 @@ pub struct Output {
     /// The member cannot continue. The shell must stop the process with this line, and carry out
     /// nothing else of this output.
     pub fault: Option<String>,
+    /// The fault is that the cluster has lost entries that this member has executed. The shell must keep the member
+    /// stopped, because a restart would replace their only copy.
+    pub has_lost_entries: bool,
 }
 
 /// A record to make durable.

@@ -4,7 +4,7 @@
 //! When the replica thread ends for any reason, the store is closed before the end is announced.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -285,7 +285,9 @@ impl Supervisor {
         let fault = inbox.fault();
         if let Some(line) = &fault {
             tracing::error!("this member stops: {line}");
-            if let Some(dir) = &evidence_dir {
+            if let Some(dir) = &evidence_dir
+                && inbox.has_lost_entries.load(Ordering::Acquire)
+            {
                 evidence::record(dir, line);
             }
         }

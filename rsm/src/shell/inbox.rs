@@ -104,6 +104,8 @@ pub(super) struct Inbox {
     damage: Mutex<Vec<Damage>>,
     ending: AtomicU8,
     fault: Mutex<Option<String>>,
+    /// See [`crate::Output::has_lost_entries`].
+    pub(super) has_lost_entries: AtomicBool,
     dropped_messages: AtomicU64,
     /// The revision that the store must name before its next records.
     pub(super) needed_revision: AtomicU32,
@@ -127,6 +129,7 @@ impl Inbox {
             damage: Mutex::default(),
             ending: AtomicU8::new(Ending::Running as u8),
             fault: Mutex::new(None),
+            has_lost_entries: AtomicBool::new(false),
             dropped_messages: AtomicU64::new(0),
             needed_revision: AtomicU32::new(0),
             is_founder: AtomicBool::new(false),

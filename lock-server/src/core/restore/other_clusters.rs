@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_protocol::phrases::COUNTDOWN_PAUSED;
+use lock_protocol::Condition;
 use lock_protocol::{MemberStatus, Role};
 use rsm::{ClusterId, MemberId, View};
 
@@ -52,7 +52,7 @@ impl Activity {
             return Activity::Presumed;
         }
 
-        let stands_still = primary.waits_for.as_ref().is_some_and(|reason| reason.contains(COUNTDOWN_PAUSED));
+        let stands_still = Condition::AwaitsOldMembers.is_reported_by(primary);
         if stands_still { Activity::StandsStill } else { Activity::Confirmed }
     }
 }

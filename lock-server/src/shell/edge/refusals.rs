@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_protocol::phrases::QUOTA;
 use lock_protocol::{Outcome, Refusal};
 use parking_lot::Mutex;
 
 use super::access::Caller;
+use crate::core::machine::UsedUpQuota;
 use crate::shell::metrics::Counters;
 
 /// Each identity gets at most one line in this time, so that no client fills the disk or hides another one.
@@ -35,7 +35,7 @@ impl Refusals {
     pub(super) fn answer<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         match &answer {
             Err(Refusal::Denied(reason)) => self.log(reason),
-            Err(Refusal::Invalid(reason)) if reason.starts_with(QUOTA) => self.log(reason),
+            Err(Refusal::Invalid(reason)) if UsedUpQuota::parse(reason).is_some() => self.log(reason),
             _ => {}
         }
         self.counters.answer(answer).map_err(|refusal| self.hide_hint_if_forwarded(refusal))
@@ -46,7 +46,7 @@ impl Refusals {
         self.counters.outcomes(outcomes);
         let reason = outcomes.iter().find_map(|outcome| match outcome {
             Outcome::Denied { reason } => Some(reason),
-            Outcome::LimitReached { limit } => Some(limit).filter(|limit| limit.starts_with(QUOTA)),
+            Outcome::LimitReached { limit } if UsedUpQuota::parse(limit).is_some() => Some(limit),
             _ => None,
         });
         reason.into_iter().for_each(|reason| self.log(reason));

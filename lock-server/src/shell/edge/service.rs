@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use lock_protocol::history::{HistoryPage, HistoryQuery};
 use lock_protocol::{
-    About, Activity, BackupAnswer, BackupHeader, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun,
-    Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
+    About, Activity, BackupAnswer, BackupHeader, BackupRequest, BeginRun, Begun, Changes, Condition, DeletedMarks,
+    EndRun, Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
     Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith,
     Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
     RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
@@ -28,7 +28,6 @@ use crate::core::primary::answers;
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
 use crate::shell::edge::access::{Action, check_size};
-use crate::shell::hand_overs::DISK_FULL;
 use crate::shell::metrics::Request;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
@@ -179,7 +178,7 @@ impl LockService for Service {
         }
         reasons.extend(status.waits_for.take());
         if self.edge.handle.is_disk_full() {
-            reasons.push(format!("{DISK_FULL}: free space on its disk"));
+            reasons.push(format!("{}: free space on its disk", Condition::DiskFull));
         }
         if !reasons.is_empty() {
             status.waits_for = Some(reasons.join("; "));

@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lock_protocol::{Command, LockName, Marked, Outcome, Refusal, phrases};
+use lock_protocol::{Command, LockName, Marked, Outcome, Refusal};
 use parking_lot::Mutex;
 use rsm_service::{Labelled, label};
 
 use super::named::Events;
 use super::outages::Outages;
 use super::usage::QUOTA_RESOURCES;
-use crate::core::machine::{Durations, JobFault};
+use crate::core::machine::{Durations, JobFault, UsedUpQuota};
 
 label! {
     /// Kinds of requests.
@@ -155,7 +155,7 @@ impl Counters {
                 Refusal::Busy(_) => Reason::Busy,
                 Refusal::Unknown => Reason::Unknown,
                 Refusal::SessionGone => Reason::SessionGone,
-                Refusal::Invalid(text) if text.starts_with(phrases::QUOTA) => {
+                Refusal::Invalid(text) if UsedUpQuota::parse(text).is_some() => {
                     self.limit(text);
                     return answer;
                 }
@@ -189,10 +189,9 @@ impl Counters {
     /// Counts a refusal by the limit or quota with this text.
     pub(crate) fn limit(&self, text: &str) {
         self.refusals.add(Reason::LimitReached as usize, 1);
-        let Some((key, _)) = text.strip_prefix(phrases::QUOTA).and_then(|rest| rest.split_once(' ')) else { return };
+        let Some(UsedUpQuota { key, owner }) = UsedUpQuota::parse(text) else { return };
         if let Some(index) = QUOTA_RESOURCES.iter().position(|resource| resource.split('_').eq(key.split('-'))) {
-            let identity = text.split_once(" of the client ").and_then(|(_, rest)| rest.split_once(" is used up"));
-            self.refused_identities.note(QUOTA_RESOURCES[index], identity.unwrap_or_default().0);
+            self.refused_identities.note(QUOTA_RESOURCES[index], owner);
             self.quota_refusals.add(index, 1);
         }
     }

@@ -65,7 +65,6 @@ mod tests;
 
 use std::sync::Arc;
 
-pub(crate) use self::normal::LOST_ENTRIES;
 use crate::mutant::{self, Mutant};
 use crate::{
     ClusterId, Control, Entry, Identity, Incarnation, Input, Kind, MemberId, Message, Micros, Output, Record,

@@ -46,9 +46,6 @@ pub(super) fn has_room(log_bytes: usize, capacity_bytes: usize) -> bool {
     log_bytes <= capacity_bytes / 4 * 3
 }
 
-/// Part of the fault after which the shell must keep the log as it is.
-pub(crate) const LOST_ENTRIES: &str = "committed entries are lost";
-
 impl<M: StateMachine> Replica<M> {
     /// Queues a command for the next entry, or rejects it. An urgent command is also accepted if the queue is full,
     /// or if the log has only its reserve left.
@@ -317,10 +314,11 @@ impl<M: StateMachine> Replica<M> {
     fn fail_for_lost_entries(&self, conflicting: Viewstamp, out: &mut Output) {
         let line = format!(
             "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops: \
-             {LOST_ENTRIES}, probably because another member started from an older copy of its data; \
+             committed entries are lost, probably because another member started from an older copy of its data; \
              check the protected data, keep this directory, and start this member with an empty one",
             self.state.executed()
         );
+        out.has_lost_entries = true;
         self.fail(line, out);
     }
 

@@ -354,6 +354,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     fn carry_out(&mut self, mut output: Output) -> bool {
         if let Some(line) = output.fault {
             self.publish(true); // It says whether the member was removed.
+            self.inbox.has_lost_entries.fetch_or(output.has_lost_entries, Ordering::Release);
             self.inbox.fail(line);
             return false;
         }

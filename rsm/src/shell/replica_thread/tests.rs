@@ -230,6 +230,7 @@ fn nothing_of_a_failed_step_is_sent() {
         serving: Some(true),
         executed_ops: 1,
         fault: Some("the state differs".into()),
+        has_lost_entries: false,
     };
     bench.thread.state.output = output;
     assert!(!bench.thread.settle());

@@ -7,12 +7,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::core::replica::LOST_ENTRIES;
 use crate::shell::node::StartError;
 
 const FILE: &str = "diverged";
 
-/// Records the fault that stops the member, if a restart would destroy entries.
+/// Records a fault after which a restart would destroy entries.
 pub(crate) fn record(dir: &Path, fault: &str) {
     let write = || -> io::Result<()> {
         let mut file = File::create(dir.join(FILE))?;
@@ -20,9 +19,7 @@ pub(crate) fn record(dir: &Path, fault: &str) {
         writeln!(file, "{fault}")?;
         file.sync_all()
     };
-    if fault.contains(LOST_ENTRIES)
-        && let Err(error) = write()
-    {
+    if let Err(error) = write() {
         tracing::error!(%error, "the stop cannot be recorded: copy the data directory before the member restarts");
     }
 }
