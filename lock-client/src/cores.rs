@@ -25,7 +25,7 @@ pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
 pub use crate::shell::locks::receipt::Receipt;
 pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
-pub use lock_protocol::phrases;
+pub use lock_protocol::{Condition, phrases};
 pub use wire::route::Route;
 
 use std::pin::pin;

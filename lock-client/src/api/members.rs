@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_protocol::phrases::COUNTDOWN_PAUSED;
+use lock_protocol::Condition;
 use lock_protocol::{
     About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer, Refusal, RetainedLocks, Role,
 };
@@ -101,7 +101,7 @@ fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> 
     if !status.serving {
         return Err(Refusal::ViewChanging);
     }
-    if status.waits_for.as_ref().is_some_and(|reason| reason.contains(COUNTDOWN_PAUSED)) {
+    if Condition::AwaitsOldMembers.is_reported_by(status) {
         return Err(Refusal::Invalid(format!(
             "member {member} has not joined the restored cluster, and could re-form the old one, which would grant the \
              same locks: start it with an empty data directory or, if it can never start with its old data again, pass \
@@ -207,7 +207,8 @@ mod tests {
             durability: String::new(),
             pid: 1,
         };
-        let paused = MemberStatus { waits_for: Some(format!("{COUNTDOWN_PAUSED} member 3")), ..primary.clone() };
+        let paused =
+            MemberStatus { waits_for: Some(format!("{} member 3", Condition::AwaitsOldMembers)), ..primary.clone() };
         let starting = MemberStatus { serving: false, ..primary.clone() };
         let backup = MemberStatus { role: Role::Backup, ..primary.clone() };
         assert_eq!(check_not_awaited(3, &primary), Ok(()));

@@ -11,12 +11,11 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::core::primary::{Retryer, Revoker};
 use crate::shell::address::warn_if_moved;
-use crate::shell::application::{LockApplication, Outlets, Pulse};
+use crate::shell::application::{LockApplication, Outlets, Pulse, raise_level};
 use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::duty;
-use crate::shell::edge::features::enable_in_new_cluster;
 use crate::shell::edge::limits::seats::Seats;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::edge::rounds::AllRounds;
@@ -143,8 +142,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         if let Some((own, listen)) = own_addresses {
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
-        // A new cluster records in its log which features it has, so that this survives a restart.
-        member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
+        member.spawn(raise_level(handle.clone(), pulse.clone()));
         member.spawn(hand_over_when_due(handle.clone(), preferred.clone(), tls.clone()));
         member.spawn(backup_file.follow());
         // Old ops that a restarted member replays must not count as new events in the metrics.

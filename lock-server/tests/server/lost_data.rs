@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use lock_protocol::FencingToken;
-use lock_server::machine::AddedOp;
+use lock_server::machine::Op;
 use lock_server::{PROGRAM, Server};
 use rsm_service::ServeFlags;
 use rustix::process::Signal;
@@ -189,7 +189,7 @@ fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
     const YEAR_2100_US: u64 = 4_102_444_800_000_000;
     run(async {
         let old = Cluster::stopped(1);
-        server_after(&old, AddedOp::RaiseTokens { floor: YEAR_2100_US }.encode()).await.stop().await;
+        server_after(&old, Op::RaiseTokens { floor: YEAR_2100_US }.encode()).await.stop().await;
         let mut new = Cluster::stopped(1);
         let old_dir = format!("--old-data-dir={}", old.data_dir(1).display());
         let arguments = new.arguments(1);

@@ -96,7 +96,7 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     // The replica starts from a snapshot that only names the state of the database.
     let (member, data_dir) = (work.join("member"), &settings.data_dir);
     let settings = NodeSettings { data_dir: member.clone(), ..settings.clone() };
-    rsm::make_restored_store(&settings, saved.op, &saved.marker().to_snapshot())?;
+    rsm::make_restored_store(&settings, saved.op, &saved.marker().to_snapshot(), false, &[])?;
     let dir = ExtentDir::open(&member.join(extents::DIRECTORY))?;
     let mut progress = Progress::new("extents copied", Some(image.extents().count() as u64));
     let lost = copy_extents(&contents, &image, &dir, &mut progress)?;

@@ -12,7 +12,7 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lock_client::cores::phrases::COUNTDOWN_PAUSED;
+use lock_client::cores::Condition;
 use lock_client::{MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
 use serde::Serialize;
 
@@ -124,12 +124,12 @@ pub(crate) fn is_hidden(member: &ViewMember) -> bool {
 
 /// Whether this is a primary that opens no sessions yet, because its cluster was restored.
 fn waits_after_restore(status: &MemberStatus) -> bool {
-    status.waits_for.as_ref().is_some_and(|line| line.contains("restored from a backup"))
+    Condition::AwaitsOldLeases.is_reported_by(status) || waits_for_old_members(status)
 }
 
 /// Whether this is the primary of a restored cluster whose wait stands still.
 fn waits_for_old_members(status: &MemberStatus) -> bool {
-    status.waits_for.as_ref().is_some_and(|line| line.contains(COUNTDOWN_PAUSED))
+    Condition::AwaitsOldMembers.is_reported_by(status)
 }
 
 /// Whether the process reports the view with this number as its own.

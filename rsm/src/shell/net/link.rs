@@ -24,7 +24,7 @@ use crate::shell::net::outbox::{Outbox, StreamEnd};
 use crate::shell::net::peers::{Peer, Peers};
 use crate::shell::net::revisions::Revisions;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
-use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View, ViewStart};
+use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View};
 
 /// If the other member does not take messages for this time, the connection is closed. After a
 /// partition, a new connection works earlier than the retransmission on the old one. On a slow link,
@@ -214,9 +214,8 @@ impl Links {
         &self.context.revisions
     }
 
-    pub(crate) fn view_start(&self, view: &View) -> ViewStart {
-        let majority_time_us = self.context.clocks.majority_time_us(view, self.context.identity().member);
-        ViewStart { majority_time_us, founding_revision: self.revisions().lowest_since_founding() }
+    pub(crate) fn majority_time_us(&self, view: &View) -> u64 {
+        self.context.clocks.majority_time_us(view, self.context.identity().member)
     }
 
     pub(crate) fn set_serving_view(&self, view: &View) {

@@ -8,31 +8,20 @@
 //! member's revision before it sends anything. Each of the two then checks the other value.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::MemberId;
 use crate::shell::handle::Handle;
-use crate::{Identity, MemberId, View};
 
 /// What this member knows about revisions.
 #[derive(Default)]
 pub(crate) struct Revisions {
     /// It never falls while the process runs.
     needed: watch::Sender<u32>,
-    members: Mutex<BTreeMap<MemberId, Seen>>,
-    /// The members with which this process has created the cluster.
-    founders: OnceLock<Vec<MemberId>>,
-}
-
-/// The revisions of one other member.
-#[derive(Clone, Copy)]
-struct Seen {
-    /// At the first connection of this process.
-    first: u32,
-    /// `None` while the member does not answer.
-    current: Option<u32>,
+    /// The revision of each other member that answers.
+    members: Mutex<BTreeMap<MemberId, u32>>,
 }
 
 impl Revisions {
@@ -49,29 +38,15 @@ impl Revisions {
     }
 
     pub(super) fn on_answered(&self, member: MemberId, revision: u32) {
-        self.members.lock().entry(member).or_insert(Seen { first: revision, current: None }).current = Some(revision);
+        self.members.lock().insert(member, revision);
     }
 
     pub(super) fn on_gone(&self, member: MemberId) {
-        self.members.lock().entry(member).and_modify(|seen| seen.current = None);
-    }
-
-    /// Notes the first view that this store learns. It lists the store only after a bootstrap,
-    /// because any other store needs a view before it can ask to be listed.
-    pub(crate) fn on_first_view(&self, view: &View, own: Identity) {
-        if view.lists(own.member, own.incarnation) {
-            let others = view.slots.iter().map(|slot| slot.member).filter(|member| *member != own.member);
-            self.founders.get_or_init(|| others.collect());
-        }
-    }
-
-    /// See [`crate::ViewStart::founding_revision`].
-    pub(super) fn lowest_since_founding(&self) -> Option<u32> {
-        self.founders.get().map(|_| self.members.lock().values().map(|seen| seen.first).fold(wire::REVISION, u32::min))
+        self.members.lock().remove(&member);
     }
 
     pub(super) fn current(&self, member: MemberId) -> Option<u32> {
-        self.members.lock().get(&member)?.current
+        self.members.lock().get(&member).copied()
     }
 
     /// If the member is outdated, one line for the operator.
@@ -96,13 +71,6 @@ impl Handle {
     /// [`crate::Application::needed_revision`].
     pub fn why_outdated(&self, member: MemberId) -> Option<String> {
         self.revisions().why_outdated(member)
-    }
-
-    /// The lowest [`wire::REVISION`] among the members that created the cluster. `None` unless this
-    /// process was one of them and has been connected to all others.
-    pub fn founding_revision(&self) -> Option<u32> {
-        let (founders, members) = (self.revisions().founders.get()?, self.revisions().members.lock());
-        founders.iter().try_fold(wire::REVISION, |lowest, member| Some(lowest.min(members.get(member)?.first)))
     }
 
     fn revisions(&self) -> &Revisions {

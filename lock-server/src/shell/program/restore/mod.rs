@@ -107,7 +107,7 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
     let plan = plan(sources, &request, &answers).map_err(|refusal| report::refusal(&refusal))?;
 
     let state = plan.machine.snapshot();
-    let made = rsm::make_restored_store_with_learners(node, plan.op, &state, replaces_store, &plan.members);
+    let made = rsm::make_restored_store(node, plan.op, &state, replaces_store, &plan.members);
     let (cluster, aside) = made.map_err(|error| error.to_string())?;
 
     let report = Report { node, request: &request, plan: &plan, cluster, aside };
