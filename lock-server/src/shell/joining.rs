@@ -19,7 +19,7 @@ pub(crate) async fn check_settings(node: &NodeSettings, admission: &Admission) -
         return Ok(());
     }
     let has_rules = admission.access.is_some();
-    tokio::try_join!(check_durability(node, admission.added.previous_durability), check_rules(node, has_rules))?;
+    tokio::try_join!(check_durability(node, admission.table.previous_durability), check_rules(node, has_rules))?;
     Ok(())
 }
 

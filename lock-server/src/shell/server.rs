@@ -74,11 +74,10 @@ impl Server {
 /// Starts a lock server. It has three parts: the application with the lock table, the metrics, and the [`Edge`] that
 /// serves the connections of clients.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    // `added` has the settings that `rsm_service::ServeFlags` lacks.
-    let Admission { access, max_connections, network_threads, history, added, bootstrap } = admission;
+    let Admission { access, network_threads, history, bootstrap, table } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     // The seats limit the number of connections with sessions.
-    let seats = Seats::new(max_connections, rsm_service::connections_max());
+    let seats = Seats::new(table.max_connections.map(usize::from), rsm_service::connections_max());
     let own_entry = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
     let own_addresses = own_entry.map(|(_, endpoint, _)| (endpoint.clone(), settings.listen.clone()));
     let (cluster, tls) = (settings.node.cluster.clone(), settings.node.tls.clone());
@@ -88,13 +87,13 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (pulse_sender, pulse) = watch::channel(Pulse::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
-    let counters = Arc::new(Counters::new(added.metrics_names()));
-    let backup_file = BackupFile::new(added.backup_file.clone());
-    let (forward_listen, preferred) = (added.forward_listen.clone(), added.preferred_primaries());
+    let counters = Arc::new(Counters::new(table.metrics_names()));
+    let backup_file = BackupFile::new(table.backup_file.clone());
+    let (forward_listen, preferred) = (table.forward_listen.clone(), table.preferred_primaries());
     let forwards = forward_listen.is_some();
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
-        added,
+        table,
         bootstrap,
         Outlets {
             pulse: pulse_sender,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lock_protocol::FencingToken;
 use lock_server::machine::Op;
 use lock_server::{PROGRAM, Server};
-use rsm_service::ServeFlags;
+use rsm_service::CommonSettings;
 use rustix::process::Signal;
 
 use crate::cluster::{Client, Cluster, output, run, signal, token};
@@ -43,7 +43,7 @@ fn copy(from: &Path, to: &Path) {
 async fn server_after(cluster: &Cluster, command: Vec<u8>) -> Server {
     let server = loop {
         let (list, data_dir) = (format!("1={}", cluster.endpoints[0]).parse().ok(), Some(cluster.data_dir(1)));
-        let flags = ServeFlags { id: Some(1), cluster: list, data_dir, ..ServeFlags::default() };
+        let flags = CommonSettings { id: Some(1), cluster: list, data_dir, ..CommonSettings::default() };
         let (settings, ()) = PROGRAM.resolve(flags, None, |_| Ok(())).expect("valid");
         match Server::start(settings).await {
             // A child that another test starts shares this process's lock of the store until its exec.

@@ -1,6 +1,6 @@
 //! The names under which users see a program, and its command line.
 //!
-//! Help texts of [`ServeFlags`](crate::ServeFlags) and [`CertsFlags`](crate::CertsFlags) contain
+//! Help texts of [`CommonSettings`](crate::CommonSettings) and [`CertsFlags`](crate::CertsFlags) contain
 //! names of [`Program`]'s fields in braces. [`Program::command`] replaces them by the values.
 
 use std::ffi::OsString;
@@ -26,9 +26,6 @@ pub struct Program {
     pub contents: &'static str,
     /// Default size of a member's log in MiB.
     pub log_mib: u64,
-    /// Actions that its access rules can allow, for help texts. Without them, the program has no
-    /// access rules.
-    pub access_actions: Option<&'static str>,
 }
 
 impl Program {
@@ -45,15 +42,12 @@ impl Program {
     fn named(&self, command: Command) -> Command {
         let named = |text: &StyledStr| {
             let text = text.to_string().replace("{variables}", self.variables).replace("{contents}", self.contents);
-            let text = text.replace("{access_actions}", self.access_actions.unwrap_or_default());
             let text = text.replace("{log_mib}", &self.log_mib.to_string());
             StyledStr::from(text.replace("{cluster}", self.cluster))
         };
         let command = command.mut_args(|argument| {
-            let is_missing = argument.get_id() == "access_rules" && self.access_actions.is_none();
-            let is_hidden = argument.is_hide_set() || is_missing;
             let (help, long_help) = (argument.get_help().map(named), argument.get_long_help().map(named));
-            let argument = argument.help(Resettable::from(help)).long_help(Resettable::from(long_help)).hide(is_hidden);
+            let argument = argument.help(Resettable::from(help)).long_help(Resettable::from(long_help));
             match argument.get_default_values() == ["{cluster}"] {
                 true => argument.default_value(self.cluster),
                 false => argument,
@@ -111,7 +105,7 @@ pub(crate) fn single_threaded() -> std::io::Result<tokio::runtime::Runtime> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::ServeFlags;
+    use crate::CommonSettings;
 
     pub(crate) const PROGRAM: Program = Program {
         name: "counter",
@@ -121,18 +115,17 @@ pub(crate) mod tests {
         cluster: "numbers",
         contents: "sums",
         log_mib: 64,
-        access_actions: None,
     };
 
     #[derive(Debug, Parser)]
     #[command(name = "counter")]
     pub(crate) struct Flags {
         #[command(flatten)]
-        pub(crate) serve: ServeFlags,
+        pub(crate) serve: CommonSettings,
     }
 
     /// Parses the flags of a member.
-    pub(crate) fn flags(arguments: &[&str]) -> Result<ServeFlags, clap::Error> {
+    pub(crate) fn flags(arguments: &[&str]) -> Result<CommonSettings, clap::Error> {
         let arguments = ["counter"].iter().chain(arguments).map(OsString::from);
         PROGRAM.try_parse::<Flags>(arguments).map(|flags| flags.serve)
     }
@@ -145,11 +138,7 @@ pub(crate) mod tests {
         {
             assert!(help.contains(expected), "wanted: {expected}\n{help}");
         }
-        assert!(!help.contains('{') && !help.contains("access"), "{help}");
-        let with_rules = Program { access_actions: Some("count"), ..PROGRAM };
-        let help = with_rules.command::<Flags>().render_long_help().to_string();
-        let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(help.contains("may = [...] with count"), "{help}");
+        assert!(!help.contains('{'), "{help}");
     }
 
     #[test]

@@ -43,18 +43,9 @@ const WITHOUT_CLUSTER_MIN: Duration = Duration::from_secs(2);
 
 impl Program {
     /// Starts logging, then runs a member until a signal stops it or it cannot continue. Returns
-    /// the exit status of the process. `start` starts the member with these settings.
+    /// the exit status of the process. `start` starts the member with these settings, but not while
+    /// `obstacle` returns a line for the operator.
     pub async fn serve(
-        &self,
-        settings: &MemberSettings,
-        start: impl AsyncFnMut() -> Result<Member, ServeError>,
-    ) -> ExitCode {
-        self.serve_unless(settings, async || None, start).await
-    }
-
-    /// Like [`Program::serve`], but the member does not start while `obstacle` returns a line for the operator.
-    #[doc(hidden)]
-    pub async fn serve_unless(
         &self,
         settings: &MemberSettings,
         obstacle: impl AsyncFnMut() -> Option<String>,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use rsm_service::{AutoInit, NoBootstrap, ServeFlags, path};
+use rsm_service::{CommonSettings, path};
 use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
@@ -213,11 +213,7 @@ pub(super) struct DevFlags {
 #[derive(Debug, Args)]
 pub(super) struct StoreFlags {
     #[command(flatten)]
-    pub(super) serve: ServeFlags,
-    #[command(flatten)]
-    pub(super) no_bootstrap: NoBootstrap,
-    #[command(flatten)]
-    pub(super) auto_init: AutoInit,
+    pub(super) settings: CommonSettings,
     /// TOML configuration file, whose keys are the flag names, except --bucket-credentials [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,

@@ -40,7 +40,6 @@ pub(crate) const PROGRAM: Program = Program {
     // The log must be large enough for snapshots of a full file system without a database. With one,
     // it decides how long a member can be away before it has to copy the database.
     log_mib: 512,
-    access_actions: None,
 };
 
 /// Runs the program `yfs` with the arguments of this process. Call it from `main`.

@@ -17,7 +17,6 @@ use super::backup::{self, Outcome};
 use super::contents::Contents;
 use super::flags::{RestoreFlags, StoreFlags};
 use super::progress::Progress;
-use super::store::AddedKeys;
 use crate::model::change::ExtentId;
 use crate::model::limits::BLOCK_BYTES;
 use crate::store::database::{self, Database, FILE};
@@ -33,8 +32,8 @@ use crate::store::state::salvage::Salvage;
 const TRANSACTION_BYTES: usize = 32 << 20;
 
 pub(super) fn run(flags: RestoreFlags) -> ExitCode {
-    let StoreFlags { serve, config, .. } = flags.store;
-    let settings = match PROGRAM.resolve_with_keys(serve, config, &AddedKeys::NAMES, |_, _: AddedKeys| Ok(())) {
+    let StoreFlags { settings, config, .. } = flags.store;
+    let settings = match PROGRAM.resolve(settings, config, |_| Ok(())) {
         Ok((settings, ())) => settings.node,
         Err(line) => return PROGRAM.complain(&line),
     };

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
-use rsm_service::{CertsFlags, ServeFlags, path};
+use rsm_service::{CertsFlags, path};
 
-use crate::shell::options::added::{AddedFlags, Tokens};
+use crate::shell::options::table::{LockSettings, Tokens};
 use crate::shell::program::restore::RestoreFlags;
 use crate::shell::program::setup::SetupFlags;
 use crate::shell::program::show::ShowFlags;
@@ -30,10 +30,6 @@ Exit status of a member:
 /// Run a member of a Plumeria cluster, a replicated lock service.
 #[derive(Debug, Parser)]
 #[command(name = "lock-server", version, args_conflicts_with_subcommands = true, max_term_width = 100, after_help = HELP)]
-#[command(mut_arg("max_connections", |argument| argument.hide(false)))]
-#[command(mut_arg("network_threads", |argument| argument.hide(false)))]
-#[command(mut_arg("history_mib", |argument| argument.hide(false)))]
-#[command(mut_arg("history_threshold", |argument| argument.hide(false)))]
 pub(crate) struct Flags {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
@@ -42,9 +38,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) serve: ServeFlags,
-    #[command(flatten)]
-    pub(crate) added: AddedFlags,
+    pub(crate) settings: LockSettings,
 }
 
 #[derive(Debug, Subcommand)]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use rsm_service::ServeFlags;
+use crate::shell::options::table::LockSettings;
 
 const MIB_MAX: u64 = 1024;
 const THRESHOLD_MAX_MS: u64 = 3_600_000;
@@ -23,14 +23,14 @@ impl Default for HistorySettings {
 }
 
 impl HistorySettings {
-    pub(crate) fn new(flags: &ServeFlags) -> Result<Self, String> {
+    pub(crate) fn new(table: &LockSettings) -> Result<Self, String> {
         let mut settings = HistorySettings::default();
-        match flags.history_mib {
+        match table.history_mib {
             Some(mib @ 0..=MIB_MAX) => settings.bytes = mib << 20,
             Some(mib) => return Err(format!("history-mib cannot be {mib}; write a number from 0 to {MIB_MAX}")),
             None => {}
         }
-        if let Some(text) = &flags.history_threshold {
+        if let Some(text) = &table.history_threshold {
             let ms = humantime::parse_duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
             settings.threshold_ms = ms.filter(|ms| *ms <= THRESHOLD_MAX_MS).ok_or_else(|| {
                 format!("history-threshold cannot be {text:?}; write a time of at most 1h with its unit, such as 5s")
@@ -61,12 +61,12 @@ mod tests {
     #[test]
     fn settings_within_their_limits_are_accepted_and_others_name_their_key() {
         let with = |mib, threshold: &str| {
-            let flags = ServeFlags {
+            let table = LockSettings {
                 history_mib: Some(mib),
                 history_threshold: Some(threshold.into()),
-                ..ServeFlags::default()
+                ..LockSettings::default()
             };
-            HistorySettings::new(&flags).map_or_else(|line| line, |settings| settings.to_string())
+            HistorySettings::new(&table).map_or_else(|line| line, |settings| settings.to_string())
         };
         assert_eq!(with(1024, "1h"), "1024 MiB, with holds and waits of at least 1h");
         assert_eq!(with(0, "0"), "off");

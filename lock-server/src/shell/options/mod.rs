@@ -1,7 +1,7 @@
 //! The command line and the settings of a lock server.
 
-pub(crate) mod added;
 pub(crate) mod flags;
 pub(crate) mod history;
 pub(crate) mod preferred;
 pub(crate) mod settings;
+pub(crate) mod table;

@@ -5,7 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use rsm::MemberId;
-use serde::Deserialize;
+use rsm_service::Setting;
+use serde::{Deserialize, Deserializer};
 use wire::input::{items, quoted};
 
 /// The members that the operator wants as the primary. Without any, each member is as good as the others.
@@ -38,6 +39,12 @@ impl FromStr for PreferredPrimaries {
     fn from_str(list: &str) -> Result<Self, String> {
         let id = |item: &str| item.parse().map_err(|_| format!("{} is not a member's id; write 1,2", quoted(item)));
         items(list)?.into_iter().map(id).collect::<Result<_, _>>().map(PreferredPrimaries)
+    }
+}
+
+impl Setting for PreferredPrimaries {
+    fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        Self::deserialize(value)
     }
 }
 

@@ -1,13 +1,13 @@
-//! The settings of a lock server: those of a member, its access rules, its limit on connections and its history.
+//! Checks the settings of a lock server, and fills in their defaults.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use rsm_service::{BootstrapPolicy, MemberSettings, ServeFlags};
+use rsm_service::{BootstrapPolicy, MemberSettings};
 
 use crate::shell::edge::access::Access;
-use crate::shell::options::added::AddedFlags;
 use crate::shell::options::history::HistorySettings;
+use crate::shell::options::table::LockSettings;
 use crate::shell::program::PROGRAM;
 
 /// The settings that only a lock server has.
@@ -15,35 +15,26 @@ use crate::shell::program::PROGRAM;
 pub(crate) struct Admission {
     /// The rules file, if there is one.
     pub(crate) access: Option<Access>,
-    /// Most connections with sessions. Without it, the limit on open files decides.
-    pub(crate) max_connections: Option<usize>,
     /// Threads for clients, beside the runtime in which the server starts.
     pub(crate) network_threads: usize,
     pub(crate) history: HistorySettings,
-    pub(crate) added: AddedFlags,
     pub(crate) bootstrap: BootstrapPolicy,
+    /// The source of the fields above, and of the settings that need no check.
+    pub(crate) table: LockSettings,
 }
 
 /// Combines flags, variables and the configuration file, in this order of precedence.
-pub(crate) fn resolve(
-    flags: ServeFlags,
-    added: AddedFlags,
-    file: Option<PathBuf>,
-) -> Result<(MemberSettings, Admission), String> {
-    let added = added.or_environment()?;
-    let admission = |flags: &ServeFlags, in_file| {
-        let added = added.or(in_file);
+pub(crate) fn resolve(flags: LockSettings, file: Option<PathBuf>) -> Result<(MemberSettings, Admission), String> {
+    let (settings, admission) = PROGRAM.resolve(flags, file, |table| {
         Ok(Admission {
-            access: access(flags)?,
-            max_connections: flags.max_connections.map(NonZeroUsize::get),
-            network_threads: network_threads(flags.network_threads)?,
-            history: HistorySettings::new(flags)?,
-            bootstrap: added.bootstrap_policy()?,
-            added,
+            access: access(table)?,
+            network_threads: network_threads(table.network_threads)?,
+            history: HistorySettings::new(table)?,
+            bootstrap: table.bootstrap_policy()?,
+            table: table.clone(),
         })
-    };
-    let (settings, admission) = PROGRAM.resolve_with_keys(flags, file, &AddedFlags::KEYS, admission)?;
-    if let Some(address) = &admission.added.forward_listen {
+    })?;
+    if let Some(address) = &admission.table.forward_listen {
         settings.check_listen(address).map_err(|error| format!("forward-listen: {error}"))?;
         if [Some(&settings.listen), settings.metrics_listen.as_ref()].contains(&Some(address)) {
             return Err(format!("forward-listen: this member uses {address} already; choose another port"));
@@ -71,8 +62,8 @@ fn default_network_threads() -> usize {
     }
 }
 
-fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
-    match (&flags.access_rules, &flags.tls_cert) {
+fn access(table: &LockSettings) -> Result<Option<Access>, String> {
+    match (&table.access_rules, &table.common.tls_cert) {
         (None, _) => Ok(None),
         (Some(path), Some(_)) => Access::read(path).map(Some),
         (Some(_), None) => Err("access-rules need TLS, because they name clients by their certificates; \
@@ -83,14 +74,14 @@ fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
 
 /// Describes the member that these settings start.
 pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> String {
-    let Admission { access, history, added, .. } = admission;
+    let Admission { access, history, table, .. } = admission;
     let mut text = format!(
         "{}bootstrap   {}\nhistory     {history}\n",
         settings.describe(),
-        added.describe_bootstrap(admission.bootstrap)
+        table.describe_bootstrap(admission.bootstrap)
     );
-    text.extend(added.forward_listen.iter().map(|address| format!("forwards    {address}, to the primary\n")));
-    let preferred = added.preferred_primaries();
+    text.extend(table.forward_listen.iter().map(|address| format!("forwards    {address}, to the primary\n")));
+    let preferred = table.preferred_primaries();
     if !preferred.ids().is_empty() {
         text += &format!("primary     preferably one of {preferred}\n");
     }
@@ -119,7 +110,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("plumeria.toml");
         std::fs::write(&path, text).expect("written");
-        resolve(ServeFlags::default(), AddedFlags::default(), Some(path)).map(|(settings, _)| settings)
+        resolve(LockSettings::default(), Some(path)).map(|(settings, _)| settings)
     }
 
     /// Returns each key of the example with its line, whether it is set or in a comment.

@@ -21,5 +21,4 @@ pub const PROGRAM: Program = Program {
     cluster: "plumeria",
     contents: "locks",
     log_mib: 64,
-    access_actions: Some("acquire, reserve, list, force-release, members, promote and backup"),
 };

@@ -24,8 +24,8 @@ use wire::Endpoint;
 use wire::credentials::Credentials;
 
 use crate::shell::edge::access::built_in::OPERATOR;
-use crate::shell::options::added::{AddedFlags, BootstrapCode};
 use crate::shell::options::preferred::PreferredPrimaries;
+use crate::shell::options::table::BootstrapCode;
 use crate::shell::program::PROGRAM;
 
 /// Directory of the CA. No client can have this name.
@@ -87,6 +87,14 @@ pub(crate) fn setup(mut flags: SetupFlags) -> ExitCode {
         Ok(lines) => PROGRAM.print(&lines),
         Err(line) => PROGRAM.complain(&line),
     }
+}
+
+/// The keys of a member's configuration file that show the choices of an earlier call.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct MemberChoices {
+    preferred_primaries: Option<PreferredPrimaries>,
+    forward_listen: Option<String>,
 }
 
 impl SetupFlags {
@@ -205,15 +213,15 @@ impl SetupFlags {
     /// directories.
     fn recall_choices(&mut self, authority_dir: &Path) -> Result<(), String> {
         let configs = self.cluster.0.iter().map(|(id, ..)| self.dir.join(format!("member-{id}/plumeria.toml")));
-        let members =
-            configs.filter_map(|file| PROGRAM.read_toml(&file).ok()).fold(AddedFlags::default(), AddedFlags::or);
+        let members: Vec<MemberChoices> = configs.filter_map(|file| PROGRAM.read_toml(&file).ok()).collect();
         if self.address.is_none() {
             self.address = read_value(&authority_dir.join(ADDRESS_FILE))?;
         }
         if self.preferred_primaries.is_none() {
-            self.preferred_primaries = read_value(&authority_dir.join(PREFERRED_FILE))?.or(members.preferred_primaries);
+            let of_members = members.iter().find_map(|member| member.preferred_primaries.clone());
+            self.preferred_primaries = read_value(&authority_dir.join(PREFERRED_FILE))?.or(of_members);
         }
-        self.forwards = self.address.is_some() || members.forward_listen.is_some();
+        self.forwards = self.address.is_some() || members.iter().any(|member| member.forward_listen.is_some());
         Ok(())
     }
 

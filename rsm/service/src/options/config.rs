@@ -2,15 +2,18 @@
 //!
 //! An error is one line with the file, the line in it, and what to write instead.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use serde::de::{DeserializeOwned, IgnoredAny};
-use toml::de::DeValue;
+use serde::de::DeserializeOwned;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue, ValueDeserializer};
 use wire::input::{self, find_character, line_of, or_variable};
 use wire::secret::{hide_in, shown};
 
 use crate::member::list_warning;
-use crate::{MemberList, MemberSettings, Program, ServeFlags};
+use crate::options::table::Variables;
+use crate::{MemberList, MemberSettings, Program, Setting, SettingsSource, SettingsTable};
 
 /// Largest file that is read.
 const FILE_MAX_BYTES: u64 = 1 << 20;
@@ -19,41 +22,23 @@ const TYPOGRAPHIC: &str = "\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}\u{a0}";
 
 impl Program {
     /// Combines flags, variables and the configuration file, in this order of precedence. Without
-    /// `file`, the variable `CONFIG` of the program may name one. `own` returns the settings that
+    /// `file`, the variable `CONFIG` of the program may name one. `own` checks the settings that
     /// only this program has.
     ///
     /// # Errors
     /// One line with the cause and the remedy.
-    pub fn resolve<T>(
+    pub fn resolve<Table: SettingsTable, Own>(
         &self,
-        flags: ServeFlags,
+        mut table: Table,
         file: Option<PathBuf>,
-        own: impl FnOnce(&ServeFlags) -> Result<T, String>,
-    ) -> Result<(MemberSettings, T), String> {
-        self.resolve_with_keys(flags, file, &[], |flags, _: IgnoredAny| own(flags))
-    }
-
-    /// Like [`Program::resolve`], for a program with settings beside [`ServeFlags`]. `own` also gets the
-    /// values of these `keys` in the file, or the default without a file.
-    ///
-    /// # Errors
-    /// One line with the cause and the remedy.
-    pub fn resolve_with_keys<Keys: DeserializeOwned + Default, T>(
-        &self,
-        flags: ServeFlags,
-        file: Option<PathBuf>,
-        keys: &[&str],
-        own: impl FnOnce(&ServeFlags, Keys) -> Result<T, String>,
-    ) -> Result<(MemberSettings, T), String> {
-        let flags = flags.or_environment(self)?;
+        own: impl FnOnce(&Table) -> Result<Own, String>,
+    ) -> Result<(MemberSettings, Own), String> {
+        table.fill(&mut Variables(self))?;
         let file = or_variable(file, &self.variable("CONFIG"), input::path)?;
-        let (in_file, values) = match &file {
-            Some(path) => self.parse_toml(path, keys, |text| {
-                Ok((part_of(text, |key| !keys.contains(&key))?, part_of(text, |key| keys.contains(&key))?))
-            })?,
-            None => Default::default(),
-        };
-        flags.or(in_file).settings(self, |flags| own(flags, values)).map_err(|line| match file {
+        if let Some(path) = &file {
+            TomlFile::read(self, path)?.fill(&mut table)?;
+        }
+        table.common().settings(self, || own(&table)).map_err(|line| match file {
             Some(path) => format!("{}: {line}", path.display()),
             None => line,
         })
@@ -64,36 +49,77 @@ impl Program {
     /// # Errors
     /// One line with the file, the line in it and the cause.
     pub fn read_toml<T: DeserializeOwned>(&self, path: &Path) -> Result<T, String> {
-        self.parse_toml(path, &[], |text| toml::from_str(text))
+        let file = TomlFile::read(self, path)?;
+        toml::from_str(&file.text).map_err(|error| file.error(error.span(), error.message()))
+    }
+}
+
+struct TomlFile<'a> {
+    program: &'a Program,
+    path: &'a Path,
+    text: String,
+}
+
+impl<'a> TomlFile<'a> {
+    fn read(program: &'a Program, path: &'a Path) -> Result<Self, String> {
+        let text =
+            input::read_text(path, FILE_MAX_BYTES).map_err(|problem| format!("{}: {problem}", path.display()))?;
+        Ok(TomlFile { program, path, text })
     }
 
-    /// serde does not know `other_keys`, so they complete its list of the valid keys.
-    fn parse_toml<T>(
-        &self,
-        path: &Path,
-        other_keys: &[&str],
-        parse: impl Fn(&str) -> Result<T, toml::de::Error>,
-    ) -> Result<T, String> {
-        let at = path.display();
-        let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| format!("{at}: {problem}"))?;
-        parse(&text).map_err(|error| {
-            let start = error.span().map_or(0, |span| span.start);
-            let number = line_of(text.as_bytes(), start);
-            let code = without_strings(text.lines().nth(number - 1).unwrap_or_default());
-            let problem = match find_character(&code, |c| TYPOGRAPHIC.contains(c)) {
-                Some(place) => format!("it has {place}; TOML needs ASCII quotes and spaces"),
-                None => {
-                    let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
-                    // serde repeats a text of the wrong type in double quotes.
-                    let mut message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
-                    if message.starts_with("unknown field") {
-                        message.extend(other_keys.iter().map(|key| format!(", `{key}`")));
-                    }
-                    message.replace("expected u64", "expected a whole number")
-                }
-            };
-            format!("{at}:{number}: {problem}; correct this line (see {} --help)", self.name)
-        })
+    /// Takes the table's missing settings from this file. Fails if the file has a key that the table lacks.
+    fn fill(&self, table: &mut impl SettingsTable) -> Result<(), String> {
+        let parsed = DeTable::parse(&self.text).map_err(|error| self.error(error.span(), error.message()))?;
+        let mut entries = Entries { file: self, unread: parsed.into_inner(), known_keys: Vec::new() };
+        table.fill(&mut entries)?;
+        if let Some(key) = entries.unread.keys().min_by_key(|key| key.span().start) {
+            let message = format!("unknown field `{key}`, expected one of `{}`", entries.known_keys.join("`, `"));
+            return Err(self.error(Some(key.span()), &message));
+        }
+        Ok(())
+    }
+
+    /// Describes a mistake in these bytes of the text.
+    fn error(&self, span: Option<Range<usize>>, message: &str) -> String {
+        let number = line_of(self.text.as_bytes(), span.map_or(0, |span| span.start));
+        let code = without_strings(self.text.lines().nth(number - 1).unwrap_or_default());
+        let problem = match find_character(&code, |c| TYPOGRAPHIC.contains(c)) {
+            Some(place) => format!("it has {place}; TOML needs ASCII quotes and spaces"),
+            None => {
+                let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
+                // serde repeats a text of the wrong type in double quotes.
+                let message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
+                message.replace("expected u64", "expected a whole number")
+            }
+        };
+        format!("{}:{number}: {problem}; correct this line (see {} --help)", self.path.display(), self.program.name)
+    }
+}
+
+/// The entries of a configuration file, while a table takes its settings from them.
+struct Entries<'a> {
+    file: &'a TomlFile<'a>,
+    unread: DeTable<'a>,
+    known_keys: Vec<String>,
+}
+
+impl SettingsSource for Entries<'_> {
+    fn fill<T: Setting>(&mut self, name: &str, setting: &mut Option<T>) -> Result<(), String> {
+        let key = name.replace('_', "-");
+        let entry = self.unread.remove(key.as_str());
+        self.known_keys.push(key);
+        let Some(mut value) = entry else { return Ok(()) };
+
+        let span = value.span();
+        if T::IS_NUMBER_OR_BOOLEAN
+            && let Some(unquoted) = number_or_boolean_in(&self.file.text[span.clone()])
+        {
+            value = Spanned::new(span.clone(), unquoted);
+        }
+        // The value must be valid even if a flag or a variable overrides it.
+        let value = T::from_file(ValueDeserializer::from(value));
+        setting.get_or_insert(value.map_err(|error| self.file.error(Some(span), error.message()))?);
+        Ok(())
     }
 }
 
@@ -119,28 +145,6 @@ impl MemberSettings {
             node.data_dir.display(),
             node.durability,
         )
-    }
-}
-
-/// Reads some keys of a TOML text.
-fn part_of<T: DeserializeOwned>(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<T, toml::de::Error> {
-    let mut table = toml::de::DeTable::parse(text)?;
-    let entries = std::mem::take(table.get_mut()).into_iter();
-    table.get_mut().extend(entries.filter(|(key, _)| is_wanted(key.get_ref())));
-    loop {
-        let error = match T::deserialize(toml::de::Deserializer::from(table.clone())) {
-            Ok(settings) => return Ok(settings),
-            Err(error) => error,
-        };
-        // Templates write each value in quotes. Only the type of a setting shows whether "1" is a number or a name, so
-        // a value loses its quotes only after it was refused for them. Each round changes another value.
-        if !error.message().starts_with("invalid type: string") {
-            return Err(error);
-        }
-        let refused = table.get_mut().iter_mut().find(|(_, value)| Some(value.span()) == error.span());
-        let Some((_, value)) = refused else { return Err(error) };
-        let Some(unquoted) = number_or_boolean_in(&text[value.span()]) else { return Err(error) };
-        *value.get_mut() = unquoted;
     }
 }
 
@@ -200,6 +204,12 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_value_in_the_file_is_an_error_although_a_flag_overrides_it() {
+        let line = with_file(&["--log-mib", "16"], format!("{PLAIN}log-mib = 3").as_bytes()).expect_err("refused");
+        assert!(line.contains("counter.toml:4: 3 MiB is not possible"), "{line}");
+    }
+
+    #[test]
     fn an_error_in_the_file_is_one_line_with_its_place_and_cause() {
         let plain = |rest: &str| format!("{PLAIN}{rest}").into_bytes();
         for (text, expected) in [
@@ -207,6 +217,8 @@ mod tests {
             (plain("log-mib = \"8M\""), "counter.toml:4: invalid type: string \"8M\", expected a whole number"),
             (plain("log-mib = \"3\""), "counter.toml:4: 3 MiB is not possible"),
             (plain("log-mib = 3"), "counter.toml:4: 3 MiB is not possible; write a number from 4 to 65536"),
+            (plain("access-rules = \"r\""), "counter.toml:4: unknown field `access-rules`"),
+            (plain("auto-init = \"yes\""), "counter.toml:4: invalid type: string \"yes\", expected a boolean"),
             (plain("log-mib ="), "counter.toml:4: "),
             (plain("id = 3"), "counter.toml:4: duplicate key"),
             (plain("durability = \"rong\""), "counter.toml:4: 'rong' is "),

@@ -1,7 +1,8 @@
 //! Settings of a member: flags, variables and the configuration file.
 
 pub(crate) mod bootstrap;
+pub(crate) mod common;
 pub(crate) mod config;
-pub(crate) mod flags;
 pub(crate) mod member_list;
 pub(crate) mod settings;
+pub(crate) mod table;

@@ -7,7 +7,7 @@ use rsm::{Backend, Durability, MemberId, NodeSettings};
 use wire::secret::can_be_secret;
 use wire::{Tls, TlsFiles};
 
-use crate::{MemberSettings, Program, ServeFlags};
+use crate::{CommonSettings, MemberSettings, Program};
 
 /// Linux hosts have a tmpfs here.
 const SHARED_MEMORY: &str = "/dev/shm";
@@ -19,13 +19,13 @@ const DNS_LABEL_MAX_BYTES: usize = 63;
 /// the interval longer for a large or external state.
 const SNAPSHOTS_PER_LOG: u64 = 16;
 
-impl ServeFlags {
-    /// Checks the flags and fills in the defaults. Returns the settings of the member, and the program's own ones,
+impl CommonSettings {
+    /// Checks the values and fills in the defaults. Returns the settings of the member, and the program's own ones,
     /// which `own` builds. An error is one line that says what is wrong.
     pub(crate) fn settings<T>(
         &self,
         program: &Program,
-        own: impl FnOnce(&ServeFlags) -> Result<T, String>,
+        own: impl FnOnce() -> Result<T, String>,
     ) -> Result<(MemberSettings, T), String> {
         let id = self.id.ok_or_else(|| missing(program, "id"))?;
         let cluster = self.cluster.as_ref().ok_or_else(|| missing(program, "cluster"))?;
@@ -38,7 +38,7 @@ impl ServeFlags {
             return Err(format!("member {id} is not in the list {cluster}; add it, or correct the id"));
         };
 
-        let log_bytes = self.log_mib.unwrap_or(program.log_mib) << 20;
+        let log_bytes = self.log_mib.map_or(program.log_mib, |mib| mib.0) << 20;
         let node = NodeSettings {
             backend: self.backend(data_dir)?,
             allow_volatile: self.allow_volatile.unwrap_or_default(),
@@ -55,10 +55,7 @@ impl ServeFlags {
         };
         node.check().map_err(|error| error.to_string())?;
 
-        if self.access_rules.is_some() && program.access_actions.is_none() {
-            return Err(format!("{} has no access rules; leave out access-rules", program.name));
-        }
-        let own = own(self)?;
+        let own = own()?;
 
         let settings = MemberSettings {
             node,
@@ -155,7 +152,7 @@ mod tests {
 
     fn settings(arguments: &[&str]) -> Result<MemberSettings, String> {
         let flags = flags(arguments).expect("valid flags");
-        flags.settings(&PROGRAM, |_| Ok(())).map(|(settings, ())| settings)
+        flags.settings(&PROGRAM, || Ok(())).map(|(settings, ())| settings)
     }
 
     #[test]
@@ -172,10 +169,6 @@ mod tests {
             (
                 &["--id", "1", "--cluster", LIST, "--data-dir", DIR, "--tls-cert", "c"],
                 "TLS needs all of tls-cert, tls-key and tls-ca",
-            ),
-            (
-                &["--id", "1", "--cluster", LIST, "--data-dir", DIR, "--access-rules", "r"],
-                "counter has no access rules",
             ),
             (&["--id", "1", "--cluster", "1=a:1,2=b:2/witness", "--data-dir", DIR], "1 of 2 members are witnesses"),
             (

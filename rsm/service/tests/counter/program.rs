@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Parser;
 use rsm::{Application, Handle, StateMachine};
 use rsm_service::{
-    Clients, ConnectionCounters, EXIT_FAULT, Families, Member, MemberWatch, Page, Program, ServeFlags, no_shortcut,
+    Clients, CommonSettings, ConnectionCounters, EXIT_FAULT, Families, Member, MemberWatch, Page, Program, no_shortcut,
     serve_calls,
 };
 use tarpc::context::Context;
@@ -24,7 +24,6 @@ pub(crate) const PROGRAM: Program = Program {
     cluster: "counter",
     contents: "sums",
     log_mib: 64,
-    access_actions: None,
 };
 
 rsm_service::families! {
@@ -38,7 +37,7 @@ struct Flags {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    serve: ServeFlags,
+    serve: CommonSettings,
 }
 
 #[tarpc::service]
@@ -137,5 +136,5 @@ pub(crate) fn main() -> ExitCode {
         Ok(Server { handle, watch, connections: Arc::clone(member.counters()) })
     };
     let start = async || Member::start(&PROGRAM, settings.clone(), Sum::default(), SumFamily, server).await;
-    PROGRAM.run(PROGRAM.serve(&settings, start))
+    PROGRAM.run(PROGRAM.serve(&settings, async || None, start))
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use clap::Args;
 use rsm::{Slot, StateMachine};
-use rsm_service::{ServeFlags, make_new_files_private, path};
+use rsm_service::{make_new_files_private, path};
 
 use self::reading::read_sources;
 use self::report::Report;
 use crate::core::restore::plan::{Request, plan};
 use crate::shell::backup::now_us;
-use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
+use crate::shell::options::table::LockSettings;
 use crate::shell::probe::ask_all;
 use crate::shell::program::PROGRAM;
 
@@ -59,9 +59,7 @@ pub(crate) struct RestoreFlags {
     #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
     max_lease: Duration,
     #[command(flatten)]
-    serve: ServeFlags,
-    #[command(flatten)]
-    added: AddedFlags,
+    settings: LockSettings,
 }
 
 /// Parses the longest lease.
@@ -82,10 +80,10 @@ pub(crate) async fn restore(flags: RestoreFlags) -> ExitCode {
 }
 
 async fn restored(flags: RestoreFlags) -> Result<String, String> {
-    let (settings, admission) = settings::resolve(flags.serve, flags.added, flags.config)?;
+    let (settings, admission) = settings::resolve(flags.settings, flags.config)?;
     let node = &settings.node;
     make_new_files_private();
-    let timer_file = admission.added.backup_file.as_deref();
+    let timer_file = admission.table.backup_file.as_deref();
     let (sources, replaces_store) = read_sources(flags.file.as_deref(), &flags.old_data_dir, timer_file, node)?;
 
     let request = Request {
@@ -99,7 +97,7 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
         max_lease: flags.max_lease,
         token_floor: flags.token_floor.unwrap_or_default(),
         small_tokens: flags.small_tokens,
-        wants_clock_tokens: admission.added.wants_clock_tokens(),
+        wants_clock_tokens: admission.table.wants_clock_tokens(),
         now_us: now_us(),
     };
     let addresses = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
