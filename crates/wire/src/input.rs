@@ -2,15 +2,15 @@
 //!
 //! Such text arrives as editors, shells, spreadsheets and container tools save it. This module
 //! accepts what has only one meaning and refuses the rest. Each error names the character or the
-//! encoding that is wrong and says what to write instead.
+//! line that is wrong and says what to write instead.
 //!
 //! | input | result |
 //! |---|---|
 //! | an empty variable | counts as unset |
 //! | a variable in quotes or with a carriage return at its end | accepted without them |
 //! | a comma at the end of a list | accepted |
-//! | a byte order mark at the start of a file | accepted |
-//! | another separator, a URL, `~` or `$NAME` in a path, UTF-16, Latin-1 | refused with its cause |
+//! | a file in UTF-8, or in UTF-16 with a byte order mark | accepted |
+//! | another separator, a URL, `~` or `$NAME` in a path | refused with its cause |
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
@@ -176,7 +176,7 @@ impl FromStr for Endpoints {
 /// Reads a text file of at most `max_bytes`.
 ///
 /// # Errors
-/// One line, without the path, says why the file cannot be read or which encoding it has.
+/// One line, without the path, says why the file cannot be read.
 pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
@@ -189,39 +189,17 @@ pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     if bytes.len() as u64 > max_bytes {
         return Err(format!("the file has more than {max_bytes} bytes; is it the right one?"));
     }
-    decode(bytes)
+    decode(&bytes)
 }
 
-/// Returns a file's content as text, without a byte order mark at its start.
-///
-/// # Errors
-/// The content is not UTF-8. The error names the encoding if it can be recognized.
-pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    check_is_text(&bytes)?;
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text)),
-        Err(error) => {
-            let (at, bytes) = (error.utf8_error().valid_up_to(), error.as_bytes());
-            let line = line_of(bytes, at);
-            let byte = bytes[at];
-            let latin_1 = char::from(byte);
-            let guess = if latin_1.is_alphanumeric() { format!(" ('{latin_1}' in Latin-1)") } else { String::new() };
-            Err(format!("line {line}: the byte 0x{byte:02X}{guess} is not UTF-8; save the file as UTF-8"))
-        }
+/// Decodes UTF-8, or the encoding that a byte order mark names. No text file contains a NUL.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed || text.contains('\0') {
+        let at = text.find([char::REPLACEMENT_CHARACTER, '\0']).unwrap_or_default();
+        return Err(format!("line {} is not valid text; save the file as UTF-8", line_of(text.as_bytes(), at)));
     }
-}
-
-/// Returns an error if a file's content is binary or in UTF-16.
-pub(crate) fn check_is_text(bytes: &[u8]) -> Result<(), String> {
-    let utf_16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-        || matches!(bytes, [0, first, 0, second, ..] | [first, 0, second, 0, ..] if *first != 0 && *second != 0);
-    if utf_16 {
-        return Err("the file is in UTF-16; save it as UTF-8".into());
-    }
-    if bytes.contains(&0) {
-        return Err("the file is binary, not text; is it the right one?".into());
-    }
-    Ok(())
+    Ok(text.into_owned())
 }
 
 /// Returns the number of the line that contains this byte. The first line is 1.
@@ -349,20 +327,21 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_another_encoding_is_refused_by_its_name() {
+    fn a_file_is_utf_8_unless_its_byte_order_mark_says_otherwise() {
         let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-        for (bytes, expected) in [
-            (utf_16("\u{feff}id = 1", u16::to_le_bytes), "in UTF-16"),
-            (utf_16("\u{feff}id = 1", u16::to_be_bytes), "in UTF-16"),
-            (utf_16("id = 1", u16::to_le_bytes), "in UTF-16"),
-            (utf_16("id = 1", u16::to_be_bytes), "in UTF-16"),
-            (b"a\nb \xe4".to_vec(), "line 2: the byte 0xE4 ('\u{e4}' in Latin-1) is not UTF-8"),
-            (b"\x30\x82\x00\x00".to_vec(), "binary, not text"),
-        ] {
-            let line = decode(bytes).expect_err("refused");
-            assert!(line.contains(expected), "wanted: {expected}\n{line}");
+        let marked = "\u{feff}a = '\u{e4}'";
+        for bytes in [marked.into(), utf_16(marked, u16::to_le_bytes), utf_16(marked, u16::to_be_bytes)] {
+            assert_eq!(decode(&bytes).as_deref(), Ok("a = '\u{e4}'"));
         }
-        assert_eq!(decode("\u{feff}id = 1".into()).as_deref(), Ok("id = 1"));
-        assert_eq!(decode(Vec::new()).as_deref(), Ok(""));
+        assert_eq!(decode(b"").as_deref(), Ok(""));
+
+        for (bytes, line) in [
+            (b"a\nb \xe4".to_vec(), 2),
+            (b"\x30\x82\x00\x00".to_vec(), 1),
+            (b"\xff\xfea\0\n\0b".to_vec(), 2),
+            (utf_16("id = 1", u16::to_le_bytes), 1),
+        ] {
+            assert_eq!(decode(&bytes), Err(format!("line {line} is not valid text; save the file as UTF-8")));
+        }
     }
 }

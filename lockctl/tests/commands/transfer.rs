@@ -45,12 +45,12 @@ fn the_steps_of_the_guide_pass_a_lock_with_rising_tokens() {
 fn a_mistake_is_refused_before_the_ticket_is_used() {
     let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
     shell(&server, &format!("{PARK}; head -c 50 ticket > cut; : > empty; echo text > notes; ln -s empty link"), 0);
-    shell(&server, "iconv -t UTF-16 ticket > wide", 0);
+    shell(&server, "iconv -t UTF-16LE ticket > wide", 0);
     for (arguments, cause) in [
         ("--claim cut a", "damaged"),
         ("--claim empty a", "empty"),
         ("--claim notes a", "not a ticket"),
-        ("--claim wide a", "UTF-16"),
+        ("--claim wide a", "not valid text"),
         ("--claim missing a", "no such file"),
         ("--claim-env NO_TICKET a", "not exported"),
         ("--claim $(cat ticket) a", "command line"),

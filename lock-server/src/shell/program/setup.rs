@@ -380,7 +380,7 @@ fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
 /// Describes a directory that exists, and names each setting of this call that it lacks.
 fn kept(directory: &Path, wanted: &[File]) -> String {
     // A member has kept its id, but has another address or kind.
-    let config = fs::read_to_string(directory.join("plumeria.toml")).unwrap_or_default();
+    let config = text_or_empty(&directory.join("plumeria.toml"));
     if let Some(old) = own_entry(&config)
         && let Some(new) = wanted.iter().find_map(|(_, text, _)| own_entry(text))
         && old != new
@@ -408,7 +408,7 @@ fn kept(directory: &Path, wanted: &[File]) -> String {
 /// Returns the lines with these keys that the wanted `file` has and the existing one lacks, joined by "and".
 fn missing_settings(directory: &Path, wanted: &[File], file: &str, keys: &[&str]) -> String {
     let Some((_, wanted_text, _)) = wanted.iter().find(|(name, ..)| name == file) else { return String::new() };
-    let existing_text = fs::read_to_string(directory.join(file)).unwrap_or_default();
+    let existing_text = text_or_empty(&directory.join(file));
 
     let mut missing = Vec::new();
     for line in wanted_text.lines() {
@@ -419,6 +419,12 @@ fn missing_settings(directory: &Path, wanted: &[File], file: &str, keys: &[&str]
         }
     }
     missing.join(" and ")
+}
+
+/// Reads a file that an operator may have edited, as the binaries do.
+fn text_or_empty(file: &Path) -> String {
+    const MAX_BYTES: u64 = 1 << 20;
+    wire::input::read_text(file, MAX_BYTES).unwrap_or_default()
 }
 
 /// What the list in a member's configuration says about that member, if the file has the layout that `setup` writes.

@@ -229,14 +229,7 @@ mod tests {
             (b"id = 1\n".to_vec(), "counter.toml: the setting cluster is missing"),
             (b"id = -1\n".to_vec(), "counter.toml:1: invalid value: integer `-1`, expected a whole number"),
             (plain("[table]\n"), "counter.toml:4: unknown field `table`"),
-            (
-                b"id = 9\nname = \"\xe4\"".to_vec(),
-                "counter.toml: line 2: the byte 0xE4 ('\u{e4}' in Latin-1) is not UTF-8",
-            ),
-            (
-                "\u{feff}id = 1".encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                "the file is in UTF-16; save it as UTF-8",
-            ),
+            (b"id = 9\nname = \"\xe4\"".to_vec(), "counter.toml: line 2 is not valid text; save the file as UTF-8"),
             (vec![b'#'; FILE_MAX_BYTES as usize + 1], "is it the right one?"),
             (plain("nome = \"\u{201c}a\u{201d}\""), "counter.toml:4: unknown field `nome`"),
             (plain("name = \u{201c}a\u{201d}"), "counter.toml:4: it has '\u{201c}' (U+201C) (character 8)"),
@@ -280,8 +273,10 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_and_windows_line_ends_change_nothing() {
+    fn a_file_from_windows_is_read_in_utf_16_and_in_utf_8() {
         let text = format!("\u{feff}{}", PLAIN.replace('\n', "\r\n"));
-        assert_eq!(with_file(&[], text.as_bytes()).expect("right").node.member, rsm::MemberId(2));
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            assert_eq!(with_file(&[], &bytes).expect("right").node.member, rsm::MemberId(2));
+        }
     }
 }
