@@ -5,6 +5,7 @@
 //! | [`output`] | Output never blocks the program. Lines that cannot be written are dropped and counted. |
 //! | [`files`] | A new file appears complete and durable, or not at all. So a failed command can be repeated. |
 //! | [`http`] | The connections of an HTTP server are limited in number, size and time. |
+//! | [`procfs`] | The state of a process can be read whatever bytes its name has. |
 #![forbid(unsafe_code)]
 
 pub mod files;
@@ -12,3 +13,4 @@ pub mod http;
 pub mod output;
 #[doc(hidden)]
 pub mod platform;
+pub mod procfs;

@@ -7,6 +7,7 @@
 use std::fs;
 use std::time::Duration;
 
+use daemon::procfs::Stat;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
@@ -67,13 +68,6 @@ fn children(parent: Pid) -> Vec<Pid> {
 
 /// The number of a process's group. `None` if the process has ended.
 fn group_of_running(process: Pid) -> Option<i32> {
-    // The file has the form `PID (NAME) STATE PARENT GROUP ...`, and the name can contain any bytes.
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    match fields[..] {
-        ["Z" | "X", ..] => None,
-        [_state, _parent, group, ..] => group.parse().ok(),
-        _ => None,
-    }
+    let stat = Stat::read(process)?;
+    if matches!(stat.state, 'Z' | 'X') { None } else { Some(stat.group) }
 }

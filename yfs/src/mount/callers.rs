@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use daemon::procfs::{Stat, Status};
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -20,8 +21,6 @@ pub(super) const KERNEL: u32 = 0;
 const LOOK: Duration = Duration::from_secs(1);
 /// `PF_EXITING` of Linux: the process closes its files before it ends.
 const EXITING: u64 = 4;
-/// Index of the flags in `/proc/ID/stat`, after the name.
-const FLAGS_FIELD: usize = 6;
 /// The signals that end no process by default.
 const HARMLESS: [i32; 8] = [
     libc::SIGCHLD,
@@ -65,13 +64,9 @@ pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
 
 /// The name of a thread's program, and whether the thread exits or has a fatal signal pending.
 fn look_at(thread: u32) -> Option<(String, bool)> {
-    let read =
-        |file| std::fs::read(format!("/proc/{thread}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned());
-    let (stat, status) = (read("stat").ok()?, read("status").ok()?);
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
-    let flags: u64 = rest.split_whitespace().nth(FLAGS_FIELD)?.parse().ok()?;
-    let set = |key: &str| u128::from_str_radix(status.lines().find_map(|line| line.strip_prefix(key))?.trim(), 16).ok();
-    let harmless =
-        HARMLESS.iter().fold(set("SigBlk:")? | set("SigIgn:")? | set("SigCgt:")?, |all, it| all | 1 << (it - 1));
-    Some((name.to_owned(), flags & EXITING != 0 || (set("SigPnd:")? | set("ShdPnd:")?) & !harmless != 0))
+    let (stat, status) = (Stat::read(thread)?, Status::read(thread).ok()?);
+    let handled = status.mask("SigBlk")? | status.mask("SigIgn")? | status.mask("SigCgt")?;
+    let harmless = HARMLESS.iter().fold(handled, |all, it| all | 1 << (it - 1));
+    let pending = status.mask("SigPnd")? | status.mask("ShdPnd")?;
+    Some((stat.name, stat.flags & EXITING != 0 || pending & !harmless != 0))
 }

@@ -5,6 +5,8 @@
 
 use std::fs;
 
+use daemon::procfs::Status;
+
 use crate::model::inode::Inode;
 
 /// The extended attribute with the capabilities of a program. Each write removes it.
@@ -46,14 +48,14 @@ impl Caller {
     }
 
     fn is_in_group(self, gid: u32) -> bool {
-        let has_group = |groups: String| groups.split_whitespace().any(|group| group.parse() == Ok(gid));
-        self.gid == gid || self.status("Groups:").is_some_and(has_group)
+        let has_group = |groups: &str| groups.split_whitespace().any(|group| group.parse() == Ok(gid));
+        self.gid == gid || self.status().is_some_and(|status| status.field("Groups").is_some_and(has_group))
     }
 
     /// Whether the caller has a capability in the user namespace of the mount. If the thread cannot be
     /// inspected, only root has it.
     fn is_capable(self, capability: u32) -> bool {
-        let Some(set) = self.status("CapEff:").and_then(|set| u64::from_str_radix(set.trim(), 16).ok()) else {
+        let Some(set) = self.status().and_then(|status| status.mask("CapEff")) else {
             return self.uid == 0;
         };
         let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
@@ -61,9 +63,8 @@ impl Caller {
             && namespace(&self.pid.to_string()).map_or(self.uid == 0, |own| Some(own) == namespace("self"))
     }
 
-    /// A field of proc_pid_status(5). Requests contain neither capabilities nor supplementary groups.
-    fn status(self, field: &str) -> Option<String> {
-        let status = fs::read(format!("/proc/{}/status", self.pid)).ok()?;
-        String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix(field)).map(str::to_owned)
+    /// Requests contain neither capabilities nor supplementary groups.
+    fn status(self) -> Option<Status> {
+        Status::read(self.pid).ok()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{fs, io};
 
+use daemon::procfs::Stat;
 use nix::unistd::getsid;
 use rustix::io::Errno;
 use rustix::process::{
@@ -15,25 +16,13 @@ use crate::platform::processes::pid;
 impl Process {
     /// Returns `None` if the process is gone.
     pub(super) fn read(id: Pid) -> io::Result<Option<Self>> {
-        Ok(file(id, "stat")?.and_then(|stat| Process::parse(id, &String::from_utf8_lossy(&stat))))
+        Ok(file(id, "stat")?.and_then(|stat| Process::parse(id, &stat)))
     }
 
-    /// The fields follow the name, which can contain any character. So the last parenthesis ends it.
-    fn parse(id: Pid, stat: &str) -> Option<Self> {
-        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
-        let fields: Vec<&str> = fields.split_whitespace().collect();
-        let (started, threads) = (fields.get(19)?.parse().ok()?, fields[17].parse().ok()?);
-        let [parent, group, session] = [1, 2, 3].map(|index| pid(fields[index]));
-        Some(Process {
-            id,
-            name: name.into(),
-            parent,
-            group,
-            session,
-            started,
-            state: fields[0].chars().next(),
-            threads,
-        })
+    fn parse(id: Pid, stat: &[u8]) -> Option<Self> {
+        let Stat { name, state, parent, group, session, threads, started_ticks, .. } = Stat::parse(stat)?;
+        let [parent, group, session] = [parent, group, session].map(|number| Pid::from_raw(number.max(0)));
+        Some(Process { id, name, parent, group, session, started: started_ticks, state: Some(state), threads })
     }
 
     /// Whether it only waits to be reaped. A process whose first thread has ended has the same state.
@@ -61,10 +50,7 @@ impl Process {
 
     fn thread_in(&self, states: &[char]) -> Option<Pid> {
         threads(self.id).find(|thread| {
-            let stat = file(self.id, &format!("task/{thread}/stat")).ok().flatten().unwrap_or_default();
-            Process::parse(*thread, &String::from_utf8_lossy(&stat))
-                .and_then(|it| it.state)
-                .is_some_and(|it| states.contains(&it))
+            Stat::read(format_args!("{}/task/{thread}", self.id)).is_some_and(|stat| states.contains(&stat.state))
         })
     }
 
@@ -157,11 +143,11 @@ mod tests {
     fn a_process_has_ended_with_its_last_thread_whatever_its_name() {
         let has_ended = |start: &str, threads| {
             let stat = format!("42 {start} 1 40 40 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 777 0");
-            Process::parse(Pid::INIT, &stat).map(|process| process.has_ended())
+            Process::parse(Pid::INIT, stat.as_bytes()).map(|process| process.has_ended())
         };
         assert_eq!(has_ended("(a) S (b) Z", 1), Some(true));
         assert_eq!(has_ended("(a) Z (b) S", 1), Some(false));
         assert_eq!(has_ended("(a) Z", 2), Some(false));
-        assert!(Process::parse(Pid::INIT, "42 (a) Z 1").is_none());
+        assert!(Process::parse(Pid::INIT, b"42 (a) Z 1").is_none());
     }
 }

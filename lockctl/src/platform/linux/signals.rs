@@ -2,12 +2,12 @@
 
 use std::io;
 
+use daemon::procfs::Status;
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::{Pid, Signal};
 use rustix_libc_wrappers::process::SignalExt;
 
-use super::read_lossy;
 use crate::platform::processes::Sender;
 
 /// Whether this system names the sender of a signal.
@@ -18,13 +18,14 @@ pub(crate) const HAS_SENDERS: bool = true;
 pub(crate) struct SignalSource {
     descriptor: SignalFd,
     /// A bit for each signal that the caller of `lockctl` ignores.
-    ignored: u64,
+    ignored: u128,
 }
 
 impl SignalSource {
     pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
-        let status = read_lossy("/proc/self/status")?;
-        let ignored = ignored(&status).ok_or_else(|| io::Error::other("the kernel does not show ignored signals"))?;
+        let status = Status::read("self")?;
+        let ignored =
+            status.mask("SigIgn").ok_or_else(|| io::Error::other("the kernel does not show ignored signals"))?;
         // The Rust runtime ignores SIGPIPE, whatever the caller did. `lockctl` itself uses SIGURG.
         let ignored = ignored & !bit(Signal::PIPE) & !bit(Signal::URG);
         Ok(SignalSource { descriptor: SignalFd::with_flags(blocked, SfdFlags::SFD_CLOEXEC)?, ignored })
@@ -43,24 +44,18 @@ impl SignalSource {
 
 /// Whether this process ignores the signal.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
-    let status = read_lossy("/proc/self/status").unwrap_or_default();
-    ignored(&status).is_some_and(|mask| mask & bit(signal) != 0)
+    let ignored = Status::read("self").ok().and_then(|status| status.mask("SigIgn"));
+    ignored.is_some_and(|mask| mask & bit(signal) != 0)
 }
 
-fn effective(number: u32, sender: u32, ignored: u64) -> Option<Signal> {
+fn effective(number: u32, sender: u32, ignored: u128) -> Option<Signal> {
     let signal = Signal::from_raw(i32::try_from(number).ok()?)?;
     // This process can cause SIGXFSZ itself when it writes output. That is not a request to end.
     (sender != std::process::id() && ignored & bit(signal) == 0).then_some(signal)
 }
 
-fn bit(signal: Signal) -> u64 {
+fn bit(signal: Signal) -> u128 {
     1 << (signal.as_raw() - 1)
-}
-
-/// The mask of ignored signals in `/proc/PID/status`.
-fn ignored(status: &str) -> Option<u64> {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
 }
 
 #[cfg(test)]
@@ -68,12 +63,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_signals_are_read_from_the_status_of_the_process() {
-        let mask = ignored("Name:\tx\nSigIgn:\t0000000000001001\nSigCgt:\t00\n").expect("a mask");
-        assert_ne!(mask & bit(Signal::HUP), 0);
-        assert_eq!(mask & bit(Signal::INT), 0);
-        assert_eq!(ignored("SigIgn:\tnonsense"), None);
-        assert_eq!(ignored(""), None);
+    fn the_lowest_bit_of_a_mask_is_the_first_signal() {
+        assert_eq!(bit(Signal::HUP) | bit(Signal::PIPE), 0x1001);
     }
 
     #[test]

@@ -200,10 +200,6 @@ fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static 
 
 /// Memory of the process in bytes. 0 if the system does not report it.
 fn resident_bytes() -> u64 {
-    // The file includes the name of the process, which can contain any bytes.
-    let status = std::fs::read("/proc/self/status").unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    kib.map_or(0, |kib| kib << 10)
+    let status = daemon::procfs::Status::read("self");
+    status.ok().and_then(|status| status.bytes("VmRSS")).unwrap_or(0)
 }
