@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use daemon::metrics::Page;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 
@@ -12,6 +13,20 @@ use crate::routes::Probe;
 use crate::secrets::Secrets;
 use crate::service::Service;
 use crate::sessions::{SESSIONS_MAX, Sessions};
+
+daemon::families! {
+    INFO: Gauge "info" "Always 1, with the version as a label.";
+    READY: Gauge "ready" "1 if /readyz returns 200.";
+    SESSIONS: Gauge "sessions" "Current number of caller sessions.";
+    SESSIONS_LIMIT: Gauge "sessions_max" "Maximum number of caller sessions.";
+    HELD: Gauge "held" "Locks and permits held by callers.";
+    WAITING: Gauge "waiting" "Locks and permits awaited by callers.";
+    EXPIRED: Counter "sessions_expired_total" "Sessions that expired because they were not renewed.";
+    FILE_REJECTED: Gauge "file_rejected" "1 if a file is invalid and the service is using its previous contents.";
+    ANSWERS: Counter "answers_total" "Responses, by HTTP status (label `code`).";
+    LINES_DROPPED: Counter "log_lines_dropped_total" "Output lines that could not be written.";
+    CERTIFICATE_END: Gauge "certificate_end_seconds" "Expiry time of the HTTPS certificate, in seconds since 1970.";
+}
 
 /// Counts answers, and answers probes.
 #[derive(Default)]
@@ -40,58 +55,26 @@ impl Probes {
     fn metrics(&self, service: &Service, secrets: &Secrets) -> String {
         let counts = service.look(Sessions::counts);
         let is_ready = obstacle(service, secrets).is_none();
+        let rejected = secrets.rejections().map(|(file, why)| (file, u8::from(why.is_some())));
 
-        // A sample consists of its labels as text, and its value.
-        let unlabelled = |value: u64| vec![(String::new(), value)];
-        let version = vec![(format!("{{version=\"{}\"}}", env!("CARGO_PKG_VERSION")), 1)];
-        let answers = self.answers.lock().iter().map(|(code, sum)| (format!("{{code=\"{code}\"}}"), *sum)).collect();
-        let end = secrets.certificate().and_then(|it| it.validity.end().duration_since(UNIX_EPOCH).ok());
-        let rejected = secrets.rejections().map(|(file, why)| (format!("{{file=\"{file}\"}}"), why.is_some().into()));
-
-        let families = [
-            ("info", "Always 1, with the version as a label.", version),
-            ("ready", "1 if /readyz returns 200.", unlabelled(is_ready.into())),
-            ("sessions", "Current number of caller sessions.", unlabelled(counts.sessions as u64)),
-            ("sessions_max", "Maximum number of caller sessions.", unlabelled(SESSIONS_MAX as u64)),
-            ("held", "Locks and permits held by callers.", unlabelled(counts.held as u64)),
-            ("waiting", "Locks and permits awaited by callers.", unlabelled(counts.waiting as u64)),
-            (
-                "sessions_expired_total",
-                "Sessions that expired because they were not renewed.",
-                unlabelled(counts.expired),
-            ),
-            (
-                "file_rejected",
-                "1 if a file is invalid and the service is using its previous contents.",
-                rejected.into(),
-            ),
-            ("answers_total", "Responses, by HTTP status (label `code`).", answers),
-            (
-                "log_lines_dropped_total",
-                "Output lines that could not be written.",
-                unlabelled(daemon::output::dropped_lines()),
-            ),
-            (
-                "certificate_end_seconds",
-                "Expiry time of the HTTPS certificate, in seconds since 1970.",
-                end.map(|end| unlabelled(end.as_secs())).unwrap_or_default(),
-            ),
-        ];
-        families.iter().map(|(name, help, samples)| family_text(name, help, samples)).collect()
+        let mut page = Page::new("plumeria_http");
+        page.facts(&INFO, &[("version", env!("CARGO_PKG_VERSION"))]);
+        page.value(&READY, u8::from(is_ready));
+        page.value(&SESSIONS, counts.sessions);
+        page.value(&SESSIONS_LIMIT, SESSIONS_MAX);
+        page.value(&HELD, counts.held);
+        page.value(&WAITING, counts.waiting);
+        page.value(&EXPIRED, counts.expired);
+        page.labelled(&FILE_REJECTED, "file", rejected);
+        page.labelled(&ANSWERS, "code", self.answers.lock().iter());
+        page.value(&LINES_DROPPED, daemon::output::dropped_lines());
+        if let Some(certificate) = secrets.certificate()
+            && let Ok(end) = certificate.validity.end().duration_since(UNIX_EPOCH)
+        {
+            page.value(&CERTIFICATE_END, end.as_secs());
+        }
+        page.text()
     }
-}
-
-/// Returns the lines of one metric, or nothing if it has no sample.
-fn family_text(name: &str, help: &str, samples: &[(String, u64)]) -> String {
-    if samples.is_empty() {
-        return String::new();
-    }
-    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-    let mut text = format!("# HELP plumeria_http_{name} {help}\n# TYPE plumeria_http_{name} {kind}\n");
-    for (labels, value) in samples {
-        text += &format!("plumeria_http_{name}{labels} {value}\n");
-    }
-    text
 }
 
 /// Why a new caller could not get a lock.

@@ -1,16 +1,6 @@
 //! The metrics that all programs have. docs/reference/metrics.md has the same help texts.
 
-/// Declares constants of the type [`Family`](crate::Family). Each has a kind, a name without the
-/// prefix of the program, and a help text.
-#[macro_export]
-macro_rules! families {
-    ($($constant:ident: $kind:ident $name:literal $help:literal;)*) => {
-        $(pub(crate) const $constant: $crate::Family =
-            $crate::Family { name: $name, kind: $crate::MetricKind::$kind, help: $help };)*
-    };
-}
-
-families! {
+daemon::families! {
     INFO: Gauge "info" "Always 1. Labels give the version, member, cluster name, durability mode and storage medium.";
     START: Gauge "start_time_seconds" "Process start time, in seconds since 1970.";
     MEMORY: Gauge "resident_memory_bytes" "Resident memory size of the process.";

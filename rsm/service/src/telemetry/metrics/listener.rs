@@ -10,7 +10,6 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use wire::Listener;
 
-use super::page;
 use super::report::{Families, Probe};
 
 const LIMITS: Limits = Limits {
@@ -39,7 +38,7 @@ async fn answer<F: Families>(request: Request<Incoming>, probe: Arc<Probe<F>>) -
         return refusal;
     }
     let verdict = match request.uri().path() {
-        "/metrics" => return response(StatusCode::OK, page::CONTENT_TYPE, probe.metrics().await),
+        "/metrics" => return response(StatusCode::OK, daemon::metrics::CONTENT_TYPE, probe.metrics().await),
         "/healthz" => probe.health(),
         "/readyz" => probe.readiness(),
         _ => {

@@ -15,12 +15,10 @@
 mod counters;
 mod families;
 mod listener;
-mod page;
 mod report;
 
 pub(crate) use counters::{Connected, Peer};
 pub use counters::{ConnectionCounters, Labelled, TurnedAway};
 pub(crate) use listener::answer_all;
-pub use page::{Family, Kind as MetricKind, Page};
 pub use report::Families;
 pub(crate) use report::{Probe, SILENT_MAX, status_text};

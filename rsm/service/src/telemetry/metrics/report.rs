@@ -3,13 +3,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use daemon::metrics::Page;
 use rsm::{Handle, MemberId, SlotState, Status};
 use wire::Tls;
 use wire::status::Role;
 
 use super::counters::ConnectionCounters;
 use super::families::*;
-use super::page::Page;
 use crate::expiry;
 use crate::status::{MemberWatch, own_role};
 

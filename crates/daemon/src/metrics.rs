@@ -6,7 +6,17 @@
 use std::fmt::{self, Display, Write};
 
 /// The format as a media type.
-pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Declares constants of the type [`Family`]. Each has a kind, a name without the
+/// prefix of the program, and a help text.
+#[macro_export]
+macro_rules! families {
+    ($($constant:ident: $kind:ident $name:literal $help:literal;)*) => {
+        $(pub(crate) const $constant: $crate::metrics::Family =
+            $crate::metrics::Family { name: $name, kind: $crate::metrics::Kind::$kind, help: $help };)*
+    };
+}
 
 /// A metric with all its samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
