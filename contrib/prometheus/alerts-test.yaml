@@ -282,8 +282,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_jobs{job="a", state="succeeded"}', values: 3x30}
-      - {series: 'plumeria_jobs{job="a", state="lost"}', values: 0x5 1x20}
+      - {series: 'plumeria_job_problem{job="a", state="lost"}', values: _x6 1x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -297,8 +296,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_jobs{job="a", state="running"}', values: 1x30}
-      - {series: 'plumeria_jobs{job="a", state="hung"}', values: 0x5 1x20}
+      - {series: 'plumeria_job_problem{job="a", state="hung"}', values: _x6 1x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -312,7 +310,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_jobs{job="a", state="overdue"}', values: 0 1 1 0 0 1x20}
+      - {series: 'plumeria_job_problem{job="a", state="overdue"}', values: _ 1 1 stale _ 1x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 8m
@@ -357,7 +355,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_quota_used_ratio{job="a", resource="marks"}', values: 0.95x30}
+      - {series: 'plumeria_identity_quota_used_ratio{job="a", resource="marks"}', values: 0.95x30}
     promql_expr_test:
       - expr: *firing
         eval_time: 14m
@@ -371,7 +369,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_quota_refusals_total{job="a", resource="marks"}', values: 0x5 1x20}
+      - {series: 'plumeria_quota_refusal_age_seconds{job="a", resource="marks"}', values: _x6 0+60x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -413,10 +411,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_jobs{job="a", instance="a1", state="overdue"}', values: 0x30}
-      - {series: 'plumeria_missed_starts_total{job="a", instance="a1"}', values: 0x2 1x27}
-      # A backup counts old runs again when it replays its log.
-      - {series: 'plumeria_runs_failed_total{job="a", instance="a2"}', values: 0x7 1x22}
+      - {series: 'plumeria_job_fault_age_seconds{job="a", instance="a1", fault="missed_start"}', values: _x3 0+60x27}
     promql_expr_test:
       - expr: *firing
         eval_time: 10m

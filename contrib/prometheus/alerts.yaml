@@ -296,17 +296,12 @@ groups:
           summary: "Clients of {{ $labels.job }} lost permits."
           description: "The clients died or could not reach the cluster, or an operator took the permits."
 
-      # In the alerts for jobs and quotas, the part after `or on` is for members before 0.1.4. They report no names,
-      # and no checksum of their rules. `last_over_time` keeps an alert active during a failover.
+      # In the alerts for jobs and quotas, `last_over_time` keeps an alert active during a failover.
       - alert: PlumeriaJobFailed
         expr: >
           group by (job, name) (
             last_over_time(plumeria_job_problem{state=~"failed|lost"}[1m])
             or plumeria_job_fault_age_seconds{fault="failed"} < 300)
-          or on (job) group by (job) (
-            plumeria_jobs{state=~"failed|lost"} > 0
-            or increase(plumeria_runs_failed_total[5m]) > 0 and on (job, instance) plumeria_jobs
-              unless on (job, instance) plumeria_access_rules_info)
         labels:
           severity: warning
         annotations:
@@ -315,9 +310,7 @@ groups:
           description: "`lockctl history {{ $labels.name }}` shows the host and the exit status. The alert ends when the job succeeds or its mark is deleted."
 
       - alert: PlumeriaJobHung
-        expr: >
-          group by (job, name) (last_over_time(plumeria_job_problem{state="hung"}[1m]))
-          or on (job) group by (job) (plumeria_jobs{state="hung"} > 0)
+        expr: group by (job, name) (last_over_time(plumeria_job_problem{state="hung"}[1m]))
         labels:
           severity: warning
         annotations:
@@ -330,10 +323,6 @@ groups:
           group by (job, name) (
             last_over_time(plumeria_job_problem{state="overdue"}[1m])
             or plumeria_job_fault_age_seconds{fault="missed_start"} < 900)
-          or on (job) group by (job) (
-            plumeria_jobs{state="overdue"} > 0
-            or increase(plumeria_missed_starts_total[15m]) > 0 and on (job, instance) plumeria_jobs
-              unless on (job, instance) plumeria_access_rules_info)
         for: 5m
         labels:
           severity: warning
@@ -374,9 +363,7 @@ groups:
           description: "`lockctl usage` shows which clients use them."
 
       - alert: PlumeriaQuotaNearLimit
-        expr: >
-          max by (job, identity, resource) (plumeria_identity_quota_used_ratio) > 0.9
-          or on (job, resource) max by (job, resource) (plumeria_quota_used_ratio) > 0.9
+        expr: max by (job, identity, resource) (plumeria_identity_quota_used_ratio) > 0.9
         for: 15m
         labels:
           severity: warning
@@ -386,11 +373,7 @@ groups:
           description: "`lockctl usage` shows its processes."
 
       - alert: PlumeriaQuotaReached
-        expr: >
-          group by (job, identity, resource) (last_over_time(plumeria_quota_refusal_age_seconds[1m]) < 600)
-          or on (job, resource) group by (job, resource) (
-            increase(plumeria_quota_refusals_total[10m]) > 0
-            unless on (job, instance) last_over_time(plumeria_access_rules_info[10m]))
+        expr: group by (job, identity, resource) (last_over_time(plumeria_quota_refusal_age_seconds[1m]) < 600)
         labels:
           severity: warning
         annotations:

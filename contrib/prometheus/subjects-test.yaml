@@ -8,7 +8,6 @@ tests:
     interval: 30s
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x60}
-      - {series: 'plumeria_jobs{job="a", instance="a1", state="overdue"}', values: 1x12 stale}
       - {series: 'plumeria_job_problem{job="a", instance="a1", name="backup", state="overdue"}', values: 1x12 stale}
       - {series: 'plumeria_job_problem{job="a", instance="a2", name="backup", state="overdue"}', values: _x14 1x9}
       - {series: 'plumeria_job_problem{job="a", instance="a2", name="report", state="hung"}', values: _x14 1x9}
@@ -43,9 +42,7 @@ tests:
       - {series: 'plumeria_job_fault_age_seconds{job="a", instance="a1", name="backup", fault="failed"}', values: _ 0+30x40}
       - {series: 'plumeria_job_fault_age_seconds{job="a", instance="a1", name="report", fault="schedule_changed"}', values: _ 0+30x40}
       - {series: 'plumeria_quota_refusal_age_seconds{job="a", instance="a1", identity="shop", resource="marks"}', values: _ 0+30x40}
-      - {series: 'plumeria_quota_refusals_total{job="a", instance="a1", resource="marks"}', values: 0 1x40}
       - {series: 'plumeria_identity_quota_used_ratio{job="a", instance="a1", identity="shop", resource="marks"}', values: 1x40}
-      - {series: 'plumeria_quota_used_ratio{job="a", instance="a1", resource="marks"}', values: 1x40}
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
