@@ -1,5 +1,6 @@
 //! The settings that every program has.
 
+use std::ffi::OsStr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -131,6 +132,10 @@ impl FromStr for LogMib {
 
 impl Setting for LogMib {
     const IS_NUMBER_OR_BOOLEAN: bool = true;
+
+    fn from_variable(value: &OsStr) -> Result<Self, String> {
+        wire::input::text::<String>(value)?.parse()
+    }
 
     fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         u64::deserialize(value)?.to_string().parse().map_err(D::Error::custom)
