@@ -9,7 +9,7 @@ use std::ops::Range;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::input::{check_is_text, find_character, line_of};
+use crate::input::{find_character, line_of};
 use crate::secret::can_be_secret;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -88,9 +88,10 @@ fn sections(bytes: Vec<u8>) -> Result<Vec<Section>, String> {
     if matches!(bytes[..], [0x30, 0x80..=0xff, ..]) {
         return Err("the file is binary (DER or PKCS #12); convert it to PEM with openssl".into());
     }
-    check_is_text(&bytes)?;
+    // Invalid bytes matter only inside a section, which then counts as damaged.
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     // In secrets that come from JSON or a variable, a line end can be the two characters `\n`.
-    let text = String::from_utf8_lossy(&bytes).replace("\\r", "").replace("\\n", "\n");
+    let text = text.replace("\\r", "").replace("\\n", "\n");
 
     let mut sections = Vec::new();
     let mut from = 0;
@@ -171,6 +172,12 @@ mod tests {
         ] {
             assert_eq!(count(&text), Ok(2), "{text}");
         }
+    }
+
+    #[test]
+    fn a_file_may_be_in_utf_16() {
+        let file = format!("\u{feff}{CERTIFICATE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(certificates(file), certificates(CERTIFICATE.into()));
     }
 
     #[test]

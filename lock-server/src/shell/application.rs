@@ -18,7 +18,7 @@ use crate::core::machine::{Machine, Op, Reply, level};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::history::{History, OutageReporter, Recording};
 use crate::shell::metrics::Counters;
-use crate::shell::options::added::AddedFlags;
+use crate::shell::options::table::LockSettings;
 use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
 
@@ -27,7 +27,7 @@ use crate::shell::watches::Watches;
 pub struct LockApplication {
     machine: Machine,
     outlets: Outlets,
-    settings: AddedFlags,
+    settings: LockSettings,
     pub(crate) bootstrap: BootstrapPolicy,
     /// Whether the log has said that the setting `tokens` has no effect.
     has_warned_of_tokens: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Outlets {
 
 impl LockApplication {
     /// An empty machine.
-    pub(crate) fn new(settings: AddedFlags, bootstrap: BootstrapPolicy, outlets: Outlets) -> Self {
+    pub(crate) fn new(settings: LockSettings, bootstrap: BootstrapPolicy, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
         let outages = OutageReporter::new(Arc::clone(&outlets.history), Arc::clone(&outlets.counters));
@@ -110,7 +110,7 @@ impl LockApplication {
         &self.machine
     }
 
-    pub(crate) fn settings(&self) -> &AddedFlags {
+    pub(crate) fn settings(&self) -> &LockSettings {
         &self.settings
     }
 

@@ -4,6 +4,7 @@
 //! A program supplies:
 //!
 //! - its names ([`Program`]), which appear in messages, help texts, variables and metrics,
+//! - its table of settings ([`settings!`]), if it has more than the [`CommonSettings`],
 //! - its state machine ([`rsm::Application`]),
 //! - what serves the connections of its clients ([`Clients`]), for example with [`serve_calls`],
 //! - its own metrics, if it has any ([`Families`]).
@@ -56,6 +57,9 @@ mod status;
 mod store_files;
 mod telemetry;
 
+pub use daemon::families;
+pub use daemon::metrics::{Family, Page};
+
 pub use crate::calls::{Arrival, Call, LargePlace, Responder, Shortcut, no_shortcut, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 #[doc(hidden)]
@@ -67,10 +71,11 @@ pub use crate::forwarding::forwarded_max;
 pub use crate::member::{Member, MemberSettings, ServeError};
 pub use crate::network_threads::NetworkThreads;
 #[doc(hidden)]
-pub use crate::options::bootstrap::{AutoInit, BootstrapPolicy, NoBootstrap};
-pub use crate::options::flags::{ServeFlags, path};
+pub use crate::options::bootstrap::BootstrapPolicy;
+pub use crate::options::common::{CommonSettings, LogMib};
 pub use crate::options::member_list::MemberList;
 pub use crate::options::settings::is_in_memory;
+pub use crate::options::table::{Setting, SettingsSource, SettingsTable, path};
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
@@ -82,4 +87,4 @@ pub use crate::signals::StopSignals;
 pub use crate::status::MemberWatch;
 pub use crate::telemetry::collector::Collector;
 pub use crate::telemetry::logging::LogFormat;
-pub use crate::telemetry::metrics::{ConnectionCounters, Families, Family, Labelled, MetricKind, Page, TurnedAway};
+pub use crate::telemetry::metrics::{ConnectionCounters, Families, Labelled, TurnedAway};

@@ -104,15 +104,18 @@ impl CredentialProvider for KeyFile {
 }
 
 impl KeyFile {
+    /// Far more than two keys and a session token need.
+    const MAX_BYTES: u64 = 1 << 20;
+
     fn read(path: &Path) -> Result<AwsCredential, String> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let text = wire::input::read_text(path, KeyFile::MAX_BYTES);
         text.and_then(|text| KeyFile::parse(&text)).map_err(|problem| format!("{}: {problem}", path.display()))
     }
 
     /// Accepts an env file, and a credentials file of AWS with one profile. No error contains a value.
     fn parse(text: &str) -> Result<AwsCredential, String> {
         let mut values = BTreeMap::new();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if line.is_empty() || line.starts_with(['#', ';', '[']) {
                 continue;
             }
