@@ -15,16 +15,6 @@ use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
 use crate::reservation::{Reservation, ReservationAnswer, ReservationCall};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, SessionId, Submission, TicketUse};
 
-/// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the wall-clock time.
-pub const CLOCK_REVISION: u32 = 7;
-/// First [`wire::REVISION`] with [`AddedCall::MayBootstrap`] and [`AddedCall::AllowBootstrap`].
-pub const BOOTSTRAP_REVISION: u32 = 8;
-/// First [`wire::REVISION`] with [`AddedCall::HistoryWithIdentities`] and [`AddedCall::PreferredPrimaries`].
-#[doc(hidden)]
-pub const IDENTITY_REVISION: u32 = 9;
-/// First [`wire::REVISION`] with [`AddedCall::BackupView`] and [`AddedCall::Forwards`].
-#[doc(hidden)]
-pub const BACKUP_VIEW_REVISION: u32 = 10;
 /// Number of the variant [`Extended::Added`] on the wire.
 const ADDED: u32 = 100;
 
@@ -37,8 +27,8 @@ pub enum AddedCall {
     /// Switches to clock tokens if the primary's settings allow them, and returns the new level. It needs the right
     /// `members`. Repeating the call is safe.
     Upgrade,
-    /// Reads this member's history. The filter applies before the query's limit.
-    History(Box<(HistoryQuery, HistoryFilter)>),
+    /// Keeps the number of a retired call. A member refuses it.
+    RetiredHistory(Box<(HistoryQuery, HistoryFilter)>),
     /// Like [`crate::LockService::submit`]. The requests with the listed numbers are transfers or claims.
     Submit(Submission, Vec<(RequestNumber, TicketUse)>),
     /// Lists the parked locks by name, as [`crate::LockService::list`] does.
@@ -48,32 +38,32 @@ pub enum AddedCall {
         /// Last name of the previous page.
         after: Option<LockName>,
     },
-    /// Like `History`, and also reads the outages in the span. It needs revision 8.
-    #[doc(hidden)]
-    HistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
-    /// Asks whether this member would help to create a cluster without an operator. It needs revision 8.
+    /// Keeps the number of a retired call. A member refuses it.
+    RetiredHistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
+    /// Asks whether this member would help to create a cluster without an operator.
     #[doc(hidden)]
     MayBootstrap,
     /// Lets a member with this bootstrap code help to create a cluster during the next seconds. The code is empty
-    /// for a member that has none. It needs revision 8 and the right `members`.
+    /// for a member that has none. It needs the right `members`.
     #[doc(hidden)]
     AllowBootstrap(String),
-    /// Like `HistoryWithOutages`, and also reads the identities of the records' sessions. It needs revision 9.
+    /// Reads this member's history whatever its role, with the outages in the span and the identities of the records'
+    /// sessions. The filter applies before the query's limit.
     #[doc(hidden)]
     HistoryWithIdentities(Box<(HistoryQuery, HistoryFilter)>),
-    /// Reads this member's setting `preferred-primaries`. It needs revision 9.
+    /// Reads this member's setting `preferred-primaries`.
     #[doc(hidden)]
     PreferredPrimaries,
-    /// Reads this member's view for the backup that it has begun. It needs revision 10 and the right `backup`.
+    /// Reads this member's view for the backup that it has begun. It needs the right `backup`.
     #[doc(hidden)]
     BackupView,
-    /// Asks whether this member has the setting `forward-listen`. It needs revision 10.
+    /// Asks whether this member has the setting `forward-listen`.
     #[doc(hidden)]
     Forwards,
-    /// Takes, extends or frees a reservation. It needs revision 10.
+    /// Takes, extends or frees a reservation.
     #[doc(hidden)]
     Reservation(ReservationCall),
-    /// Lists the reservations by name and id. It needs revision 10.
+    /// Lists the reservations by name and id.
     #[doc(hidden)]
     Reservations {
         /// Common beginning of the names.
@@ -91,22 +81,21 @@ pub enum AddedCall {
 pub enum AddedAnswer {
     /// To `Level` and `Upgrade`.
     Level(Level),
-    /// To `History`.
-    History(HistoryPage),
+    /// Keeps the number of a retired answer.
+    RetiredHistory,
     /// To `Submit`, in the order of the requests.
     Outcomes(Vec<Outcome>),
     /// To `Parked`.
     Parked(Page<ParkedLock>),
-    /// To `HistoryWithOutages`, with the oldest outage first.
-    #[doc(hidden)]
-    HistoryWithOutages(HistoryPage, Vec<Outage>),
+    /// Keeps the number of a retired answer.
+    RetiredHistoryWithOutages,
     /// To `MayBootstrap`.
     #[doc(hidden)]
     MayBootstrap(bool),
     /// To `AllowBootstrap`.
     #[doc(hidden)]
     BootstrapAllowed,
-    /// To `HistoryWithIdentities`. A session without a known identity has no entry.
+    /// To `HistoryWithIdentities`, with the oldest outage first. A session without a known identity has no entry.
     #[doc(hidden)]
     HistoryWithIdentities(HistoryPage, Vec<Outage>, BTreeMap<SessionId, String>),
     /// To `PreferredPrimaries`, ascending.
@@ -171,7 +160,9 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             Extended::Added(AddedCall::BackupView) => "LockService.backup",
             Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
             Extended::Added(
-                AddedCall::History(_) | AddedCall::HistoryWithOutages(_) | AddedCall::HistoryWithIdentities(_),
+                AddedCall::RetiredHistory(_)
+                | AddedCall::RetiredHistoryWithOutages(_)
+                | AddedCall::HistoryWithIdentities(_),
             ) => "LockService.history",
             Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
             Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",

@@ -7,16 +7,11 @@
 //!   renew(keep-alives)                 ──▶   answers after the next tick
 //!   submit, open, close, ...           ──▶
 //! ```
-//!
-//! A member of an earlier version does not know the first three calls. It needs a callback
-//! connection for each session, and a call for each keep-alive.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Notice, Refusal, Renewed, SessionId};
 
-/// First [`wire::REVISION`] whose members know the calls `attach`, `renew` and `fetch_notices`.
-pub const ATTACH_REVISION: u32 = 4;
 /// Most sessions in one call of `attach` or `renew`.
 pub const SESSIONS_IN_CALL_MAX: usize = 4096;
 /// Longest time for which a member holds back the answer to `fetch_notices`, ms.

@@ -180,15 +180,11 @@ mod value;
 mod waits;
 mod watch;
 
-pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
-#[doc(hidden)]
-pub use added::{BACKUP_VIEW_REVISION, BOOTSTRAP_REVISION, IDENTITY_REVISION};
+pub use added::{AddedAnswer, AddedCall, Extended, Level};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use condition::Condition;
-pub use connection::{
-    ATTACH_REVISION, Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof,
-};
+pub use connection::{Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof};
 pub use force::{ForceRelease, ForcedGrant};
 pub use ids::{FencingToken, LockName, Mode, NameError, RequestNumber, SessionId};
 pub use job::{
@@ -199,25 +195,21 @@ pub use lock_set::{LOCK_SET_MAX, LockSet, LockSetError};
 pub use mark::{Mark, Marked, PERIOD_LEAD_MAX, PERIOD_MAX, Period, PeriodError, SetMark};
 pub use members::{About, MemberChange};
 pub use notice::{NOTICES_MAX, Notice};
-pub use permit::{PERMIT_REVISION, PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
+pub use permit::{PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
 pub use query::{Activity, Holder, LockEntry, PAGE_MAX_ENTRIES, Query, QueryAnswer, RetainedLocks, Waiter};
 pub use recovery::{
     DeadSession, GroupName, PendingRecovery, RECOVERIES_MAX, RECOVERY_TIMEOUT, Recoverer, RecoveryAnswer,
     RecoveryGroup, RecoveryReport, RecoveryStep, RecoveryToken,
 };
-pub use service::{
-    LockCallback, LockCallbackClient, LockCallbackRequest, LockCallbackResponse, LockService, LockServiceClient,
-    LockServiceRequest, LockServiceResponse, Refusal,
-};
+pub use service::{LockService, LockServiceClient, LockServiceRequest, LockServiceResponse, Refusal};
 pub use session::{
     ClientIdentity, KeepAlive, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, Open, OpenWith, Opened, Renewed, SessionEnd,
     SessionOptions, lease_margin, tick_interval,
 };
 pub use ticket::{Ticket, TicketError, TicketSecret};
-pub use transfer::{ParkedLock, TRANSFER_MAX, TRANSFER_REVISION, TicketUse};
+pub use transfer::{ParkedLock, TRANSFER_MAX, TicketUse};
 pub use usage::{
-    Amounts, Evicted, IDENTITY_MAX_BYTES, IdentityUse, Nesting, OwnedSession, Page, Quota, ResourceUse, TEAM_REVISION,
-    Usage,
+    Amounts, Evicted, IDENTITY_MAX_BYTES, IdentityUse, Nesting, OwnedSession, Page, Quota, ResourceUse, Usage,
 };
 pub use value::{LockValue, Publish, Published, ValueError};
 pub use waits::*;

@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, LockName, SessionId, WatchPosition};
 
-/// First [`wire::REVISION`] with semaphores, marks and [`crate::Listing`]s.
-pub const PERMIT_REVISION: u32 = 4;
-
 /// The limit and weight of a permit request. The request is granted once it is first in the queue and its weight,
 /// added to that of all holders, does not exceed its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

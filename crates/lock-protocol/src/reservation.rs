@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, IDENTITY_MAX_BYTES, LockName, PermitSize, Resource, SessionId};
 
-/// First [`wire::REVISION`] with reservations.
-pub const RESERVATION_REVISION: u32 = 10;
 /// Shortest term.
 pub const TERM_MIN: Duration = Duration::from_secs(1);
 /// Longest term that ends.

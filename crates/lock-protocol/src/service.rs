@@ -1,4 +1,6 @@
-//! The server's service, and the service of a client on a callback connection.
+//! The service of a member.
+//!
+//! A call's number is its position, so new calls go at the end, and a retired call keeps its place.
 //!
 //! A handler submits ops, waits for their replies, and turns them into an answer. tarpc drops the
 //! handler at the request's deadline or when the caller disconnects. The submitted ops are still
@@ -6,14 +8,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{HistoryPage, HistoryQuery};
+use crate::history::HistoryQuery;
 use crate::{
     About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LocksPage, Mark,
-    Marked, MemberChange, MemberStatus, Nesting, Notice, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
-    PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits,
-    Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark,
-    Submission, Usage,
+    Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges,
+    Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits, RenewedSessions,
+    RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
 
 /// Why a server rejected a request. Some variants guarantee that nothing was executed. For the others, the client
@@ -47,6 +48,13 @@ pub enum Refusal {
     Denied(String),
 }
 
+impl Refusal {
+    /// The answer to a call that only unsupported clients make.
+    pub fn retired() -> Refusal {
+        Refusal::Invalid("this client is too old for the cluster: upgrade it to the members' version".into())
+    }
+}
+
 /// The service of a member.
 #[tarpc::service]
 pub trait LockService {
@@ -54,8 +62,8 @@ pub trait LockService {
     async fn open(open: Open) -> Result<Opened, Refusal>;
     /// Executes requests. The outcomes are in the order of the requests.
     async fn submit(submission: Submission) -> Result<Vec<Outcome>, Refusal>;
-    /// Renews a lease. The server answers after the next tick.
-    async fn keep_alive(keep_alive: KeepAlive) -> Result<Renewed, Refusal>;
+    /// Keeps the number of a retired call. A member answers [`Refusal::retired`].
+    async fn retired_keep_alive(keep_alive: KeepAlive) -> Result<(), Refusal>;
     /// Ends a session, frees its locks and removes it from all queues. Succeeds if the session has
     /// already ended. Refused if the session requires recovery and holds exclusive locks. Such a
     /// session ends with `end`, which states whether its work was flushed.
@@ -83,21 +91,19 @@ pub trait LockService {
     async fn force_kept(name: LockName, token: FencingToken) -> Result<Vec<ForcedGrant>, Refusal>;
     /// Returns this member's state, part by part.
     async fn backup(request: BackupRequest) -> Result<BackupAnswer, Refusal>;
-    /// Publishes a value with a lock. Returns [`Refusal::Invalid`] until all members support
-    /// values. This call and the calls below need revision 1 of the server; see [`wire::REVISION`].
+    /// Publishes a value with a lock.
     async fn publish(publish: Publish) -> Result<Published, Refusal>;
     /// Reads locks with their values. The page contains all changes that were made before the call.
     async fn read_locks(read: ReadLocks) -> Result<LocksPage, Refusal>;
     /// Returns the changes after a position. If there are none yet, it waits for one.
     async fn fetch_changes(fetch: FetchChanges) -> Result<Changes, Refusal>;
-    /// Succeeds if all members know semaphores and marks, and records that in the replicated state
-    /// (L36). Otherwise it returns [`Refusal::Invalid`]. `name` is the semaphore that the client
-    /// wants, for the access rules. This call and the calls below need [`crate::PERMIT_REVISION`].
+    /// Only checks that the access rules let this client use the semaphore. Clients of version 0.1.9 call it before
+    /// their first permit.
     async fn enable_permits(name: LockName) -> Result<(), Refusal>;
     /// Like `force_release`, for the permit with this token. Returns at most one grant.
     async fn force_permit(force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal>;
-    /// Marks a period as done. Returns [`Refusal::Invalid`] until all members know marks, and if
-    /// the period begins more than [`crate::PERIOD_LEAD_MAX`] in the future.
+    /// Marks a period as done. Returns [`Refusal::Invalid`] if the period begins more than [`crate::PERIOD_LEAD_MAX`]
+    /// in the future.
     async fn set_mark(mark: SetMark) -> Result<Marked, Refusal>;
     /// Deletes the mark of this name if it has this token, and returns it. With the token, a
     /// repeated request cannot delete the mark of a later run.
@@ -109,19 +115,17 @@ pub trait LockService {
     /// Returns the name of the cluster and the version of this member, whatever its role.
     async fn about() -> About;
     /// Proves that these sessions belong to this connection, which gets their notices from now on (L30).
-    /// Returns for each of them whether it exists with this nonce. This call and the calls below need
-    /// [`crate::ATTACH_REVISION`].
+    /// Returns for each of them whether it exists with this nonce.
     async fn attach(proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal>;
     /// Renews the leases of several sessions. The server answers after the next tick.
     async fn renew(keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal>;
     /// Waits for notices to the sessions of this connection. The list is empty after
     /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
     async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
-    /// Like `renew`, with the version of each session's waits. This call and the calls below need
-    /// [`crate::TEAM_REVISION`].
+    /// Like `renew`, with the version of each session's waits.
     async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
-    /// Like `set_mark`, for a run with an outcome. Returns `None` and does nothing while a member may not
-    /// know such runs. The client then uses `set_mark`.
+    /// Like `set_mark`, for a run with an outcome. Only a primary of version 0.1.9 or earlier returns `None`,
+    /// while its cluster cannot store such runs yet. It has then done nothing.
     async fn begin_run(run: BeginRun) -> Result<Option<Box<Begun>>, Refusal>;
     /// Records the outcome of a run. Returns false if the run has lost its lock, has another outcome, or
     /// is not stored any more.
@@ -136,26 +140,17 @@ pub trait LockService {
     /// request is safe. The access rules must allow `force-release` for all names.
     async fn end_session(session: SessionId, now: bool) -> Result<Evicted, Refusal>;
     /// Records a nesting of the caller's session. Returns false if the parent is not an older live
-    /// session, or while a member may not know nestings.
+    /// session.
     async fn set_parent(nesting: Nesting) -> Result<bool, Refusal>;
     /// Lists all nestings of live sessions by the inner session. `prefix` is any prefix that the client
     /// may list.
     async fn nestings(prefix: String, after: Option<SessionId>) -> Result<Page<Nesting>, Refusal>;
     /// Returns the use of the primary's resources, and a page of the identities behind this one.
     async fn usage(after: Option<String>) -> Result<Usage, Refusal>;
-    /// Reads this member's own history, whatever its role.
-    async fn history(query: HistoryQuery) -> Result<HistoryPage, Refusal>;
+    /// Keeps the number of a retired call. A member answers [`Refusal::retired`].
+    async fn retired_history(query: HistoryQuery) -> Result<(), Refusal>;
     /// Lists the queued acquires of a session, without an op (L11).
     async fn list_waits(session: SessionId) -> Result<SessionWaits, Refusal>;
-}
-
-/// The service of a client on a callback connection, which it needs if one side lacks
-/// [`crate::ATTACH_REVISION`].
-#[tarpc::service]
-pub trait LockCallback {
-    /// Delivers notices. When the call returns, the client has received them, but may not have
-    /// acted on them yet.
-    async fn notify(notices: Vec<Notice>);
 }
 
 #[cfg(test)]

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientIdentity, FencingToken, LockName, SessionId, TicketSecret};
 
-/// First [`wire::REVISION`] with [`crate::AddedCall::Submit`] and [`crate::AddedCall::Parked`].
-pub const TRANSFER_REVISION: u32 = 7;
 /// Maximum time for which a transfer can park a lock.
 pub const TRANSFER_MAX: Duration = Duration::from_secs(3600);
 

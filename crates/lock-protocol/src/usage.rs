@@ -1,14 +1,12 @@
 //! What each client identity uses of a shared cluster (L37), and the end of a session by force (L38).
 //!
 //! A *team* is the clients of one identity. In the code, *teams* also names the features of
-//! revision 6: quotas, outcomes of runs and the history.
+//! level 6: quotas, outcomes of runs and the history.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{SessionEntry, SessionId};
 
-/// First [`wire::REVISION`] with quotas, the outcomes of runs and the history.
-pub const TEAM_REVISION: u32 = 6;
 /// Longest client identity, bytes.
 pub const IDENTITY_MAX_BYTES: usize = 255;
 

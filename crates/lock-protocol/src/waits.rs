@@ -16,9 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{KeepAlive, RenewedSessions, RequestNumber};
 
-/// First [`wire::REVISION`] whose members know the calls `renew_waits` and `list_waits`.
-pub const WAITS_REVISION: u32 = 6;
-
 /// The request of `renew_waits`.
 pub type RenewWaits = Vec<KeepAlive>;
 

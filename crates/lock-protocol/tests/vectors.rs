@@ -34,7 +34,7 @@ struct Vectors(String);
 
 impl Vectors {
     fn add(&mut self, name: &str, message: &dyn Debug, body: &[u8]) {
-        let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex(body);
         writeln!(self.0, "\n# {message:?}\n{name} {:08x}{hex}", body.len()).expect("a string has room");
     }
 
@@ -56,6 +56,10 @@ impl Vectors {
         let body = encoded(&Response { request_id: ID, message: Ok(&message) });
         self.add(&format!("answer/{name}"), &message, &body);
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {
@@ -339,7 +343,8 @@ fn owners(vectors: &mut Vectors) {
     vectors.answer("usage", Answer::Usage(Ok(Usage { resources, identities: page(shop) })));
 }
 
-fn records(vectors: &mut Vectors) {
+#[test]
+fn the_call_for_the_history_keeps_its_number_and_bytes() {
     use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Impact, Kind, Order, Outage, Record};
 
     let (start_ms, end_ms) = (1_800_000_000_000, 1_800_003_600_000);
@@ -351,7 +356,9 @@ fn records(vectors: &mut Vectors) {
         order: Order::Latest,
         limit: 1000,
     };
-    vectors.call("history", Call::History { query: query.clone() });
+    let call = AddedCall::HistoryWithIdentities(Box::new((query, Default::default())));
+    assert_eq!(hex(&encoded(&call)), "0801610180a0f1c2b13480fdccc4b13400e80700000000");
+
     let record = Record {
         resource: Resource::Lock(name("a")),
         kind: Kind::Wait,
@@ -369,13 +376,13 @@ fn records(vectors: &mut Vectors) {
     };
     let gaps = vec![Gap { start_ms, end_ms: start_ms + 1000, cause: GapCause::Down }];
     let page = HistoryPage { records: vec![record], more: false, gaps, now_ms: end_ms, threshold_ms: 1000 };
-    vectors.answer("history", Answer::History(Ok(page)));
-    let call = AddedCall::HistoryWithOutages(Box::new((query, Default::default())));
-    vectors.call("history_with_outages", Extended::<Call, _>::Added(call));
     let (shortest_lease_ms, impact) = (Some(15_000), Impact::LeaseExceeded);
     let outage = Outage { start_ms, end_ms, start_estimated: false, shortest_lease_ms, impact };
-    let answer = AddedAnswer::HistoryWithOutages(HistoryPage::default(), vec![outage]);
-    vectors.answer("history_with_outages", Extended::<Answer, Result<_, Refusal>>::Added(Ok(answer)));
+    let answer = AddedAnswer::HistoryWithIdentities(page, vec![outage], Default::default());
+    let expected = "0701000161000707696e64657865720568c3b67374f0a204c80101010080a0f1c2b1340080fdccc4b134050001030769\
+        6e64657865720568c3b67374f0a204ffffffffffffff0f000180a0f1c2b134e8a7f1c2b1340280fdccc4b134e8070180\
+        a0f1c2b13480fdccc4b134000198750300";
+    assert_eq!(hex(&encoded(&answer)), expected);
 }
 
 fn transfers(vectors: &mut Vectors) {
@@ -491,7 +498,7 @@ fn reserved_permit() -> Reservation {
 #[test]
 fn the_published_vectors_have_the_bytes_of_the_messages() {
     check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs]);
-    check(OPERATOR_FILE, &[jobs, owners, records]);
+    check(OPERATOR_FILE, &[jobs, owners]);
     check(TRANSFER_FILE, &[transfers]);
     check(RESERVATION_FILE, &[reservation_calls, reservation_answers, reservation_listings]);
 }

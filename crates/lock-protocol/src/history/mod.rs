@@ -16,7 +16,7 @@ use crate::{ClientIdentity, FencingToken, LockName, LockValue, Mode, Resource, S
 pub use filter::{HistoryFilter, Position};
 pub use json::RecordJson;
 #[doc(hidden)]
-pub use outage::{Impact, OUTAGE_REVISION, OUTAGES_MAX, Outage};
+pub use outage::{Impact, OUTAGES_MAX, Outage};
 pub use selection::Selection;
 
 /// Maximum number of records in a [`HistoryPage`].

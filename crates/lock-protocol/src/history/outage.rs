@@ -4,10 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// First [`wire::REVISION`] with [`crate::AddedCall::HistoryWithOutages`].
-#[doc(hidden)]
-pub const OUTAGE_REVISION: u32 = 8;
-
 /// Most outages in an answer. It has the latest ones.
 #[doc(hidden)]
 pub const OUTAGES_MAX: usize = 100;

@@ -19,16 +19,9 @@ impl Service {
         match call {
             AddedCall::Level => self.level().await.map(AddedAnswer::Level),
             AddedCall::Upgrade => self.refusals.answer(self.upgrade().await).map(AddedAnswer::Level),
-            AddedCall::History(asked) => {
-                self.on_filtered_history(asked.0, asked.1).await.map(|(page, ..)| AddedAnswer::History(page))
-            }
-            AddedCall::HistoryWithOutages(asked) => {
-                let (page, outages, _) = self.on_filtered_history(asked.0, asked.1).await?;
-                Ok(AddedAnswer::HistoryWithOutages(page, outages))
-            }
+            AddedCall::RetiredHistory(_) | AddedCall::RetiredHistoryWithOutages(_) => Err(Refusal::retired()),
             AddedCall::HistoryWithIdentities(asked) => {
-                let (page, outages, identities) =
-                    self.count(Request::Query, self.on_filtered_history(asked.0, asked.1)).await?;
+                let (page, outages, identities) = self.count(Request::Query, self.on_history(asked.0, asked.1)).await?;
                 Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))
             }
             AddedCall::PreferredPrimaries => Ok(AddedAnswer::PreferredPrimaries(self.edge.preferred.ids())),

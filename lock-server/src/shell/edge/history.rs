@@ -1,22 +1,14 @@
 //! The handler that reads this member's history.
 
 use lock_protocol::Refusal;
-use lock_protocol::history::{HistoryFilter, HistoryPage, HistoryQuery, Selection};
+use lock_protocol::history::{HistoryFilter, HistoryQuery, Selection};
 
 use super::access::Action;
 use super::service::Service;
 use crate::shell::history::Answer;
 
 impl Service {
-    pub(super) async fn on_history(&self, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
-        self.on_filtered_history(query, HistoryFilter::default()).await.map(|(page, ..)| page)
-    }
-
-    pub(super) async fn on_filtered_history(
-        &self,
-        query: HistoryQuery,
-        filter: HistoryFilter,
-    ) -> Result<Answer, Refusal> {
+    pub(super) async fn on_history(&self, query: HistoryQuery, filter: HistoryFilter) -> Result<Answer, Refusal> {
         let listable = self.caller.listable();
         if !(filter.within_rights && listable.iter().any(|prefix| prefix.starts_with(&query.prefix))) {
             self.caller.may(Action::List, &query.prefix)?;

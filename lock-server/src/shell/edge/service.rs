@@ -8,13 +8,13 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use lock_protocol::history::{HistoryPage, HistoryQuery};
+use lock_protocol::history::HistoryQuery;
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupHeader, BackupRequest, BeginRun, Begun, Changes, Condition, DeletedMarks,
     EndRun, Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
     Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith,
     Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
-    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
+    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
     SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
 use rsm::limits::ADDRESS_MAX_BYTES;
@@ -65,12 +65,8 @@ impl LockService for Service {
         self.on_submit(submission, &[]).await
     }
 
-    async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        let work = async {
-            let (_, renewal) = self.renewals(vec![keep_alive]).await?.pop().ok_or(Refusal::Unknown)?;
-            renewal.map(Renewed::from)
-        };
-        self.count(Request::KeepAlive, work).await
+    async fn retired_keep_alive(self, _: Context, _: KeepAlive) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
@@ -313,8 +309,8 @@ impl LockService for Service {
         self.count(Request::Query, self.on_usage(after)).await
     }
 
-    async fn history(self, _: Context, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
-        self.count(Request::Query, self.on_history(query)).await
+    async fn retired_history(self, _: Context, _: HistoryQuery) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn about(self, _: Context) -> About {

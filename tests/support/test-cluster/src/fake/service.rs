@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use lock_protocol::history::{HistoryPage, HistoryQuery};
+use lock_protocol::history::HistoryQuery;
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Holder, Job, KeepAlive, Listed, Listing, Load, LockEntry,
@@ -37,6 +37,27 @@ impl Server {
             return Ok(());
         }
         Err(Refusal::NotPrimary { hint: self.control.addresses.lock().get(primary).cloned() })
+    }
+}
+
+impl Server {
+    async fn renew_one(&self, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
+        self.check_primary()?;
+        if self.control.freeze.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+        if self.control.table.lock().on_time() {
+            self.control.notify_all();
+        }
+        let table = self.control.table.lock();
+        if table.gone.contains(&keep_alive.session) {
+            return Err(Refusal::SessionGone);
+        }
+        let notices = table
+            .notices()
+            .into_iter()
+            .filter(|(session, notice)| *session == keep_alive.session && !matches!(notice, Notice::Granted { .. }));
+        Ok(Renewed { stamp: keep_alive.stamp, notices: notices.map(|(_, notice)| notice).collect(), more: false })
     }
 }
 
@@ -163,8 +184,8 @@ impl LockService for Server {
         Err(Refusal::Invalid("this server is a fake".into()))
     }
 
-    async fn history(self, _: Context, _: HistoryQuery) -> Result<HistoryPage, Refusal> {
-        Err(Refusal::Invalid("this server is a fake".into()))
+    async fn retired_history(self, _: Context, _: HistoryQuery) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn about(self, _: Context) -> About {
@@ -200,23 +221,8 @@ impl LockService for Server {
         Err(Refusal::ViewChanging)
     }
 
-    async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        self.check_primary()?;
-        if self.control.freeze.load(Ordering::SeqCst) {
-            std::future::pending::<()>().await;
-        }
-        if self.control.table.lock().on_time() {
-            self.control.notify_all();
-        }
-        let table = self.control.table.lock();
-        if table.gone.contains(&keep_alive.session) {
-            return Err(Refusal::SessionGone);
-        }
-        let notices = table
-            .notices()
-            .into_iter()
-            .filter(|(session, notice)| *session == keep_alive.session && !matches!(notice, Notice::Granted { .. }));
-        Ok(Renewed { stamp: keep_alive.stamp, notices: notices.map(|(_, notice)| notice).collect(), more: false })
+    async fn retired_keep_alive(self, _: Context, _: KeepAlive) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
@@ -225,10 +231,10 @@ impl LockService for Server {
         Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())
     }
 
-    async fn renew(self, context: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
+    async fn renew(self, _: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
         let mut answers = Vec::new();
         for keep_alive in keep_alives {
-            answers.push((keep_alive.session, self.clone().keep_alive(context, keep_alive).await));
+            answers.push((keep_alive.session, self.renew_one(keep_alive).await));
         }
         let load = Load { spread_ms: self.control.spread_ms.load(Ordering::SeqCst), is_crowded: false };
         Ok(RenewedSessions { answers, load })
