@@ -105,11 +105,16 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 	case places <- struct{}{}:
 	case <-ctx.Done():
 		return answer, errInterrupted
-	case <-k.conn.Done():
+	case <-k.done:
 		return answer, errInterrupted
 	}
 	results, s := make(chan result[T], 1), k.session
 	s.enter()
+	// The connection may be a spare one by now.
+	if s.link != k {
+		s.mu.Unlock()
+		return answer, errInterrupted
+	}
 	sent := s.now.mono
 	if !isFetch {
 		k.calls = append(k.calls, &sent)
@@ -139,7 +144,7 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 			}
 		}
 		return answer, errInterrupted
-	case <-k.conn.Done():
+	case <-k.done:
 		return answer, errInterrupted
 	}
 	if got.refusal != nil {

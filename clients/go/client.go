@@ -146,14 +146,14 @@ func (c *Client) open() error {
 	c.lineage.mu.Unlock()
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
-	// In a quiet cluster, a client has only the connection to the primary.
-	others := newPool(c)
-	defer others.clear()
-	found, err := (&search[opened]{errand: newErrand(others, newOpener(c).greet)}).run(ctx)
+	// A short job needs only the connection to the primary.
+	others, opener := newPool(c), newOpener(c)
+	defer others.close()
+	conn, err := newSearch(others, opener.greet, nil, nil).run(ctx)
 	if err != nil {
 		return err
 	}
-	conn, own := found.conn, found.answer
+	own := opener.openedOn(conn)
 	if own.session <= seen {
 		return refuseSmallerTokens(ctx, conn, own.session, seen)
 	}

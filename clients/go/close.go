@@ -205,16 +205,16 @@ func (c *Client) loseSession(ctx context.Context) error {
 	s.end(errSessionGone)
 	s.mu.Unlock()
 	others := newPool(c)
-	defer others.clear()
-	closes := search[bool]{errand: newErrand(others, func(ctx context.Context, conn *wire.Conn) (bool, error) {
-		alive, err := s.prove(ctx, conn)
+	defer others.close()
+	closeAtPrimary := func(conn *wire.Conn) error {
+		err := s.prove(conn)
 		if err == nil {
 			_, err = wire.Do(ctx, conn, wire.Close(s.id))
 		}
-		return alive, err
-	})}
-	if found, err := closes.run(ctx); err == nil {
-		found.conn.Close(errClosed)
+		return err
+	}
+	if conn, err := newSearch(others, closeAtPrimary, nil, nil).run(ctx); err == nil {
+		conn.Close(errClosed)
 	} else if err != errSessionGone {
 		return err
 	}

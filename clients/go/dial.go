@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -10,41 +11,53 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
+var errDialExited = errors.New("Config.Dial ended without a result")
+
 // dial opens one connection in the background.
 type dial struct {
 	endpoint string
-	created  time.Time
+	// The members that may answer. It is zero unless the dial is for a spare connection.
+	wanted wire.MemberSet
 	// When its turn came, or nil while it waits for that.
 	began  atomic.Pointer[time.Time]
 	cancel context.CancelFunc
-	// Closed when the fields below are set.
-	done chan struct{}
+	// The result of a successful dial.
 	conn *wire.Conn
-	err  error
-	took time.Duration
 }
 
 // welcomes has the time.Time at which each address last welcomed any client of this process.
 var welcomes sync.Map
 
 // startDial dials a member, which must belong to the client's own cluster (C4). The timeout limits the TCP connect.
-func (p *pool) startDial(endpoint string, timeout time.Duration) *dial {
-	c, notBefore := p.client, p.notBefore
-	ctx, cancel := context.WithCancel(context.Background())
-	d := &dial{endpoint: endpoint, created: time.Now(), cancel: cancel, done: make(chan struct{})}
+func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Duration) *dial {
+	ctx, cancel := context.WithCancel(p.context)
+	d := &dial{endpoint: endpoint, wanted: wanted, cancel: cancel}
+	p.dials = append(p.dials, d)
 	go func() {
-		defer signal(p.changed)
-		defer close(d.done)
-		defer cancel()
-		sleep(ctx, time.Until(notBefore))
-		if d.err = handshakeTurns.awaitStart(ctx, latestDial(c.current.Load())); d.err == nil {
-			d.conn, d.err = d.run(ctx, c, timeout)
-		}
+		err := errDialExited
+		// Config.Dial can end the goroutine (C12).
+		defer func() {
+			select {
+			case p.events <- event{dial: d, err: err}:
+			case <-ctx.Done():
+				d.discard()
+			}
+		}()
+		d.conn, err = d.run(ctx, p.client, timeout)
 	}()
 	return d
 }
 
 func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire.Conn, error) {
+	queue, latest := &handshakeTurns.arriving, time.Time{}
+	if d.wanted != 0 {
+		queue = &handshakeTurns.spare
+	} else if s := c.current.Load(); s != nil {
+		queue, latest = &handshakeTurns.returning, latestDial(s)
+	}
+	if err := handshakeTurns.awaitStart(ctx, queue, latest); err != nil {
+		return nil, err
+	}
 	began := time.Now()
 	d.began.Store(&began)
 	// A connect without an answer has no place in a queue to lose, and the system repeats it ever more rarely.
@@ -53,15 +66,9 @@ func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire
 		defer cancel()
 		return c.config.Dial(ctx, network, address)
 	}
-	interval := never
-	if c.route.mayBeShared(d.endpoint) {
-		interval = overlapInterval(timeout)
-	}
 	ctx, cancel := context.WithTimeout(ctx, longer(timeout, welcomeTimeout(c.config.Lease)))
 	defer cancel()
-	conn, err := overlap(ctx, interval, func(ctx context.Context) (*wire.Conn, error) {
-		return handshakeTurns.dial(ctx, connect, d.endpoint, c.certificates.current(c.warn))
-	})
+	conn, err := handshakeTurns.dial(ctx, connect, d.endpoint, d.wanted, c.certificates.current(c.warn))
 	if err != nil {
 		return nil, err
 	}
@@ -71,30 +78,29 @@ func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire
 	}
 	welcomes.Store(d.endpoint, time.Now())
 	// A late welcome measures the member's queue, not the network.
-	d.took = shorter(time.Since(began), timeout)
+	c.route.onDialled(shorter(time.Since(began), timeout))
 	return conn, nil
 }
 
-// silence returns how long the address has kept this dial waiting. The wait for a turn does not count, and an address
-// that welcomes other clients of the process is busy, not silent.
-func (d *dial) silence() time.Duration {
-	began := d.began.Load()
-	if began == nil {
-		return 0
+// age returns how long the dial has run. The wait for a turn does not count.
+func (d *dial) age() time.Duration {
+	if began := d.began.Load(); began != nil {
+		return time.Since(*began)
 	}
-	silence := time.Since(*began)
-	if welcomed, isKnown := welcomes.Load(d.endpoint); isKnown {
-		silence = shorter(silence, time.Since(welcomed.(time.Time)))
-	}
-	return silence
+	return 0
 }
 
-// abandon ends the dial, and closes its connection if it has just succeeded. It does not block.
-func (d *dial) abandon() {
-	d.cancel()
-	go func() {
-		if <-d.done; d.err == nil {
-			d.conn.Close(errClosed)
-		}
-	}()
+// silence is like age, but an address that welcomes other clients of the process is busy, not silent.
+func (d *dial) silence() time.Duration {
+	if welcomed, isKnown := welcomes.Load(d.endpoint); isKnown {
+		return shorter(d.age(), time.Since(welcomed.(time.Time)))
+	}
+	return d.age()
+}
+
+// discard closes the connection of a dial that has ended, if it has one.
+func (d *dial) discard() {
+	if d.conn != nil {
+		d.conn.Close(errClosed)
+	}
 }

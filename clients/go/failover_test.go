@@ -2,10 +2,12 @@ package plumeria
 
 import (
 	"context"
+	"encoding/binary"
 	"io"
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -45,17 +47,20 @@ func queuedClient(t *testing.T, lease time.Duration, endpoints ...string) (*Clie
 	return &Client{config: Config{Lease: lease, Dial: q.dial}, route: route{configured: endpoints}}, q
 }
 
+var admitted atomic.Uint64
+
+// admit welcomes a client as a member with a new id.
 func admit(t *testing.T, socket net.Conn) {
 	must(io.ReadFull(socket, make([]byte, 51)))(t)
-	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 24)+"\x04\x00\x0a\x00\x00\x00"))(t)
+	member := string(binary.LittleEndian.AppendUint64(nil, admitted.Add(1)))
+	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 16)+member+"\x04\x00\x0a\x00\x00\x00"))(t)
 }
 
-// searching runs a search whose greeting has no answer but its error.
-func searching(ctx context.Context, p *pool, greet func(*wire.Conn) error) *future[*attempt[bool]] {
-	work := func(_ context.Context, conn *wire.Conn) (bool, error) { return true, greet(conn) }
-	return start(func() (*attempt[bool], error) {
-		defer p.clear()
-		return (&search[bool]{errand: newErrand(p, work)}).run(ctx)
+// searching runs a search without a session.
+func searching(ctx context.Context, p *pool, greet func(*wire.Conn) error) *future[*wire.Conn] {
+	return start(func() (*wire.Conn, error) {
+		defer p.close()
+		return newSearch(p, greet, nil, nil).run(ctx)
 	})
 }
 
@@ -66,7 +71,7 @@ func TestL32AClientKeepsItsPlaceAtASlowMemberWhileItTriesOthers(t *testing.T) {
 	found := searching(limited(t), newPool(client), accepts)
 	unused := q.at(t, "hangs:1", 1)[0]
 	admit(t, q.at(t, "slow:1", 1)[0])
-	must(found.get())(t).conn.Close(errClosed)
+	must(found.get())(t).Close(errClosed)
 	equal(t, len(q.at(t, "slow:1", 1)), 1)
 
 	time.AfterFunc(deadline, func() { unused.Close() })
@@ -80,7 +85,7 @@ func TestL32ALateAnswerToAGreetingCountsWhileTheClientTriesOthers(t *testing.T) 
 	admit(t, q.at(t, "late:1", 1)[0])
 	q.at(t, "hangs:1", 1)
 	answers <- nil
-	must(found.get())(t).conn.Close(errClosed)
+	must(found.get())(t).Close(errClosed)
 	equal(t, len(q.at(t, "late:1", 1)), 1)
 }
 
@@ -92,8 +97,9 @@ func TestADialWithoutAWelcomeIsRepeatedInTheEnd(t *testing.T) {
 
 func TestL32AnAddressThatWelcomesOtherClientsOfTheProcessIsNotSilent(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "busy:1", "other:1")
-	waiting := newPool(client).startDial("busy:1", time.Hour)
-	defer waiting.abandon()
+	p := newPool(client)
+	defer p.close()
+	waiting := p.startDial("busy:1", 0, time.Hour)
 	q.at(t, "busy:1", 1)
 	anHourAgo := time.Now().Add(-time.Hour)
 	waiting.began.Store(&anHourAgo)
@@ -101,34 +107,16 @@ func TestL32AnAddressThatWelcomesOtherClientsOfTheProcessIsNotSilent(t *testing.
 	equal(t, waiting.silence() >= time.Hour, true)
 	found := searching(limited(t), newPool(client), accepts)
 	admit(t, q.at(t, "busy:1", 2)[1])
-	must(found.get())(t).conn.Close(errClosed)
+	must(found.get())(t).Close(errClosed)
 	equal(t, waiting.silence() < time.Hour, true)
-}
-
-func TestOneSilentServerInARoundGetsTheLongTimeoutAndASessionPausesBriefly(t *testing.T) {
-	client, _ := queuedClient(t, 15*time.Second)
-	for silences, seconds := range []time.Duration{1, 1, 1, 2, 1, 1, 1, 4, 1, 1, 1, 5, 1} {
-		equal(t, client.dialTimeout(3, silences), seconds*time.Second)
-	}
-	client.config.Lease = time.Second
-	equal(t, client.roundPause(100, true), 100*time.Millisecond)
-	equal(t, client.roundPause(100, false), time.Second)
 }
 
 func TestOnlyASingleConfiguredAddressThatNoMemberHasMayBeALoadBalancer(t *testing.T) {
 	r := route{configured: []string{"a:1"}}
 	equal(t, r.mayBeShared("a:1"), true)
 	equal(t, r.mayBeShared("b:1"), false)
-	r.onMembers(map[uint64]string{1: "a:1"})
+	r.onMembers(map[uint64]wire.Member{1: {Address: "a:1"}})
 	equal(t, r.mayBeShared("a:1"), false)
-}
-
-func TestTheSuccessorIsTriedFirstAndTheFailedMemberLast(t *testing.T) {
-	r := route{configured: []string{"c:1", "b:1", "a:1"}, members: map[uint64]string{1: "a:1", 4: "b:1", 7: "c:1"}}
-	for member, order := range map[uint64]string{1: "b:1 c:1 a:1", 4: "c:1 a:1 b:1", 7: "a:1 b:1 c:1"} {
-		left := &wire.Conn{Endpoint: r.members[member], Welcome: wire.Welcome{Member: member}}
-		equal(t, strings.Join(r.endpointsAfter(left), " "), order)
-	}
 }
 
 func TestL32AfterAHangAClientWaitsForItsPartOfTheSpreadOnceAndDialsThePrimaryOnce(t *testing.T) {
@@ -141,7 +129,7 @@ func TestL32AfterAHangAClientWaitsForItsPartOfTheSpreadOnceAndDialsThePrimaryOnc
 		if old = s.link; old == nil || old.view == 0 || len(old.keepAlives) > 0 {
 			return false
 		}
-		s.pace.spread, old.lot = 10*time.Minute, 0.5
+		s.pace.spread, s.pace.announced, old.lot = 10*time.Minute, 10*time.Minute, 0.5
 		return true
 	})
 	stopped := int(old.conn.Member) - 1
@@ -184,7 +172,7 @@ func TestAnIdleSessionRestsUnlessAContextDependsOnItsTimer(t *testing.T) {
 func TestAnIdleSessionSleepsUntilTheAnswerToItsKeepAliveIsOverdue(t *testing.T) {
 	sent := instant{mono: time.Hour}
 	s := &session{config: &Config{}, now: sent, lease: lease{length: 15 * time.Second}, pace: pace{lastKeepAlive: sent.mono}}
-	s.link = &link{session: s, keepAlives: []*instant{&sent}, nextMembers: never}
+	s.link = &link{session: s, keepAlives: []*instant{&sent}}
 	equal(t, s.rest(), 1400*time.Millisecond)
 	s.link.calls = []*time.Duration{&sent.mono}
 	equal(t, s.rest(), 150*time.Millisecond)
@@ -202,44 +190,6 @@ func TestTheTimerOfAnEndedSessionStaysStopped(t *testing.T) {
 	equal(t, s.timer.Stop(), false)
 }
 
-func TestL32ASpareConnectionIsReplacedWhenItEndsAndSavesTheDialOfAFailover(t *testing.T) {
-	var n network
-	c := ownCluster(t, 3, nil)
-	client := c.connect(t, Config{Lease: 5 * time.Second, Dial: n.dial})
-	primary := c.primary(t, client)
-	dialled := func(member int) (sockets []net.Conn) {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		for _, socket := range n.sockets {
-			if socket.RemoteAddr().String() == c.endpoints[member] {
-				sockets = append(sockets, socket)
-			}
-		}
-		return sockets
-	}
-	successor := (primary + 1) % 3
-	untilRenewal := func(what string, holds func() bool) {
-		var stamp uint64
-		until(t, what, client, func(s *session) bool {
-			if k := s.link; k != nil {
-				s.pace.announced, k.lot, k.successor = 2*spareFrom, 0, c.endpoints[successor]
-			}
-			if stamp == 0 && holds() {
-				stamp = s.pace.stamp
-			}
-			return stamp != 0 && s.pace.stamp > stamp
-		})
-	}
-	before := len(dialled(successor))
-	untilRenewal("the spare connection", func() bool { return len(dialled(successor)) > before })
-	check(t, dialled(successor)[before].Close())
-	untilRenewal("the next one", func() bool { return len(dialled(successor)) > before+1 })
-
-	c.kill(primary)
-	use(t, client, "lock")
-	equal(t, len(dialled(successor)), before+2)
-}
-
 func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "backup:1", "slowest:1")
 	asked := make(chan struct{}, 100)
@@ -253,22 +203,23 @@ func TestL32ASlowPrimaryCostsANewClientOneDialToEachMember(t *testing.T) {
 	admit(t, q.at(t, "backup:1", 1)[0])
 	eventually(t, "three questions", func() bool { return len(asked) >= 3 })
 	admit(t, q.at(t, "slowest:1", 1)[0])
-	must(found.get())(t).conn.Close(errClosed)
+	must(found.get())(t).Close(errClosed)
 	equal(t, len(q.at(t, "backup:1", 1))+len(q.at(t, "slowest:1", 1)), 2)
 }
 
 func TestL32ThePartOfTheSpreadDelaysOnlyNewDials(t *testing.T) {
 	client, q := queuedClient(t, time.Hour, "spare:1", "third:1")
 	p := newPool(client)
-	p.peer("spare:1").dial = p.startDial("spare:1", time.Hour)
-	p.notBefore = time.Now().Add(time.Hour)
+	defer p.close()
+	p.startDial("spare:1", 0, time.Hour)
 	admit(t, q.at(t, "spare:1", 1)[0])
 	asked := make(chan struct{}, 1)
-	found := searching(within(t, time.Second), p, func(*wire.Conn) error {
+	s := newSearch(p, func(*wire.Conn) error {
 		signal(asked)
 		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "third:1"}
-	})
-	expect(t, errorOf(found.get()), ErrUnavailable, "")
+	}, nil, nil)
+	s.pauseEnd = time.Now().Add(time.Hour)
+	expect(t, errorOf(s.run(within(t, time.Second))), ErrUnavailable, "")
 	equal(t, len(asked), 1)
 	equal(t, len(q.at(t, "third:1", 0)), 0)
 }

@@ -1,7 +1,6 @@
 package plumeria
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -28,6 +27,8 @@ type link struct {
 	queries, fetches chan struct{}
 	// Number of the view in which the server was the primary, or 0.
 	view uint64
+	// Whether a status call is due, to learn the view and its members.
+	needsView bool
 	// Whether the server has renewed the lease or executed a submission.
 	hasServed bool
 	// A wait for the write of a release has expired, and no submission was answered since. No release waits
@@ -36,16 +37,20 @@ type link struct {
 	waits     waitCheck
 
 	// Monotonic times.
-	busyUntil, nextMembers, lastAnswer time.Duration
+	busyUntil, lastAnswer time.Duration
 	// Monotonic time of the unanswered status call, or 0.
 	statusSent time.Duration
 	// Bytes that had arrived at the last check, and the monotonic time at which that number last grew.
 	received  uint64
 	lastHeard time.Duration
-	// Whether nothing arrives although even a status call is waiting. The client then searches for the primary.
-	isSilent bool
-	// Ends the questions or the search when isSilent changes. It can be nil.
-	interrupt context.CancelFunc
+	// Never ended, which the refusal or the connection shows.
+	health health
+	// The answer with which the member has stopped serving the session, or nil.
+	refusal *wire.Refusal
+	// Signals the keeper that the health, the refusal or needsView has changed.
+	changed chan struct{}
+	// Closed when the session no longer uses the link.
+	done chan struct{}
 	// Times of submissions, and of status calls, which need no commit.
 	usualAnswer, usualStatus average
 	// Monotonic time by which a notice must arrive, or 0.
@@ -55,32 +60,26 @@ type link struct {
 
 	// Random number from 0 to 1: the part of the spread for which the client waits if the server fails.
 	lot float64
-	// Monotonic time before which the client asks no other member. A new primary is slow while its clients arrive.
+	// Monotonic time before which the link does not count as late. A new primary is slow while its clients arrive.
 	quietUntil time.Duration
-	// Signals that the client should ask other members.
-	suspected chan struct{}
-	// Address of the member that would replace the server, or empty.
-	successor string
-	// Whether the client knows the address of another member. Otherwise a probe is of no use.
+	// Whether the client has a way to another member. Otherwise a probe is of no use.
 	hasOthers bool
-	// Signals a renewal after which the client may have to open its spare connection.
-	renewed chan struct{}
-	// Whether a failure of the spare connection was logged. Only warnOfTLS uses it.
-	hasWarned bool
 }
 
 func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
 	s.enter()
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
-	k.lot, k.suspected, k.renewed = random(time.Second).Seconds(), make(chan struct{}, 1), make(chan struct{}, 1)
+	k.lot, k.changed, k.done = random(time.Second).Seconds(), make(chan struct{}, 1), make(chan struct{})
 	s.onToken(s.id)
-	if s.ended == nil {
+	if s.ended != nil {
+		conn.Close(s.ended)
+	} else {
 		// Many clients arrive together after a failover, and their questions can wait.
 		if isReconnect {
 			k.quietUntil = s.now.mono + s.pace.quietTime()
 		}
-		k.nextMembers = k.quietUntil + s.pace.stagger(k.lot)
+		k.needsView = !isReconnect
 		// Notices get lost with a connection.
 		k.waits.isDue = true
 		s.link = k
@@ -103,7 +102,7 @@ func (s *session) detach(k *link) {
 	if len(k.keepAlives) > 0 || !s.isLive {
 		s.pace.lastKeepAlive = 0
 	}
-	s.pace.missingSince = 0
+	close(k.done)
 }
 
 // send starts a call. If the link is still in use at the answer, answered runs with the mutex.
@@ -113,8 +112,10 @@ func send[T any](k *link, call wire.Call[T], answered func(T, *wire.Refusal)) (i
 		defer k.session.mu.Unlock()
 		if k.session.link == k {
 			k.lastAnswer = k.session.now.mono
-			k.checkSilence()
 			answered(answer, refusal)
+			if k.health != prompt {
+				k.checkHealth()
+			}
 		}
 	})
 }
@@ -125,7 +126,15 @@ func (k *link) onRefusal(refusal *wire.Refusal) {
 	case wire.RefusedSessionGone:
 		k.session.end(errSessionGone)
 	default:
-		k.conn.Close(refusal)
+		k.leave(refusal)
+	}
+}
+
+// leave makes the keeper end the link, but keep its connection.
+func (k *link) leave(refusal *wire.Refusal) {
+	if k.refusal == nil {
+		k.refusal = refusal
+		signal(k.changed)
 	}
 }
 
@@ -134,7 +143,7 @@ func (k *link) fetchNotices() {
 	s := k.session
 	send(k, wire.FetchNotices(), func(all []wire.SessionNotices, refusal *wire.Refusal) {
 		if refusal != nil {
-			k.conn.Close(refusal)
+			k.leave(refusal)
 			return
 		}
 		for _, some := range all {
@@ -151,10 +160,9 @@ func (k *link) fetchNotices() {
 
 var errSilent = errors.New("it does not answer")
 
-// onTime sends what is due, and notices a server that is silent.
+// onTime sends what is due, and notices a server that is late or silent.
 func (k *link) onTime() {
 	now := k.session.now.mono
-	k.checkSilence()
 	if now >= k.nextKeepAlive() {
 		if len(k.keepAlives) == keepAlivesMax {
 			k.conn.Close(errSilent)
@@ -169,9 +177,7 @@ func (k *link) onTime() {
 	if k.noticeDue != 0 && now >= k.noticeDue && !k.isAttaching {
 		k.attachAgain()
 	}
-	if k.untilSuspect() <= 0 {
-		signal(k.suspected)
-	}
+	k.checkHealth()
 }
 
 // nextKeepAlive returns a monotonic time.
@@ -203,7 +209,7 @@ func (k *link) oldestCall() (age time.Duration) {
 func (k *link) isAnswering() bool {
 	s := k.session
 	overdue := s.now.mono - s.timeout(lateAnswerTimeout)
-	return !k.isSilent && (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
+	return k.health != silent && (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
 		(len(k.keepAlives) == 0 || k.keepAlives[0].mono+s.lease.tick() > overdue)
 }
 
@@ -235,9 +241,7 @@ func (k *link) keepAlive() {
 		}
 		k.onWaitsVersion(renewed.WaitsVersion)
 		k.hasServed = true
-		if s.pace.onRenewed(s.now.mono-sent.mono, renewed.Spread, s.lease); s.pace.needsSpare() {
-			signal(k.renewed)
-		}
+		s.pace.onRenewed(s.now.mono-sent.mono, renewed.Spread, s.lease)
 		if renewed.IsCrowded {
 			s.evict(&s.cache.explicit, crowdedIdle)
 		}
@@ -257,4 +261,13 @@ func (k *link) attachAgain() {
 			k.session.end(errSessionGone)
 		}
 	})
+}
+
+// reclaimNotices attaches the session again, because a search may have attached it to a second connection, and notices
+// may have gone there (L11, L16). It takes the mutex.
+func (k *link) reclaimNotices() {
+	k.session.enter()
+	defer k.session.mu.Unlock()
+	k.waits.isDue = true
+	k.attachAgain()
 }

@@ -22,6 +22,8 @@ type opener struct {
 	request wire.Session
 	// When the nonce was first sent. It is nil if the next request needs a new nonce.
 	first *instant
+	// The results of the greetings that have succeeded.
+	results map[*wire.Conn]opened
 }
 
 // opened is a new session that is attached to a connection.
@@ -33,7 +35,7 @@ type opened struct {
 
 func newOpener(c *Client) *opener {
 	host, _ := os.Hostname()
-	return &opener{client: c, request: wire.Session{
+	return &opener{client: c, results: map[*wire.Conn]opened{}, request: wire.Session{
 		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
 		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
 	}}
@@ -59,7 +61,23 @@ func (o *opener) discardNonce() {
 }
 
 // greet succeeds on a connection to the primary.
-func (o *opener) greet(ctx context.Context, conn *wire.Conn) (opened, error) {
+func (o *opener) greet(conn *wire.Conn) error {
+	own, err := o.open(context.Background(), conn)
+	if err == nil {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.results[conn] = own
+	}
+	return err
+}
+
+func (o *opener) openedOn(conn *wire.Conn) opened {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.results[conn]
+}
+
+func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 	request, first, err := o.nextRequest()
 	if err != nil {
 		return opened{}, final{err}

@@ -113,7 +113,7 @@ func (o *outbox) awaitWrites(writes []chan struct{}) {
 	for _, written := range writes {
 		select {
 		case <-written:
-		case <-k.conn.Done():
+		case <-k.done:
 			return
 		case <-timer.C:
 			o.session.mu.Lock()

@@ -7,18 +7,28 @@ import "time"
 const (
 	// Longest interval between the renewals of a session that waits. They show whether a notice was lost.
 	waitingRenewal = 3 * time.Second
-	// Announced spread from which a client opens a spare connection.
-	spareFrom = 500 * time.Millisecond
-	// A client opens its spare connection after a random delay of at most this multiple of the announced spread.
+	// A session that is this old opens its spare connections, unless a fifth of its lease is shorter.
+	firstUpkeepMax = 3 * time.Second
+	// They follow after a random delay of at most this multiple of the announced spread.
 	spareDelayFactor = 8
+	// Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers.
+	upkeepInterval = 30 * time.Second
+	// Longest pause between two attempts to open the missing spare connections.
+	fillPauseMax = time.Hour
+	// Dials for each missing member in the first attempt, if the addresses may lead to any member.
+	blindDialsMax = 8
+	// Bounds of the time for which a search counts on a spare connection.
+	patienceMin, patienceMax = time.Second, 5 * time.Second
+	// Shortest time in which an idle connection's bytes must be acknowledged. TCP has sent them three times by then.
+	pathTimeoutMin = time.Second
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 	welcomeMax = 10 * time.Second
 	// The client suspects a member whose answer has been due for this many usual answer times, or for the minimum.
 	suspicionFactor, suspicionTimeoutMin = 4, 100 * time.Millisecond
 	// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
 	lateAnswerTimeout = 500 * time.Millisecond
-	// Pause before a question to another member. After the quick questions, it doubles up to the maximum.
-	questionPause, quickQuestions, questionPauseMax = 100 * time.Millisecond, 5, time.Second
+	// Pause before a search begins or tries again. After the quick retries, it doubles up to the maximum.
+	retryPauseMin, quickRetries, retryPauseMax = 100 * time.Millisecond, 5, time.Second
 	// Shortest time without an answer after which a client that waits or caches sends a probe.
 	probeMin = 250 * time.Millisecond
 	// Connections for which a primary announces a spread of 1 ms.
@@ -32,43 +42,50 @@ type pace struct {
 	lastKeepAlive time.Duration
 	// Longest recent time that a primary took to answer a keep-alive.
 	answerTime time.Duration
-	// Whether that time shows that keep-alives wait for more than the primary's next tick.
-	isSlow bool
 	// Time that a member needs to take over all clients, and the same cut to a fifth of the lease.
 	announced, spread time.Duration
-	// Monotonic time since which the client waits to open a spare connection, or 0.
-	missingSince time.Duration
 }
 
 // onRenewed lets the times shrink slowly, because a new primary has few connections at first.
 func (p *pace) onRenewed(took, announced time.Duration, own lease) {
 	p.answerTime = longer(took, p.answerTime/4*3)
 	p.announced = longer(announced, p.announced/4*3)
-	p.spread, p.isSlow = shorter(p.announced, own.length/5), p.answerTime > own.tick()+suspicionTimeoutMin
+	p.spread = shorter(p.announced, own.length/5)
 }
 
-// needsSpare reports whether the cluster is so large that the client needs a connection to the successor.
-func (p *pace) needsSpare() bool { return p.announced >= spareFrom }
-
-// opensSpare reports whether to open a spare connection after a renewal. The wait begins anew if the dial fails, and
-// if it ends while renewals are slow.
-func (p *pace) opensSpare(now time.Duration, lot float64, hasSpare bool) bool {
-	if p.missingSince == 0 {
-		p.missingSince = now
-	}
-	isMissing := p.needsSpare() && !hasSpare
-	opens := isMissing && float64(now-p.missingSince) > lot*spareDelayFactor*float64(p.announced)
-	if opens || !isMissing {
-		p.missingSince = 0
-	}
-	return opens && !p.isSlow
+// firstUpkeep is the age of a link at which the client opens its spare connections. A short job has ended by then.
+func (p *pace) firstUpkeep(lease time.Duration, lot float64) time.Duration {
+	return shorter(lease/5, firstUpkeepMax) + time.Duration(lot*spareDelayFactor*float64(p.announced))
 }
 
-// questionPause is the pause after this many questions. The lot is a random number from 0 to 1.
-func (p *pace) questionPause(asked int, lot float64) time.Duration {
-	half := doubled(questionPause, asked+1-quickQuestions, questionPauseMax) / 2
+// fillPause follows this many attempts in one view that have left a member without a spare connection.
+func fillPause(failures int) time.Duration {
+	return doubled(upkeepInterval, 2*(failures-1), fillPauseMax)
+}
+
+// blindDials is the number of dials for each missing member after this many such attempts.
+func blindDials(failures int) int {
+	if count := blindDialsMax >> failures; count > 1 {
+		return count
+	}
+	return 1
+}
+
+// retryPause is the pause after this many refusals or rounds. The lot is a random number from 0 to 1.
+func (p *pace) retryPause(count int, lot float64, limit time.Duration) time.Duration {
+	half := doubled(retryPauseMin, count+1-quickRetries, limit) / 2
 	return half + time.Duration(lot*float64(half+p.spread))
 }
+
+// retryPauseLimit is the limit for a client with a session.
+func retryPauseLimit(lease time.Duration) time.Duration { return shorter(retryPauseMax, lease/10) }
+
+// patience is the time for which a search counts on a spare connection.
+func (p *pace) patience(lease time.Duration) time.Duration {
+	return shorter(longer(lease/3, patienceMin), patienceMax) + p.spread
+}
+
+func pathTimeout(dialTimeout time.Duration) time.Duration { return longer(dialTimeout, pathTimeoutMin) }
 
 // quietTime is the time after a reconnect in which the members are busy with all clients that return.
 func (p *pace) quietTime() time.Duration { return lateAnswerTimeout + 2*p.spread }
@@ -84,13 +101,21 @@ func (p *pace) probeInterval(hasTLS bool) time.Duration {
 // statusSlack is the time after which the answer to a status call is due.
 func (p *pace) statusSlack(hasTLS bool) time.Duration { return p.probeInterval(hasTLS) - probeMin }
 
-// stagger delays the question for the members. Otherwise all clients of a failover would ask together each minute.
-func (p *pace) stagger(lot float64) time.Duration { return time.Duration(lot * float64(4*p.spread)) }
-
-// overlapInterval is the time between two dials of a load balancer.
-func overlapInterval(dialTimeout time.Duration) time.Duration { return dialTimeout / 2 }
-
 func welcomeTimeout(lease time.Duration) time.Duration { return shorter(lease/2, welcomeMax) }
+
+// dialTimeout is a fraction of the lease, so that dead hosts do not use up the lease. A slow network needs a
+// timeout that doubles after each round of dials that time out. At most one server in a round gets it, each in turn.
+func (c *Client) dialTimeout(servers, silences int) time.Duration {
+	c.route.mu.Lock()
+	defer c.route.mu.Unlock()
+	lease := c.config.Lease
+	first := longer(shorter(lease/longer(5, time.Duration(servers)+2), time.Second), 2*c.route.lastDial)
+	doublings := 0
+	if (silences+1)%(servers+1) == 0 {
+		doublings = silences / servers
+	}
+	return doubled(first, doublings, shorter(longer(lease/3, time.Second), 8*time.Second))
+}
 
 // timeout returns least, unless the cluster is slow or has many clients.
 func (s *session) timeout(least time.Duration) time.Duration {

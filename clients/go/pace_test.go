@@ -11,7 +11,6 @@ import (
 func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 	traces := strings.Split(string(must(os.ReadFile("../../spec/pacing.txt"))(t)), "\ntrace ")[1:]
 	equal(t, len(traces) > 0, true)
-	number := map[bool]time.Duration{true: time.Millisecond}
 	for _, trace := range traces {
 		var k *link
 		for _, row := range strings.Split(strings.TrimSpace(trace), "\n") {
@@ -45,22 +44,24 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 			case "status":
 				k.usualStatus.add(ms(1))
 				found = k.suspicionTimeout()
-			case "question":
-				found = s.pace.questionPause(count(1), k.lot)
+			case "pause":
+				found = s.pace.retryPause(count(1), k.lot, retryPauseLimit(s.lease.length))
 			case "quiet":
 				found = s.pace.quietTime()
 			case "probe":
 				found = s.pace.probeInterval(count(1) == 1)
 			case "slack":
 				found = s.pace.statusSlack(count(1) == 1)
-			case "stagger":
-				found = s.pace.stagger(k.lot)
-			case "overlap":
-				found = overlapInterval(ms(1))
-			case "keeps":
-				found = number[s.pace.needsSpare()]
-			case "opens":
-				found = number[s.pace.opensSpare(ms(1), k.lot, count(2) == 1)]
+			case "patience":
+				found = s.pace.patience(s.lease.length)
+			case "path":
+				found = pathTimeout(ms(1))
+			case "upkeep":
+				found = s.pace.firstUpkeep(s.lease.length, k.lot)
+			case "refill":
+				found = fillPause(count(1))
+			case "blind":
+				found = time.Duration(blindDials(count(1))) * time.Millisecond
 			}
 			if found < 0 || found.Truncate(time.Millisecond) != ms(len(words)-1) {
 				t.Fatalf("%s: %q gives %v", strings.Fields(trace)[0], row, found)

@@ -1,150 +1,188 @@
 package plumeria
 
 import (
+	"context"
 	"errors"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-var errReplaced = errors.New("a new connection has replaced it")
+var errReplaced = errors.New("another connection leads to the same member")
 
-// pool has a client's connections that carry no session, at most one per address. It never closes one because an
-// answer is late, since the new handshake would only add to the load of a slow member (L32).
-// Only one goroutine may use it.
+// pool has a client's spare connections, and the dials that open them. Only one goroutine may use it.
+//
+// It has at most one connection to each member, with at most one unanswered call. It never closes a connection because
+// an answer is late, since the new handshake would only add to the load of a slow member (L32).
 type pool struct {
 	client *Client
-	peers  map[string]*peer
-	// Signals that a dial or a call has ended.
-	changed chan struct{}
-	// End of the client's part of the spread. It delays new dials, but not the use of an open connection.
-	notBefore time.Time
+	spares []*spare
+	// The running dials, the oldest first.
+	dials  []*dial
+	events chan event
+	// Ends with the pool.
+	context context.Context
+	cancel  context.CancelFunc
 }
 
-// peer is what a pool has for one address.
-type peer struct {
-	// The established connection, or nil.
+// spare is a connection that carries no session.
+type spare struct {
 	conn *wire.Conn
-	// How long it took to establish it.
-	took time.Duration
-	// When the member last sent a welcome or an answer on it.
-	heard time.Time
-	// The connection's unanswered call, or nil. There is never a second one, so calls cannot pile up.
-	call *pendingCall
-	// The dial in progress, or nil. If there is a connection too, that one is silent, and the dial races it.
-	dial *dial
-	// Whether the connection is the session's link, which the pool must not close.
-	isLink bool
+	// The addresses that have led to its member.
+	endpoints []string
+	// When the member last sent a welcome or an answer, and when the unanswered call was sent, or zero.
+	heard, asked time.Time
+	progress
 }
 
-type pendingCall struct {
-	began time.Time
-	done  chan struct{}
+// event is the end of a dial or of a call. It is zero if only time has passed.
+type event struct {
+	dial *dial
+	// The connection of the call.
+	spare *spare
+	// Whether the call was a greeting, and the primary that its refusal has named.
+	isGreeting bool
+	lead       lead
+	err        error
 }
 
 func newPool(c *Client) *pool {
-	return &pool{client: c, peers: map[string]*peer{}, changed: make(chan struct{}, 1)}
+	p := &pool{client: c, events: make(chan event)}
+	p.context, p.cancel = context.WithCancel(context.Background())
+	return p
 }
 
-func (p *pool) peer(endpoint string) *peer {
-	if p.peers[endpoint] == nil {
-		p.peers[endpoint] = new(peer)
+// next waits for an event for at most this time. It also returns if ctx ends, or if the link changes, which can be nil.
+func (p *pool) next(ctx context.Context, wait time.Duration, k *link) (e event) {
+	var changed, closed <-chan struct{}
+	if k != nil {
+		changed, closed = k.changed, k.conn.Done()
 	}
-	return p.peers[endpoint]
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	select {
+	case e = <-p.events:
+	case <-timer.C:
+	case <-changed:
+	case <-closed:
+	case <-ctx.Done():
+	}
+	if e.spare != nil {
+		e.spare.heard, e.spare.asked = time.Now(), time.Time{}
+	} else if e.dial != nil && !p.endDial(e.dial) {
+		// The result has crossed the dial's cancellation.
+		e.dial.discard()
+		e = event{}
+	}
+	p.forgetClosed()
+	return e
 }
 
-// refresh takes in what has ended. It returns the error of a dial or a connection that has just failed.
-func (m *peer) refresh() (failure error) {
-	if m.call != nil && isDone(m.call.done) {
-		m.call, m.heard = nil, time.Now()
-		// The connection has won the race.
-		if m.conn.Err() == nil {
-			m.cancelDial()
+// call runs work in the background. It must return at the latest when the connection ends.
+//
+// A firewall may have dropped an idle connection. TCP can tell that from a slow member, whose kernel still acknowledges
+// the bytes, so such a connection fails if they go unacknowledged for the path timeout.
+func (p *pool) call(m *spare, pathTimeout time.Duration, work func(*wire.Conn) event) {
+	m.asked = time.Now()
+	wasIdle := m.asked.Sub(m.heard) > pathTimeout
+	go func() {
+		if wasIdle {
+			m.conn.SetPathTimeout(pathTimeout)
 		}
-	}
-	if d := m.dial; d != nil && isDone(d.done) {
-		if m.dial, failure = nil, d.err; failure == nil {
-			m.dropConn(errReplaced)
-			m.conn, m.took, m.heard = d.conn, d.took, time.Now()
+		e := work(m.conn)
+		if wasIdle {
+			m.conn.SetPathTimeout(0)
 		}
-	}
-	if m.conn != nil && m.conn.Err() != nil {
-		// A connection can end before its first call, which would otherwise report the cause.
-		if failure == nil && m.dial == nil {
-			failure = m.conn.Err()
+		e.spare = m
+		select {
+		case p.events <- e:
+		case <-p.context.Done():
 		}
-		m.dropConn(nil)
-	}
-	return failure
+	}()
 }
 
-func (m *peer) dropConn(cause error) {
-	if m.conn != nil && !m.isLink {
+// add makes a connection the spare one for its member.
+func (p *pool) add(conn *wire.Conn) *spare {
+	p.closeMember(conn.Member, errReplaced)
+	m := &spare{conn: conn, endpoints: []string{conn.Endpoint}, heard: time.Now()}
+	p.spares = append(p.spares, m)
+	return m
+}
+
+// take removes a connection that now carries the session.
+func (p *pool) take(m *spare) *wire.Conn {
+	p.spares = without(p.spares, m)
+	p.cancelDials(func(*dial) bool { return true })
+	p.client.route.onFound(m.conn.Cluster)
+	return m.conn
+}
+
+// of returns the open spare connection to this member, or nil.
+func (p *pool) of(member uint64) *spare {
+	for _, m := range p.spares {
+		if m.conn.Member == member && m.conn.Err() == nil {
+			return m
+		}
+	}
+	return nil
+}
+
+func (p *pool) closeMember(member uint64, cause error) {
+	if m := p.of(member); m != nil {
 		m.conn.Close(cause)
 	}
-	m.conn, m.call, m.isLink = nil, nil, false
 }
 
-func (m *peer) cancelDial() {
-	if m.dial != nil {
-		m.dial.abandon()
-		m.dial = nil
-	}
-}
-
-// addSilentLink makes a search treat the session's connection like any other silent one. Undo it with dropLink.
-func (p *pool) addSilentLink(conn *wire.Conn) {
-	m := p.peer(conn.Endpoint)
-	m.dropConn(errClosed)
-	m.conn, m.call, m.heard, m.isLink = conn, new(pendingCall), time.Time{}, true
-}
-
-func (p *pool) dropLink() {
-	for _, m := range p.peers {
-		if m.isLink {
-			m.dropConn(nil)
+// forgetClosed removes the connections that have ended.
+func (p *pool) forgetClosed() {
+	var open []*spare
+	for _, m := range p.spares {
+		if m.conn.Err() == nil {
+			open = append(open, m)
 		}
 	}
+	p.spares = open
 }
 
-// take removes the connection to this address, which now carries the session.
-func (p *pool) take(endpoint string) (took time.Duration) {
-	m := p.peers[endpoint]
-	m.cancelDial()
-	delete(p.peers, endpoint)
-	return m.took
-}
-
-// tidy forgets the connections that have ended, and closes those that duplicate the session's link. Several addresses
-// can lead to the primary, because members forward connections.
-func (p *pool) tidy(k *link) (hadDuplicate bool) {
-	for endpoint, m := range p.peers {
-		k.warnOfTLS(endpoint, m.refresh())
-		if m.conn != nil && m.conn.Member == k.conn.Member {
-			m.dropConn(errClosed)
-			hadDuplicate = true
-		}
-		if m.conn == nil && m.dial == nil {
-			delete(p.peers, endpoint)
+// dialsOf returns the running dials of this address, the oldest first.
+func (p *pool) dialsOf(endpoint string) (running []*dial) {
+	for _, d := range p.dials {
+		if d.endpoint == endpoint {
+			running = append(running, d)
 		}
 	}
-	return hadDuplicate
+	return running
 }
 
-// cancelDials ends the dials of a search that is over.
-func (p *pool) cancelDials() {
-	for _, m := range p.peers {
-		m.refresh()
-		m.cancelDial()
+// endDial reports whether the dial was still running.
+func (p *pool) endDial(d *dial) bool {
+	wasRunning := index(p.dials, d) >= 0
+	p.dials = without(p.dials, d)
+	d.cancel()
+	return wasRunning
+}
+
+func (p *pool) cancelDials(isUnwanted func(*dial) bool) {
+	for _, d := range append([]*dial(nil), p.dials...) {
+		if isUnwanted(d) {
+			p.endDial(d)
+		}
 	}
 }
 
 // clear ends all dials and closes all connections. It does not block.
 func (p *pool) clear() {
-	for _, m := range p.peers {
-		m.cancelDial()
-		m.dropConn(errClosed)
+	p.cancelDials(func(*dial) bool { return true })
+	for _, m := range p.spares {
+		m.conn.Close(errClosed)
 	}
+	p.spares = nil
+}
+
+// close ends the pool.
+func (p *pool) close() {
+	p.clear()
+	p.cancel()
 }
 
 func isDone(channel <-chan struct{}) bool {

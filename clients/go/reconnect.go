@@ -7,36 +7,34 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// A client makes before it breaks (L32). If its primary is late, it asks other members for their view. If the primary
-// is silent, it searches for another connection, but keeps the old one until the session is attached elsewhere.
+// A client makes before it breaks (L32). While its link is prompt, it keeps a spare connection to each other member.
+// Otherwise it searches for the primary, but uses the link until the session is attached elsewhere.
 // docs/internals/client-protocol.md lists the rules under "Connection rules".
 
 // keeper moves a session from one link to the next. It has a goroutine of its own.
 type keeper struct {
 	session *session
-	others  *pool
+	pool    *pool
+	upkeep  upkeep
+	// Nil while the link is prompt.
+	search *search
+	// Number of links in a row that have ended before they served the session.
+	failures int
 	// Whether the log and the listener were told that the session has no primary.
 	isDisconnected bool
 }
 
 // stayConnected serves the session on one connection after the other, until the session ends.
 func (s *session) stayConnected(k *link) {
-	e := &keeper{session: s, others: newPool(s.client)}
-	defer e.others.clear()
-	for failures := 0; ; {
-		next, hasWaited := e.serve(k)
-		k.conn.Close(errClosed)
-		s.detach(k)
-		if next == nil && s.context.Err() == nil {
-			e.onDisconnected("plumeria: session %d leaves %s: %v", s.id, k.conn.Endpoint, k.conn.Err())
-			// The pause also grows if servers accept the session and then fail at once.
-			if failures++; k.hasServed {
-				failures = 0
-			}
-			sleep(s.context, s.client.roundPause(failures-1, true))
-			next = e.search(s.context, k, hasWaited)
-		}
-		if next == nil {
+	p := newPool(s.client)
+	defer p.close()
+	e := &keeper{session: s, pool: p, upkeep: upkeep{pool: p}}
+	for {
+		next, err := e.serve(k)
+		if err != nil {
+			s.enter()
+			defer s.mu.Unlock()
+			s.end(err)
 			return
 		}
 		e.onConnected(next)
@@ -44,124 +42,130 @@ func (s *session) stayConnected(k *link) {
 	}
 }
 
-// serve returns when the link or the session has ended, or with a connection that has taken over the session.
-// It reports whether the client has waited for its part of the spread.
-func (e *keeper) serve(k *link) (next *wire.Conn, hasWaited bool) {
-	for k.conn.Err() == nil {
-		e.tidy(k)
-		select {
-		case <-k.suspected:
-			next, hasWaited = e.onLateAnswer(k)
-		case <-k.renewed:
-			e.tidy(k)
-			k.openSpare(e.others)
-		case <-e.others.changed:
-		case <-k.conn.Done():
-			return nil, false
-		case <-e.session.context.Done():
-			return nil, false
-		}
-		if next != nil {
-			break
+// serve ends the link, and returns a connection that has taken over the session. It fails if the session has ended.
+func (e *keeper) serve(k *link) (next *wire.Conn, err error) {
+	ctx := e.session.context
+	e.upkeep.restart()
+	for next == nil && err == nil {
+		switch health, cause := e.observe(k); health {
+		case prompt:
+			e.endSearch(k)
+			next, err = e.upkeep.step(ctx, k)
+		case late, silent:
+			e.beginSearch(k)
+			if e.search.isLeftLive = health == late; health == silent {
+				e.onDisconnected(k.conn, errSilent)
+			}
+			next, err = e.search.step(ctx, k)
+		case ended:
+			return e.replace(ctx, k, cause)
 		}
 	}
-	return next, hasWaited
+	e.release(k)
+	if err != nil {
+		return nil, err
+	}
+	e.onDisconnected(k.conn, errSilent)
+	e.pool.closeMember(next.Member, errReplaced)
+	return next, nil
 }
 
-// onLateAnswer asks other members while the link is late, or searches while it is silent. Its results are like those
-// of serve.
-func (e *keeper) onLateAnswer(k *link) (next *wire.Conn, hasWaited bool) {
-	s := e.session
-	ctx, cancel := context.WithCancel(s.context)
-	defer cancel()
-	go func() {
-		select {
-		case <-k.conn.Done():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	s.enter()
-	isSilent := k.isSilent
-	k.interrupt = cancel
-	s.mu.Unlock()
-	if !isSilent {
-		return nil, k.checkView(ctx, e.others)
+// observe returns the link's health, and why it has ended.
+func (e *keeper) observe(k *link) (health, error) {
+	hasOthers := len(e.pool.spares) > 0 || e.session.client.route.hasOtherAddress(k.conn)
+	e.session.enter()
+	defer e.session.mu.Unlock()
+	k.hasOthers = hasOthers
+	if k.refusal != nil {
+		return ended, k.refusal
+	} else if err := k.conn.Err(); err != nil {
+		return ended, err
 	}
+	return k.health, nil
+}
 
-	e.onDisconnected("plumeria: session %d gets no answer from %s, and looks for the primary", s.id, k.conn.Endpoint)
-	e.others.addSilentLink(k.conn)
-	next = e.search(ctx, k, true)
-	e.others.dropLink()
-	if next == nil && k.conn.Err() == nil && s.context.Err() == nil {
-		s.client.route.forgetFailures()
+func (e *keeper) beginSearch(k *link) {
+	if e.search == nil {
+		e.search, e.upkeep.plan = newSearch(e.pool, e.session.prove, e.session, k.conn), nil
+	}
+}
+
+// endSearch follows the recovery of the link. Dials of other members go on, because they yield spare connections.
+func (e *keeper) endSearch(k *link) {
+	if e.search == nil {
+		return
+	}
+	e.search = nil
+	e.session.client.route.forgetFailures()
+	e.pool.cancelDials(func(d *dial) bool { return d.endpoint == k.conn.Endpoint })
+	e.pool.closeMember(k.conn.Member, errReplaced)
+	if e.isDisconnected {
 		e.onConnected(k.conn)
-		e.others.tidy(k)
-		k.reclaimNotices()
-	}
-	return next, true
-}
-
-func (e *keeper) tidy(k *link) {
-	if hadDuplicate := e.others.tidy(k); hadDuplicate {
 		k.reclaimNotices()
 	}
 }
 
-// reclaimNotices attaches the session again, because a search may have attached it to a second connection, and notices
-// may have gone there (L11, L16).
-func (k *link) reclaimNotices() {
-	k.session.enter()
-	defer k.session.mu.Unlock()
-	k.waits.isDue = true
-	k.attachAgain()
+// replace searches for the primary after the link has ended.
+func (e *keeper) replace(ctx context.Context, k *link, cause error) (*wire.Conn, error) {
+	if ctx.Err() != nil {
+		e.release(k)
+		return nil, ctx.Err()
+	}
+	isSudden := e.search == nil
+	e.beginSearch(k)
+	s := e.search
+	s.isLeftLive = false
+	if former := e.release(k); former != nil {
+		s.onRefused(former, leadOf(k.conn, cause), cause)
+	} else if named := leadOf(k.conn, cause); named != (lead{}) {
+		// A member that stops can close the connection directly after its refusal.
+		s.onLead(named, nil)
+	}
+	e.onDisconnected(k.conn, cause)
+	// All clients of the member notice its end at once. A client whose link was late has waited already.
+	if isSudden {
+		s.pauseEnd = time.Now().Add(k.partOf(s.pace.spread))
+	}
+	// Members may accept the session and then fail at once.
+	if e.failures++; k.hasServed {
+		e.failures = 0
+	} else if e.failures > 1 {
+		sleep(ctx, s.pause(e.failures))
+	}
+	return s.run(ctx)
 }
 
-// search returns a connection to which it has attached the session, or nil if ctx or the session ends first.
-func (e *keeper) search(ctx context.Context, left *link, hasWaited bool) *wire.Conn {
-	s := e.session
-	s.enter()
-	pace, silence := s.pace, s.silenceTimeout()
-	s.mu.Unlock()
-	if !hasWaited {
-		e.others.notBefore = time.Now().Add(left.partOf(pace.spread))
+// release ends the link. Its connection becomes a spare one if it is still open, because its member may serve again.
+func (e *keeper) release(k *link) *spare {
+	e.session.detach(k)
+	if k.conn.Err() != nil {
+		return nil
 	}
-	attaches := search[bool]{
-		errand: newErrand(e.others, s.prove), session: s, left: left.conn, spread: pace.spread,
-		isLargeCluster: pace.needsSpare(),
-	}
-	attaches.silence = silence
-	found, err := attaches.run(ctx)
-	if err == nil {
-		return found.conn
-	}
-	if err == errSessionGone {
-		s.enter()
-		defer s.mu.Unlock()
-		s.end(errSessionGone)
-	}
-	return nil
+	k.conn.CancelAll()
+	return e.pool.add(k.conn)
 }
 
 // prove attaches the session to a connection.
-func (s *session) prove(ctx context.Context, conn *wire.Conn) (alive bool, err error) {
-	if alive, err = wire.Do(ctx, conn, wire.Attach(s.id, s.nonce)); err == nil && !alive {
-		return false, final{errSessionGone}
+func (s *session) prove(conn *wire.Conn) error {
+	alive, err := wire.Do(context.Background(), conn, wire.Attach(s.id, s.nonce))
+	if err == nil && !alive {
+		return final{errSessionGone}
 	}
-	return alive, err
+	return err
 }
 
-func (e *keeper) onDisconnected(format string, arguments ...any) {
-	e.session.client.warn(format, arguments...)
+func (e *keeper) onDisconnected(left *wire.Conn, cause error) {
 	if !e.isDisconnected {
 		e.isDisconnected = true
+		e.session.client.route.onFailure(left.Endpoint, cause)
+		e.session.client.warn("plumeria: session %d leaves %s, and looks for the primary: %v", e.session.id, left.Endpoint, cause)
 		e.session.onLinkChange(ChangeDisconnected)
 	}
 }
 
 func (e *keeper) onConnected(conn *wire.Conn) {
-	e.others.cancelDials()
-	e.others.notBefore, e.isDisconnected = time.Time{}, false
+	e.search, e.isDisconnected = nil, false
+	e.session.client.route.forgetFailures()
 	e.session.client.warn("plumeria: session %d is connected again, at %s", e.session.id, conn.Endpoint)
 	e.session.onLinkChange(ChangeConnected)
 }

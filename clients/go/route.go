@@ -23,15 +23,15 @@ type route struct {
 	mu sync.Mutex
 	// The cluster that the client belongs to. It is zero before the first session.
 	cluster wire.Cluster
-	// Addresses that the last primary reported, by member id.
-	members map[uint64]string
+	// The members that the last primary reported, by id. The map is replaced, and never changed.
+	members map[uint64]wire.Member
 	// Last failure of each server since the last success.
 	failures map[string]error
 	// Duration of the last successful dial.
 	lastDial time.Duration
 }
 
-func (r *route) onMembers(members map[uint64]string) {
+func (r *route) onMembers(members map[uint64]wire.Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(members) > 0 && len(members) <= membersMax {
@@ -39,15 +39,19 @@ func (r *route) onMembers(members map[uint64]string) {
 	}
 }
 
+func (r *route) lastView() map[uint64]wire.Member {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.members
+}
+
 // endpoints returns the configured addresses and then the reported ones. So the client finds the
 // cluster even if all configured members were replaced.
 func (r *route) endpoints() []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	all := append([]string(nil), r.configured...)
-	for _, address := range r.members {
-		if index(all, address) < 0 && endpointProblem(address) == "" {
-			all = append(all, address)
+	for _, member := range r.lastView() {
+		if index(all, member.Address) < 0 && endpointProblem(member.Address) == "" {
+			all = append(all, member.Address)
 		}
 	}
 	sort.Strings(all[len(r.configured):])
@@ -56,24 +60,26 @@ func (r *route) endpoints() []string {
 
 // endpointsAfter returns all addresses in the order in which to try them if the member of left fails. The
 // member with the next greater id usually becomes the primary, and the smallest id follows the greatest.
+// left is nil for a new session.
 func (r *route) endpointsAfter(left *wire.Conn) []string {
-	all := r.endpoints()
+	all, members := r.endpoints(), r.lastView()
+	if left == nil {
+		return all
+	}
 	next := index(all, left.Endpoint) + 1
 	all = append(all[next:], all[:next]...)
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	// A client that has another address for this member may be unable to reach the reported ones.
-	if r.members[left.Member] != left.Endpoint {
+	if members[left.Member].Address != left.Endpoint {
 		return all
 	}
 	successor := left.Member
-	for id := range r.members {
+	for id := range members {
 		// The differences wrap around.
 		if id-left.Member-1 < successor-left.Member-1 {
 			successor = id
 		}
 	}
-	if at := index(all, r.members[successor]); at > 0 && successor != left.Member {
+	if at := index(all, members[successor].Address); at > 0 && successor != left.Member {
 		all[0], all[at] = all[at], all[0]
 	}
 	return all
@@ -81,24 +87,17 @@ func (r *route) endpointsAfter(left *wire.Conn) []string {
 
 // isMember reports whether a primary has named this address.
 func (r *route) isMember(endpoint string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, address := range r.members {
-		if address == endpoint {
+	for _, member := range r.lastView() {
+		if member.Address == endpoint {
 			return true
 		}
 	}
 	return false
 }
 
-// keeps reports whether the next round may use a connection again after this error. That saves a handshake. But
-// an address may lead to another member each time, and that may be the only way to the primary.
-func (r *route) keeps(endpoint string, err error) bool {
-	refusal, isRefusal := err.(*wire.Refusal)
-	if !isRefusal || refusal.IsLimit() || finalError(refusal) != nil {
-		return false
-	}
-	return r.isMember(endpoint) || refusal.Text != endpoint && index(r.configured, refusal.Text) >= 0
+// hasOtherAddress reports whether the client knows an address that is not one of this connection's member.
+func (r *route) hasOtherAddress(conn *wire.Conn) bool {
+	return len(without(without(r.endpoints(), conn.Endpoint), r.lastView()[conn.Member].Address)) > 0
 }
 
 // mayBeShared reports whether the address may lead to another member each time, like that of a load balancer.
@@ -115,22 +114,16 @@ func index[T comparable](items []T, item T) int {
 	return -1
 }
 
-// onFailure returns the address to try next if the error names one.
-func (r *route) onFailure(endpoint string, err error) (hint string) {
+func (r *route) onFailure(endpoint string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.failures == nil || len(r.failures) > len(r.configured)+2*membersMax {
 		r.failures = map[string]error{}
 	}
 	r.failures[endpoint] = err
-	var refusal *wire.Refusal
-	if errors.As(err, &refusal) && refusal.Kind == wire.RefusedNotPrimary && endpointProblem(refusal.Text) == "" {
-		return refusal.Text
-	}
-	return ""
 }
 
-// onUnfinished records an attempt that outlasts its search, unless the server has given an earlier answer.
+// onUnfinished records an attempt that has no result yet, unless the server has given an earlier answer.
 func (r *route) onUnfinished(endpoint string) {
 	r.mu.Lock()
 	hasFailed := r.failures[endpoint] != nil
@@ -140,11 +133,17 @@ func (r *route) onUnfinished(endpoint string) {
 	}
 }
 
-// onFound records the end of a search, and the duration of the dial that has led to the primary.
-func (r *route) onFound(cluster wire.Cluster, took time.Duration) {
+// onFound records the end of a search.
+func (r *route) onFound(cluster wire.Cluster) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cluster, r.failures, r.lastDial = cluster, nil, took
+	r.cluster, r.failures = cluster, nil
+}
+
+func (r *route) onDialled(took time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastDial = took
 }
 
 // forgetFailures ends a search that was not needed.

@@ -8,227 +8,280 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-const (
-	// Hints that are followed in a row. Otherwise two members that name each other would hide a third.
-	hintsMax = 3
-	// After this many timeouts at a member that another one names as the primary, the client goes on with its list.
-	hintTimeoutsMax = 8
-	// A backup holds back its answer while the next primary is being chosen, for less than this time.
-	electionWait = time.Second
-)
-
 // final wraps an error that ends the search for the primary.
 type final struct{ error }
 
-// search is one search for the primary. Its errand is the greeting, which succeeds only there.
-type search[T any] struct {
-	*errand[T]
-	// The session, and its connection that has ended or is silent. Both are nil for a new session.
+// search is one search for the primary. It makes its greeting, a call that succeeds only there, on all spare
+// connections at once. It dials only if none of them will do, see next_address.go.
+type search struct {
+	pool  *pool
+	greet func(*wire.Conn) error
+	// The session and its current or last connection, which are nil for a new session.
 	session *session
 	left    *wire.Conn
-	// Time that is added to the timeouts (L32).
-	spread time.Duration
-	// Whether all clients have a spare connection, and would overload the members if they dialled further ones.
-	isLargeCluster bool
+	// Whether that connection is only late, and so still counts as a way to its member.
+	isLeftLive bool
+	pace       pace
 
-	endpoints []string
-	// The address to visit next in place of the next one in the list, or empty.
-	hint string
-	// Number of visits in the order of the list, and of hints since the last of them.
-	tried, hints int
-	// Number of visits without an answer, and of those that followed a hint.
-	silences, hintTimeouts int
-	round                  census
-	roundBegan             time.Time
-	// When each open connection first rejected the greeting.
-	refusedAt map[*wire.Conn]time.Time
+	// The primary that the latest refusal has named, and the connection of that refusal.
+	lead       lead
+	leadSource *spare
+
+	// The addresses that were dialled in this round, and what they have answered (C4).
+	tried  []string
+	census census
+	// Number of finished rounds, and of dials that have timed out.
+	rounds, silences int
+	// No dial begins before this time.
+	pauseEnd time.Time
+	// The current step: the next dial waits for a dial timeout after this dial's start, or else after this time.
+	stepDial  *dial
+	stepBegan time.Time
 }
 
-// run visits one address after another until a greeting succeeds. It returns that attempt, whose connection then
-// belongs to the caller. Unfinished dials stay in the pool.
-func (s *search[T]) run(ctx context.Context) (*attempt[T], error) {
-	route := &s.pool.client.route
-	s.endpoints, s.refusedAt = route.endpoints(), map[*wire.Conn]time.Time{}
-	if s.left != nil {
-		cause := s.left.Err()
-		if cause == nil {
-			cause = errSilent
-			// The second connection races the silent one while the client tries the other members.
-			s.visit(s.left.Endpoint, s.timeout())
-		}
-		s.endpoints, s.hint = route.endpointsAfter(s.left), route.onFailure(s.left.Endpoint, cause)
+// progress is what a search knows about one spare connection.
+type progress struct {
+	// Since when the search has waited for it, or zero.
+	awaited   time.Time
+	refusals  int
+	nextGreet time.Time
+}
+
+// newSearch takes a session and its connection, or nil for both.
+func newSearch(p *pool, greet func(*wire.Conn) error, own *session, left *wire.Conn) *search {
+	s := &search{pool: p, greet: greet, session: own, left: left, census: newCensus(own)}
+	if own != nil {
+		own.enter()
+		s.pace = own.pace
+		own.mu.Unlock()
 	}
+	for _, m := range p.spares {
+		m.progress = progress{awaited: m.asked}
+		// The spare connections have the first step to themselves.
+		s.stepBegan = time.Now()
+	}
+	return s
+}
+
+// run returns a connection that has accepted the greeting, and then belongs to the caller.
+func (s *search) run(ctx context.Context) (*wire.Conn, error) {
 	for ctx.Err() == nil {
-		if found, err := s.visitNext(ctx); found != nil || err != nil {
+		if found, err := s.step(ctx, nil); found != nil || err != nil {
 			return found, err
 		}
 	}
-	for endpoint := range s.attempts {
-		route.onUnfinished(endpoint)
-	}
-	return nil, route.failure(ErrUnavailable)
+	s.noteUnfinished()
+	return nil, s.pool.client.route.failure(ErrUnavailable)
 }
 
-// visitNext visits one address. It returns an attempt or an error only if the search is over.
-func (s *search[T]) visitNext(ctx context.Context) (*attempt[T], error) {
-	// The successor usually needs only more time, and a dial to a third member would cost a handshake.
-	if s.hint == "" && s.tried == 0 {
-		s.hint = s.spare()
+// step does what is due, and waits for one event or for a change of the link, which can be nil. It returns a
+// connection or an error only if the search is over.
+func (s *search) step(ctx context.Context, k *link) (*wire.Conn, error) {
+	untilGreeting := s.greetSpares()
+	untilDial, err := s.dialNext()
+	if err != nil {
+		return nil, err
 	}
-	endpoint := s.hint
-	if s.hint, s.hints = "", s.hints+1; endpoint == "" || s.hints > hintsMax {
-		if s.tried%len(s.endpoints) == 0 {
-			if found, err := s.beginRound(ctx); found != nil || err != nil || ctx.Err() != nil {
-				return found, err
-			}
-		}
-		endpoint, s.hints = s.endpoints[s.tried%len(s.endpoints)], 0
-		s.tried++
+	e := s.pool.next(ctx, shorter(untilGreeting, untilDial), k)
+	if found, err := s.pool.outcome(e); found != nil || err != nil {
+		return found, err
 	}
-
-	timeout := s.timeout()
-	m := s.visit(endpoint, timeout)
-	if m.conn != nil && m.dial == nil {
-		s.round.note(endpoint, m.conn, nil)
+	if e.dial != nil {
+		s.onDialled(e.dial, e.err)
+	} else if e.err != nil {
+		s.onRefused(e.spare, e.lead, e.err)
 	}
-	extra := electionWait
-	// All clients with a spare connection come at once.
-	if s.isLargeCluster {
-		extra += s.spread
-	}
-	for timeLeft := m.timeLeft(timeout, extra); ; {
-		ended := s.await(ctx, timeLeft)
-		if ended == nil {
-			// If the search was cut short, the server's previous answer says more.
-			if ctx.Err() == nil {
-				s.onSilence(endpoint)
-			}
-			return nil, nil
-		}
-		// An earlier attempt that fails ends this visit only if it names another address.
-		found, err := s.onEnded(ended)
-		if found != nil || err != nil || ended.endpoint == endpoint || s.hint != "" && s.hint != endpoint {
-			return found, err
-		}
-		s.hint = ""
-	}
-}
-
-func (s *search[T]) timeout() time.Duration {
-	return s.pool.client.dialTimeout(len(s.endpoints), s.silences) + s.spread
-}
-
-// onEnded returns the attempt if it has succeeded, or an error if further ones would be of no use.
-func (s *search[T]) onEnded(a *attempt[T]) (*attempt[T], error) {
-	route := &s.pool.client.route
-	if a.err == nil {
-		route.onFound(a.conn.Cluster, s.pool.take(a.endpoint))
-		return a, nil
-	}
-	if last := (final{}); errors.As(a.err, &last) {
-		return nil, last.error
-	}
-	s.onFailure(a)
 	// A session that exists keeps trying, because the operator can still repair these faults.
-	if s.left == nil && route.allFailedWith(wire.ErrTooOld) {
-		return nil, route.failure(ErrTooOld)
-	} else if s.left == nil && route.allFailedWith(wire.ErrTLS) {
-		return nil, route.failure(ErrDenied)
+	if route := &s.pool.client.route; s.session == nil && e.err != nil {
+		if route.allFailedWith(wire.ErrTooOld) {
+			return nil, route.failure(ErrTooOld)
+		} else if route.allFailedWith(wire.ErrTLS) {
+			return nil, route.failure(ErrDenied)
+		}
 	}
 	return nil, nil
 }
 
-// beginRound evaluates the last round over all addresses, and pauses. Its results are like those of visitNext,
-// because an earlier attempt can end during the pause.
-func (s *search[T]) beginRound(ctx context.Context) (*attempt[T], error) {
-	c := s.pool.client
-	// A member whose greeting is still under way has answered, too (C4).
-	for endpoint, m := range s.pool.peers {
-		if m.conn != nil && m.heard.After(s.roundBegan) {
-			s.round.note(endpoint, m.conn, nil)
-		}
+// outcome returns the connection that has accepted a greeting, or the error that every primary would repeat.
+func (p *pool) outcome(e event) (*wire.Conn, error) {
+	if last := (final{}); errors.As(e.err, &last) {
+		return nil, last.error
+	} else if e.isGreeting && e.err == nil && e.spare.conn.Err() == nil {
+		return p.take(e.spare), nil
 	}
-	if c.moveIfReplaced(s.round) {
-		if s.session != nil {
-			return nil, errSessionGone
-		}
-		s.pool.clear()
-		s.errand, s.endpoints, s.tried = newErrand(s.pool, s.work), c.route.endpoints(), 0
-	}
-	pause := c.roundPause(s.tried/len(s.endpoints), s.session != nil)
-	end := time.Now().Add(pause/2 + random(pause/2))
-	timeLeft := func() time.Duration { return time.Until(end) }
-	for ended := s.await(ctx, timeLeft); ended != nil; ended = s.await(ctx, timeLeft) {
-		if found, err := s.onEnded(ended); found != nil || err != nil {
-			return found, err
-		}
-	}
-	s.round, s.roundBegan = newCensus(s.session), time.Now()
 	return nil, nil
 }
 
-func (s *search[T]) onSilence(endpoint string) {
-	s.pool.client.route.onFailure(endpoint, errSilent)
-	s.silences++
-	// The client asks on an open connection whether the slow member is still the primary.
-	if s.hints > 0 {
-		if s.hintTimeouts++; s.hintTimeouts%hintTimeoutsMax != 0 && s.isLargeCluster {
-			s.hint, s.hints = s.spare(), 0
+// greetSpares makes the greetings that are due. It returns the time until the next one, or until a connection ceases
+// to be live.
+func (s *search) greetSpares() time.Duration {
+	now, wait := time.Now(), never
+	for _, m := range s.pool.spares {
+		// A second connection to a member that is only slow would take the session's notices away.
+		if s.isLeftLive && m.conn.Member == s.left.Member {
+			continue
+		}
+		if m.awaited.IsZero() {
+			m.awaited = now
+		}
+		if s.isLive(m) {
+			wait = shorter(wait, m.awaited.Add(s.patience()).Sub(now))
+		}
+		if pause := m.nextGreet.Sub(now); pause > 0 {
+			wait = shorter(wait, pause)
+		} else if m.asked.IsZero() {
+			s.pool.call(m, pathTimeout(s.dialTimeout()), s.ask)
 		}
 	}
+	return wait
 }
 
-func (s *search[T]) onFailure(a *attempt[T]) {
-	c := s.pool.client
-	s.round.note(a.endpoint, a.conn, a.err)
-	if errors.Is(a.err, context.DeadlineExceeded) {
-		s.onSilence(a.endpoint)
-		return
+// ask greets a member. It runs in the background.
+func (s *search) ask(conn *wire.Conn) event {
+	err := s.greet(conn)
+	named := leadOf(conn, err)
+	// A member behind a load balancer gives no hint, but its status has the primary's id.
+	if refusal, ok := err.(*wire.Refusal); ok && refusal.Kind == wire.RefusedNotPrimary && named == (lead{}) {
+		if status, err := wire.Do(context.Background(), conn, wire.GetStatus()); err == nil && status.IsServing {
+			named.member = status.Primary
+		}
 	}
-	s.hint = c.route.onFailure(a.endpoint, a.err)
-	if a.conn == nil {
-		return
+	return event{isGreeting: true, lead: named, err: err}
+}
+
+// onRefused takes the failure of a greeting, or the refusal that has ended the link.
+func (s *search) onRefused(m *spare, named lead, err error) {
+	if err != errReplaced {
+		s.pool.client.route.onFailure(m.conn.Endpoint, err)
 	}
-	if s.refusedAt[a.conn].IsZero() {
-		s.refusedAt[a.conn] = time.Now()
-	}
-	// After some time, the address may lead to another host.
-	if !c.route.keeps(a.endpoint, a.err) || time.Since(s.refusedAt[a.conn]) > welcomeTimeout(c.config.Lease) {
-		a.conn.Close(a.err)
-		delete(s.refusedAt, a.conn)
+	m.refusals++
+	m.nextGreet = time.Now().Add(s.pause(m.refusals))
+	if named != (lead{}) || m == s.leadSource {
+		s.onLead(named, m)
 	}
 }
 
-// spare returns the address of the spare connection, or an empty string.
-func (s *search[T]) spare() string {
-	if !s.isLargeCluster {
-		return ""
+func (s *search) onLead(named lead, source *spare) {
+	if named = s.complete(named); named != s.lead && named != (lead{}) {
+		s.endStep()
 	}
-	return s.pool.firstOpen(s.endpoints)
+	s.lead, s.leadSource = named, source
 }
 
-// roundPause is the pause after this many rounds over all servers. A session must find the primary within its lease.
-func (c *Client) roundPause(rounds int, hasSession bool) time.Duration {
-	if rounds <= 0 {
+// dialNext starts the next dial if it is due, and returns the time until it should be called again.
+func (s *search) dialNext() (time.Duration, error) {
+	if wait := longer(time.Until(s.pauseEnd), s.stepLeft()); wait > 0 {
+		return wait, nil
+	}
+	s.noteUnfinished()
+	if s.hasWayToLead() {
+		return never, nil
+	}
+	endpoint := s.nextAddress()
+	if endpoint == "" && len(s.tried) == 0 {
+		return never, nil
+	} else if endpoint == "" {
+		return 0, s.endRound()
+	}
+	// The oldest dial keeps its place in the queue of a member that is only slow.
+	if running := s.pool.dialsOf(endpoint); len(running) > 1 {
+		s.pool.endDial(running[1])
+	}
+	s.tried = append(s.tried, endpoint)
+	s.stepDial = s.pool.startDial(endpoint, 0, s.dialTimeout())
+	return s.dialTimeout(), nil
+}
+
+// stepLeft returns how long the next dial still waits for the previous one, or for the first answers.
+func (s *search) stepLeft() time.Duration {
+	if d := s.stepDial; d != nil {
+		// Behind a load balancer, the welcomes of other clients may come from other members.
+		if s.pool.client.route.mayBeShared(d.endpoint) {
+			return s.dialTimeout() - d.age()
+		}
+		return s.dialTimeout() - d.silence()
+	}
+	if len(s.liveSpares()) == 0 {
 		return 0
 	}
-	limit := time.Second
-	if hasSession {
-		limit = shorter(limit, c.config.Lease/10)
-	}
-	return doubled(25*time.Millisecond, rounds-1, limit)
+	return s.dialTimeout() - time.Since(s.stepBegan)
 }
 
-// dialTimeout is a fraction of the lease, so that dead hosts do not use up the lease. A slow network needs a
-// timeout that doubles after each round of silences. At most one silent server in a round gets it, each in turn.
-func (c *Client) dialTimeout(servers, silences int) time.Duration {
-	c.route.mu.Lock()
-	defer c.route.mu.Unlock()
-	lease := c.config.Lease
-	first := longer(shorter(lease/longer(5, time.Duration(servers)+2), time.Second), 2*c.route.lastDial)
-	doublings := 0
-	if (silences+1)%(servers+1) == 0 {
-		doublings = silences / servers
+func (s *search) endStep() { s.stepDial, s.stepBegan = nil, time.Time{} }
+
+func (s *search) onDialled(d *dial, err error) {
+	s.census.note(d.endpoint, d.conn, err)
+	if d == s.stepDial {
+		s.endStep()
 	}
-	return doubled(first, doublings, shorter(longer(lease/3, time.Second), 8*time.Second))
+	if err != nil {
+		if errors.Is(err, context.DeadlineExceeded) {
+			s.silences, err = s.silences+1, errSilent
+		}
+		// A member may decline a spare connection, and still accept the session.
+		if d.wanted == 0 {
+			s.pool.client.route.onFailure(d.endpoint, err)
+		}
+		return
+	}
+
+	// The greeting gets a step of its own, and further dials of this address are of no use for now.
+	s.stepDial, s.stepBegan = nil, time.Now()
+	s.pool.cancelDials(func(other *dial) bool { return other.endpoint == d.endpoint })
+	if m := s.pool.of(d.conn.Member); m != nil && s.isLive(m) {
+		d.conn.Close(errReplaced)
+		m.endpoints = append(without(m.endpoints, d.endpoint), d.endpoint)
+	} else {
+		s.pool.add(d.conn)
+	}
+}
+
+// endRound follows a round over all addresses. It fails if another cluster has replaced that of the session.
+func (s *search) endRound() error {
+	// A live connection counts as an answer of the client's own cluster (C4).
+	for _, m := range s.liveSpares() {
+		s.census.note(m.conn.Endpoint, m.conn, nil)
+	}
+	if s.isLeftLive {
+		s.census.note(s.left.Endpoint, s.left, nil)
+	}
+	if s.pool.client.moveIfReplaced(s.census) {
+		if s.session != nil {
+			return errSessionGone
+		}
+		s.pool.clear()
+		s.lead = lead{}
+	}
+	s.rounds++
+	s.tried, s.census, s.pauseEnd = nil, newCensus(s.session), time.Now().Add(s.pause(s.rounds))
+	return nil
+}
+
+// noteUnfinished records the addresses that have not answered yet, for the errors of calls that give up.
+func (s *search) noteUnfinished() {
+	route := &s.pool.client.route
+	for _, d := range s.pool.dials {
+		route.onUnfinished(d.endpoint)
+	}
+	for _, m := range s.pool.spares {
+		if !m.asked.IsZero() {
+			route.onUnfinished(m.conn.Endpoint)
+		}
+	}
+}
+
+func (s *search) dialTimeout() time.Duration {
+	c := s.pool.client
+	return c.dialTimeout(len(c.route.endpoints()), s.silences) + s.pace.spread
+}
+
+func (s *search) patience() time.Duration { return s.pace.patience(s.pool.client.config.Lease) }
+
+// pause follows this many refusals or rounds. A session must find the primary within its lease.
+func (s *search) pause(count int) time.Duration {
+	limit := retryPauseMax
+	if s.session != nil {
+		limit = retryPauseLimit(s.pool.client.config.Lease)
+	}
+	return s.pace.retryPause(count, random(time.Second).Seconds(), limit)
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"net"
+	"os"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -34,7 +36,7 @@ func clientAmong(t *testing.T, lease time.Duration, clusterAt func(string) strin
 		}
 		return welcoming(clusterAt(address)), nil
 	}
-	first := must(wire.Dial(limited(t), dial, "first:1", nil))(t)
+	first := must(wire.Dial(limited(t), dial, "first:1", 0, nil))(t)
 	first.Close(errClosed)
 	config := Config{Lease: lease, Dial: dial, Logf: func(string, ...any) {}}
 	return &Client{config: config, route: route{configured: endpoints, cluster: first.Cluster}}
@@ -66,27 +68,48 @@ func TestC4AClientFollowsItsAddressToANewClusterWhileTheOldHostHangs(t *testing.
 		}
 		return foreignID
 	}, "moved:1")
-	must(searching(limited(t), newPool(client), hangsIn(client.route.cluster)).get())(t).conn.Close(errClosed)
+	must(searching(limited(t), newPool(client), hangsIn(client.route.cluster)).get())(t).Close(errClosed)
 }
 
-func TestL32BehindALoadBalancerAWelcomeDoesNotDelayTheRace(t *testing.T) {
-	client := clientAmong(t, time.Hour, func(string) string { return ownID }, "balancer:1")
-	p := newPool(client)
-	defer p.clear()
-	e := newErrand(p, func(ctx context.Context, conn *wire.Conn) (wire.Status, error) {
-		return wire.Do(ctx, conn, wire.GetStatus())
-	})
-	e.silence = 0
-	m := e.visit("balancer:1", time.Hour)
-	<-m.dial.done
-	e.await(limited(t), func() time.Duration { return 0 })
-	equal(t, e.isDueForRace("balancer:1", m), true)
-	client.route.onMembers(map[uint64]string{1: "balancer:1"})
-	equal(t, e.isDueForRace("balancer:1", m), false)
-
-	// The second connection wins the race, and breaks at once.
-	m.dial = p.startDial("balancer:1", time.Hour)
-	<-m.dial.done
-	m.dial.conn.Close(io.EOF)
-	equal(t, e.await(limited(t), func() time.Duration { return time.Hour }).err, io.EOF)
+func TestL32TheSearchDialsTheAddressesOfTheSharedCases(t *testing.T) {
+	cases := strings.Split(string(must(os.ReadFile("../../spec/search.txt"))(t)), "\ncase ")[1:]
+	equal(t, len(cases) > 0, true)
+	addresses := func(words ...string) (all []string) {
+		for _, word := range words {
+			all = append(all, strings.TrimPrefix(word+":1", "-:1"))
+		}
+		return all
+	}
+	for _, text := range cases {
+		rows := strings.Split(strings.TrimSpace(text), "\n")
+		head := strings.Fields(rows[0])
+		c := &Client{config: Config{Lease: time.Hour}}
+		c.route.configured, c.route.members = addresses(head[1:]...), map[uint64]wire.Member{}
+		s := newSearch(newPool(c), accepts, nil, nil)
+		for _, row := range rows[1:] {
+			words := append(strings.Fields(row), "-", "-")
+			id, _ := strconv.ParseUint(words[1], 10, 64)
+			conn := &wire.Conn{Endpoint: addresses(words[2])[0], Welcome: wire.Welcome{Member: id}}
+			switch words[0] {
+			case "member":
+				c.route.members[id] = wire.Member{Address: conn.Endpoint, CanBePrimary: words[3] == "1"}
+			case "left":
+				s.left, s.isLeftLive = conn, words[3] == "late"
+			case "spare":
+				states := map[string]progress{"rejected": {refusals: 1}, "expired": {awaited: time.Unix(1, 0)}}
+				s.pool.add(conn).progress = states[words[3]]
+			case "running":
+				s.pool.dials = append(s.pool.dials, &dial{endpoint: addresses(words[1])[0]})
+			case "lead":
+				s.onLead(lead{id, conn.Endpoint}, nil)
+			default:
+				for s.tried = nil; !s.hasWayToLead() && s.nextAddress() != ""; {
+					s.tried = append(s.tried, s.nextAddress())
+				}
+				if found := strings.Join(append([]string{"dials"}, s.tried...), " "); strings.ReplaceAll(found, ":1", "") != row {
+					t.Errorf("%s: expected %q, got %q", head[0], row, found)
+				}
+			}
+		}
+	}
 }

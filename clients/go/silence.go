@@ -30,17 +30,3 @@ func (k *link) untilSilent() time.Duration {
 	// After a pause of this process, the status call still gets its time.
 	return longer(k.awaitedSince()+timeout, k.statusSent+timeout/2) - k.session.now.mono
 }
-
-// checkSilence updates isSilent, and tells the keeper.
-func (k *link) checkSilence() {
-	if received := k.conn.Received(); received != k.received {
-		k.received, k.lastHeard = received, k.session.now.mono
-	}
-	isSilent := k.untilSilent() <= 0
-	if isSilent != k.isSilent && k.interrupt != nil {
-		k.interrupt()
-	}
-	if k.isSilent = isSilent; isSilent {
-		signal(k.suspected)
-	}
-}

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"sort"
 	"sync"
+	"syscall"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -25,10 +26,12 @@ type turns struct {
 	returning []*turn
 	// Dials of new clients. The newest goes first, because the oldest may be about to give up.
 	arriving []*turn
+	// Dials of spare connections, in order of arrival.
+	spare []*turn
 }
 
 type turn struct {
-	// Latest time at which a dial can save the client's lease. It is zero without a session.
+	// Latest time at which a dial can save the client's lease. It is zero unless the client is returning.
 	latest time.Time
 	begins chan struct{}
 }
@@ -37,13 +40,9 @@ type turn struct {
 var handshakeTurns = turns{free: (runtime.GOMAXPROCS(0) + 1) / 2}
 
 // awaitStart returns when the process has time for another handshake.
-func (t *turns) awaitStart(ctx context.Context, latest time.Time) error {
+func (t *turns) awaitStart(ctx context.Context, queue *[]*turn, latest time.Time) error {
 	if err := ctx.Err(); err != nil {
 		return err
-	}
-	queue := &t.returning
-	if latest.IsZero() {
-		queue = &t.arriving
 	}
 	own := t.join(queue, latest)
 	select {
@@ -95,6 +94,8 @@ func (t *turns) pass(now time.Time) {
 		beginTurn(&t.returning, firstAfter(t.returning, now)%len(t.returning))
 	case len(t.arriving) > 0:
 		beginTurn(&t.arriving, len(t.arriving)-1)
+	case len(t.spare) > 0:
+		beginTurn(&t.spare, 0)
 	default:
 		t.free++
 	}
@@ -109,11 +110,8 @@ func firstAfter(queue []*turn, limit time.Time) int {
 	return sort.Search(len(queue), func(i int) bool { return queue[i].latest.After(limit) })
 }
 
-// latestDial leaves time for the dial, and for the answer to the first keep-alive. The session can be nil.
+// latestDial leaves time for the dial, and for the answer to the first keep-alive.
 func latestDial(s *session) time.Time {
-	if s == nil {
-		return time.Time{}
-	}
 	s.enter()
 	defer s.mu.Unlock()
 	return time.Now().Add(s.lease.left(s.now) - s.lease.tick()*3/2)
@@ -121,9 +119,9 @@ func latestDial(s *session) time.Time {
 
 // dial is like wire.Dial, but computes a TLS handshake only during its turns.
 func (t *turns) dial(ctx context.Context, connect func(context.Context, string, string) (net.Conn, error),
-	endpoint string, config *tls.Config) (*wire.Conn, error) {
+	endpoint string, wanted wire.MemberSet, config *tls.Config) (*wire.Conn, error) {
 	if config == nil {
-		return wire.Dial(ctx, connect, endpoint, nil)
+		return wire.Dial(ctx, connect, endpoint, wanted, nil)
 	}
 	paced := &pacedSocket{turns: t}
 	defer paced.endHandshake()
@@ -133,7 +131,7 @@ func (t *turns) dial(ctx context.Context, connect func(context.Context, string, 
 		}
 		paced.takeTurn()
 		return paced, nil
-	}, endpoint, config)
+	}, endpoint, wanted, config)
 }
 
 // pacedSocket has a turn between its reads and writes, until its handshake has ended.
@@ -155,6 +153,14 @@ func (s *pacedSocket) Write(bytes []byte) (int, error) {
 	s.passTurn()
 	defer s.takeTurn()
 	return s.Conn.Write(bytes)
+}
+
+// SyscallConn gives access to the options of the socket.
+func (s *pacedSocket) SyscallConn() (syscall.RawConn, error) {
+	if socket, isSystemSocket := s.Conn.(syscall.Conn); isSystemSocket {
+		return socket.SyscallConn()
+	}
+	return nil, syscall.EINVAL
 }
 
 func (s *pacedSocket) takeTurn() {

@@ -13,10 +13,11 @@ import (
 
 func TestL32BegunHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing.T) {
 	all, now := new(turns), time.Now()
+	spare := all.join(&all.spare, time.Time{})
 	older, newer := all.join(&all.arriving, time.Time{}), all.join(&all.arriving, time.Time{})
 	tooLate, relaxed := all.join(&all.returning, now.Add(-time.Second)), all.join(&all.returning, now.Add(time.Hour))
 	urgent, begun := all.join(&all.returning, now.Add(time.Second)), all.join(&all.begun, time.Time{})
-	for position, next := range []*turn{begun, urgent, relaxed, tooLate, newer, older} {
+	for position, next := range []*turn{begun, urgent, relaxed, tooLate, newer, older, spare} {
 		equal(t, isDone(next.begins), false)
 		if all.pass(now); !isDone(next.begins) {
 			t.Fatal("another client has turn ", position)
@@ -28,7 +29,7 @@ func TestL32BegunHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing
 
 func TestL32ADialThatIsCancelledLeavesTheQueueOfTurns(t *testing.T) {
 	all := new(turns)
-	equal(t, all.awaitStart(within(t, 10*time.Millisecond), time.Time{}), context.DeadlineExceeded)
+	equal(t, all.awaitStart(within(t, 10*time.Millisecond), &all.arriving, time.Time{}), context.DeadlineExceeded)
 	all.pass(time.Now())
 	equal(t, all.free, 1)
 }
@@ -40,9 +41,9 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	ctx, cancel := context.WithCancel(limited(t))
 	var dials []*future[*wire.Conn]
 	for count := 1; count <= 20; count++ {
-		check(t, all.awaitStart(ctx, time.Time{}))
+		check(t, all.awaitStart(ctx, &all.arriving, time.Time{}))
 		dials = append(dials, start(func() (*wire.Conn, error) {
-			return all.dial(ctx, q.dial, "hangs:1", &tls.Config{ServerName: "member"})
+			return all.dial(ctx, q.dial, "hangs:1", 0, &tls.Config{ServerName: "member"})
 		}))
 		socket := q.at(t, "hangs:1", count)[count-1]
 		must(socket.Read(make([]byte, 1)))(t)
@@ -52,6 +53,6 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	for _, dial := range dials {
 		equal(t, errorOf(dial.get()), context.Canceled)
 	}
-	check(t, all.awaitStart(limited(t), time.Time{}))
+	check(t, all.awaitStart(limited(t), &all.arriving, time.Time{}))
 	equal(t, all.free, 1)
 }

@@ -92,6 +92,20 @@ func (c *Conn) Cancel(id uint64) bool {
 	return true
 }
 
+// CancelAll cancels all calls, and removes the function of BeforeWrite.
+func (c *Conn) CancelAll() {
+	c.mu.Lock()
+	c.beforeWrite = nil
+	var ids []uint64
+	for id := range c.unanswered {
+		ids = append(ids, id)
+	}
+	c.mu.Unlock()
+	for _, id := range ids {
+		c.Cancel(id)
+	}
+}
+
 // Do makes a call and waits for its answer. A refusal is an error of the type *Refusal.
 func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) {
 	var result, nothing T

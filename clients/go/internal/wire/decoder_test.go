@@ -143,19 +143,20 @@ func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 	}
 }
 
-func TestTheSuccessorIsTheNextBackupAfterThePrimary(t *testing.T) {
-	const witness = 3
-	for primary, successor := range map[uint64]string{1: "d", 4: "e", 5: "a"} {
-		// Id, cluster, role, whether it serves, no reason, and a view with its number, primary and members in sync.
-		e := &encoder{[]byte{1, 1, 0, 1, 0, 1, 7, byte(primary), 0, 4}}
-		for _, id := range []uint64{1, 2, 4, 5} {
-			e.uint(id)
-			e.string(string(rune('a' + id - 1)))
-			e.uint(map[uint64]uint64{1: roleBackup, 2: witness, 4: roleBackup, 5: roleBackup}[id])
-		}
-		d := &decoder{bytes: append(e.bytes, 0, 0, 0, 0, 0, 0)}
-		if status := GetStatus().decode(d); d.err != nil || status.Successor != successor {
-			t.Errorf("after %d: %+v, %v", primary, status, d.err)
+func TestOnlyAVotingReplicaThatIsInSyncCanBeThePrimary(t *testing.T) {
+	const roleLearner = 5
+	// Id, cluster, role, whether it serves, no reason, and a view with its number, primary and members in sync.
+	e := &encoder{[]byte{1, 1, 0, 1, 0, 1, 7, 1, 4, 1, 2, 4, 5, 5}}
+	for i, role := range []uint64{rolePrimary, roleBackup, roleBackup, roleWitness, roleLearner} {
+		e.uint(uint64(i + 1))
+		e.string("")
+		e.uint(role)
+	}
+	d := &decoder{bytes: append(e.bytes, 0, 0, 0, 0, 0, 0)}
+	status := GetStatus().decode(d)
+	for id := uint64(1); id <= 5; id++ {
+		if d.err != nil || status.Members[id].CanBePrimary != (id <= 2) {
+			t.Errorf("member %d: %+v, %v", id, status, d.err)
 		}
 	}
 }

@@ -58,7 +58,7 @@ func (u *Unwelcome) Unwrap() error { return u.Cause }
 
 // Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS.
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
-	config *tls.Config) (*Conn, error) {
+	wanted MemberSet, config *tls.Config) (*Conn, error) {
 	network, address := "tcp", endpoint
 	if strings.HasPrefix(endpoint, "unix:") {
 		network, address = "unix", strings.TrimPrefix(endpoint, "unix:")
@@ -75,7 +75,7 @@ func Dial(ctx context.Context, dial func(context.Context, string, string) (net.C
 	}
 	c := &Conn{Endpoint: endpoint, socket: socket, stream: socket}
 	greeted := make(chan error, 1)
-	go func() { greeted <- c.greet(config) }()
+	go func() { greeted <- c.greet(wanted, config) }()
 	select {
 	case err = <-greeted:
 	case <-ctx.Done():
@@ -89,16 +89,16 @@ func Dial(ctx context.Context, dial func(context.Context, string, string) (net.C
 	return c, nil
 }
 
-func (c *Conn) greet(config *tls.Config) (err error) {
+func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 	if config != nil {
-		stream := tls.Client(c.socket, config)
+		stream := tls.Client(c.socket, wanted.offerIn(config))
 		if err := stream.Handshake(); err != nil {
 			return handshakeError(err)
 		}
 		c.stream = stream
 	}
 	c.reader = bufio.NewReaderSize(countedStream{c}, readBufferBytes)
-	if _, err = c.stream.Write(hello()); err == nil {
+	if _, err = c.stream.Write(hello(wanted)); err == nil {
 		c.Welcome, err = readWelcome(c.reader)
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
@@ -118,6 +118,8 @@ func isEnd(err error) bool {
 
 func handshakeError(err error) error {
 	switch {
+	case isDecline(err):
+		return errDeclined
 	case errors.As(err, new(tls.RecordHeaderError)):
 		// A member without TLS does not answer at all.
 		return fmt.Errorf("%w: it does not speak TLS; %s", ErrTLS, noHTTP)
@@ -132,9 +134,10 @@ func handshakeError(err error) error {
 	return fmt.Errorf("%w: %v; %s", ErrTLS, err, noTermination)
 }
 
-// hello has no cluster, sender or secret.
-func hello() []byte {
-	return append(append([]byte(magic), version, 0, roleClient), make([]byte, 16+8+16)...)
+// hello has no cluster and no sender.
+func hello(wanted MemberSet) []byte {
+	head := append(append([]byte(magic), version, 0, roleClient), make([]byte, 16+8)...)
+	return append(binary.LittleEndian.AppendUint64(head, uint64(wanted)), make([]byte, 8)...)
 }
 
 func readWelcome(reader io.Reader) (Welcome, error) {

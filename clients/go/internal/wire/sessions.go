@@ -210,13 +210,20 @@ type Status struct {
 	IsServing bool
 	// Number of the member's view and id of its primary. Both are 0 before the bootstrap.
 	View, Primary uint64
-	// Addresses by member id.
-	Members map[uint64]string
-	// Address of the backup with the next greater id after the primary, or else the smallest. Empty without a backup.
-	Successor string
+	// The members of the view by their ids.
+	Members map[uint64]Member
 }
 
-const roleBackup = 1
+// Member is one member of a view.
+type Member struct {
+	// It is empty if the connection came through the port forward-listen.
+	Address   string
+	IsWitness bool
+	// Whether it is a voting replica that is in sync.
+	CanBePrimary bool
+}
+
+const rolePrimary, roleBackup, roleWitness = 0, 1, 3
 
 // GetStatus asks a member in any role for its status.
 func GetStatus() Call[Status] {
@@ -226,16 +233,15 @@ func GetStatus() Call[Status] {
 		d.uint32()
 		s.IsServing, _ = d.bool(), d.optionalString()
 		if d.bool() {
-			s.View, s.Primary, _ = d.uint(), d.uint(), list(d, (*decoder).uint)
-			s.Members = map[uint64]string{}
-			successor := s.Primary
+			s.View, s.Primary, s.Members = d.uint(), d.uint(), map[uint64]Member{}
+			isInSync := map[uint64]bool{}
+			for _, id := range list(d, (*decoder).uint) {
+				isInSync[id] = true
+			}
 			list(d, func(d *decoder) uint64 {
-				id := d.uint()
-				s.Members[id] = d.string()
-				// The differences wrap around.
-				if d.uint32() == roleBackup && id-s.Primary-1 < successor-s.Primary-1 {
-					successor, s.Successor = id, s.Members[id]
-				}
+				id, address, role := d.uint(), d.string(), d.uint32()
+				isVotingReplica := role == rolePrimary || role == roleBackup
+				s.Members[id] = Member{address, role == roleWitness, isVotingReplica && isInSync[id]}
 				return id
 			})
 		}

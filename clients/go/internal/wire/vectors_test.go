@@ -103,7 +103,7 @@ var answers = map[string]any{
 	"close/session_gone":  Refusal{RefusedSessionGone, ""},
 	"close/invalid":       Refusal{RefusedInvalid, "wrong"},
 	"close/denied":        Refusal{RefusedDenied, "no"},
-	"status":              Status{true, 5, 2, map[uint64]string{1: "10.0.0.1:7101", 2: "10.0.0.2:7101"}, ""},
+	"status":              Status{true, 5, 2, map[uint64]Member{1: {"10.0.0.1:7101", true, false}, 2: {"10.0.0.2:7101", false, true}}},
 	"status/no_view":      Status{},
 	"submit": []Outcome{
 		{Kind: Granted, Token: token, OthersWaiting: true}, {Kind: Queued}, {Kind: Released},

@@ -1,0 +1,40 @@
+package wire
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+)
+
+// RevisionWanted is the first revision whose members decline a dial that wants other members.
+const RevisionWanted = 11
+
+var errDeclined = errors.New("it declined the spare connection")
+
+// MemberSet names the members that a dial wants. The zero value accepts any member, and allows forwarding.
+type MemberSet uint64
+
+// NewMemberSet returns a set with at least these members.
+func NewMemberSet(ids []uint64) (set MemberSet) {
+	for _, id := range ids {
+		set |= 1 << (id % 64)
+	}
+	return set
+}
+
+// offerIn puts the set into the TLS hello, where a member reads it before any cryptography.
+func (set MemberSet) offerIn(config *tls.Config) *tls.Config {
+	if set == 0 {
+		return config
+	}
+	config = config.Clone()
+	config.NextProtos = []string{fmt.Sprintf("plumeria-wants-%016x", uint64(set))}
+	return config
+}
+
+// isDecline takes the error of a TLS handshake. The type of alerts is not exported.
+func isDecline(err error) bool {
+	var alert *net.OpError
+	return errors.As(err, &alert) && alert.Op == "remote error" && alert.Err.Error() == "tls: no application protocol"
+}

@@ -1,0 +1,151 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"sort"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// upkeep keeps a spare connection to each member that can become the primary, so that a failover needs no handshake
+// (L32). It works only while the link is prompt.
+//
+// At regular times it calls status on every connection, which also keeps load balancers and firewalls from dropping
+// them. With the primary's answer it plans the dials for the missing members.
+type upkeep struct {
+	pool *pool
+	// When the link began, and when its last upkeep began, or zero.
+	linked, last time.Time
+	awaitsView   bool
+	// The addresses that are still to be dialled.
+	plan []string
+
+	// Number of plans that have left a member missing in this view, and the time before which no further one begins.
+	view      uint64
+	failures  int
+	notBefore time.Time
+	// Whether a TLS error was logged in this view.
+	hasWarned bool
+}
+
+// restart follows a move to a new link.
+func (u *upkeep) restart() {
+	u.linked, u.last, u.awaitsView, u.plan = time.Now(), time.Time{}, false, nil
+}
+
+// step does what is due, and waits for one event or for a change of the link. It returns a connection or an error if
+// that is the late result of a search.
+func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
+	s := k.session
+	s.enter()
+	due, hasView, view := u.last.Add(upkeepInterval), !k.needsView, k.view
+	if u.last.IsZero() {
+		due = u.linked.Add(s.pace.firstUpkeep(s.lease.length, k.lot))
+	}
+	isDue := !time.Now().Before(due)
+	if isDue {
+		k.needsView = true
+		s.keepTime()
+	}
+	timeout := s.client.dialTimeout(len(s.client.route.endpoints()), 0) + s.pace.spread
+	s.mu.Unlock()
+
+	if isDue {
+		u.checkSpares(pathTimeout(timeout))
+		return nil, nil
+	}
+	if u.awaitsView && hasView {
+		u.awaitsView = false
+		u.onView(k.conn, view)
+	}
+	u.dialNext(k.conn, timeout)
+	e := u.pool.next(ctx, time.Until(due), k)
+	if e.dial != nil {
+		u.onDialled(k.conn, e.dial, e.err)
+	}
+	return u.pool.outcome(e)
+}
+
+// checkSpares calls status on each spare connection, and gives up those that have not answered since the last time.
+func (u *upkeep) checkSpares(pathTimeout time.Duration) {
+	for _, m := range u.pool.spares {
+		if m.asked.IsZero() {
+			u.pool.call(m, pathTimeout, func(conn *wire.Conn) event {
+				_, err := wire.Do(context.Background(), conn, wire.GetStatus())
+				return event{err: err}
+			})
+		} else if time.Since(m.asked) > upkeepInterval/2 {
+			m.conn.Close(errSilent)
+		}
+	}
+	u.last, u.awaitsView = time.Now(), true
+}
+
+func (u *upkeep) onView(current *wire.Conn, view uint64) {
+	members := u.pool.client.route.lastView()
+	for _, m := range u.pool.spares {
+		if member, isListed := members[m.conn.Member]; !isListed || member.IsWitness {
+			m.conn.Close(errClosed)
+		}
+	}
+	if view != u.view {
+		u.view, u.failures, u.notBefore, u.hasWarned = view, 0, time.Time{}, false
+	}
+	if len(u.plan) > 0 || time.Now().Before(u.notBefore) {
+		return
+	}
+
+	missing := u.missing(current)
+	for _, id := range missing {
+		if address := members[id].Address; endpointProblem(address) == "" {
+			u.plan = append(u.plan, address)
+		}
+	}
+	// This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
+	// Other members decline such a dial before the handshake.
+	if members[current.Member].Address != current.Endpoint && current.Revision >= wire.RevisionWanted {
+		configured := u.pool.client.route.configured
+		for i := 0; i < blindDials(u.failures)*len(missing); i++ {
+			u.plan = append(u.plan, configured[(u.failures+i)%len(configured)])
+		}
+	}
+	// The plan counts as failed until no member is missing. The pause ends in time for an upkeep.
+	u.failures++
+	u.notBefore = u.last.Add(fillPause(u.failures))
+}
+
+// dialNext follows the plan, one dial at a time.
+func (u *upkeep) dialNext(current *wire.Conn, timeout time.Duration) {
+	missing := u.missing(current)
+	if len(missing) == 0 {
+		u.plan, u.failures, u.notBefore = nil, 0, time.Time{}
+	} else if len(u.plan) > 0 && len(u.pool.dials) == 0 {
+		u.pool.startDial(u.plan[0], wire.NewMemberSet(missing), timeout)
+		u.plan = u.plan[1:]
+	}
+}
+
+func (u *upkeep) onDialled(current *wire.Conn, d *dial, err error) {
+	if errors.Is(err, wire.ErrTLS) && !u.hasWarned {
+		// No call would show this fault before it matters.
+		u.hasWarned = true
+		u.pool.client.warn("plumeria: TLS fails on a spare connection, and so would a failover: %s: %v", d.endpoint, err)
+	} else if err == nil && d.conn.Member == current.Member {
+		d.discard()
+	} else if err == nil {
+		u.pool.add(d.conn)
+	}
+}
+
+// missing returns the members that can become the primary and have no connection, in the order of their ids.
+func (u *upkeep) missing(current *wire.Conn) (ids []uint64) {
+	for id, member := range u.pool.client.route.lastView() {
+		if member.CanBePrimary && id != current.Member && u.pool.of(id) == nil {
+			ids = append(ids, id)
+		}
+	}
+	sort.Slice(ids, func(i, j int) bool { return ids[i] < ids[j] })
+	return ids
+}
