@@ -93,7 +93,7 @@ func (k *link) untilSuspect() time.Duration {
 	if due == never {
 		return never
 	}
-	return longer(k.quietUntil, due+k.suspicionTimeout()) + s.pace.retryPause(0, k.lot, retryPauseMax) - s.now.mono
+	return longer(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.lot) - s.now.mono
 }
 
 func (k *link) partOf(spread time.Duration) time.Duration {

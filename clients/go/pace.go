@@ -19,16 +19,18 @@ const (
 	blindDialsMax = 8
 	// Bounds of the time for which a search counts on a spare connection.
 	patienceMin, patienceMax = time.Second, 5 * time.Second
-	// Shortest time in which an idle connection's bytes must be acknowledged. TCP has sent them three times by then.
-	pathTimeoutMin = time.Second
+	// Time in which the bytes of a call on an idle connection must be acknowledged. TCP sends them three times.
+	pathTimeout = time.Second
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 	welcomeMax = 10 * time.Second
 	// The client suspects a member whose answer has been due for this many usual answer times, or for the minimum.
 	suspicionFactor, suspicionTimeoutMin = 4, 100 * time.Millisecond
 	// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
 	lateAnswerTimeout = 500 * time.Millisecond
-	// Pause before a search begins or tries again. After the quick retries, it doubles up to the maximum.
-	retryPauseMin, quickRetries, retryPauseMax = 100 * time.Millisecond, 5, time.Second
+	// Longest further wait before an answer counts as late, apart from the spread.
+	searchDelayMax = 100 * time.Millisecond
+	// Pause before a search tries again. It doubles each time.
+	retryPauseMin, retryPauseMax = 25 * time.Millisecond, time.Second
 	// Shortest time without an answer after which a client that waits or caches sends a probe.
 	probeMin = 250 * time.Millisecond
 	// Connections for which a primary announces a spread of 1 ms.
@@ -71,10 +73,14 @@ func blindDials(failures int) int {
 	return 1
 }
 
-// retryPause is the pause after this many refusals or rounds. The lot is a random number from 0 to 1.
+// jitter returns from half of a pause to all of it plus the spread. The lot is a random number from 0 to 1.
+func (p *pace) jitter(pause time.Duration, lot float64) time.Duration {
+	return pause/2 + time.Duration(lot*float64(pause/2+p.spread))
+}
+
+// retryPause is the pause after this many refusals or rounds.
 func (p *pace) retryPause(count int, lot float64, limit time.Duration) time.Duration {
-	half := doubled(retryPauseMin, count+1-quickRetries, limit) / 2
-	return half + time.Duration(lot*float64(half+p.spread))
+	return p.jitter(doubled(retryPauseMin, count-1, limit), lot)
 }
 
 // retryPauseLimit is the limit for a client with a session.
@@ -84,8 +90,6 @@ func retryPauseLimit(lease time.Duration) time.Duration { return shorter(retryPa
 func (p *pace) patience(lease time.Duration) time.Duration {
 	return shorter(longer(lease/3, patienceMin), patienceMax) + p.spread
 }
-
-func pathTimeout(dialTimeout time.Duration) time.Duration { return longer(dialTimeout, pathTimeoutMin) }
 
 // quietTime is the time after a reconnect in which the members are busy with all clients that return.
 func (p *pace) quietTime() time.Duration { return lateAnswerTimeout + 2*p.spread }

@@ -54,8 +54,8 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 				found = s.pace.statusSlack(count(1) == 1)
 			case "patience":
 				found = s.pace.patience(s.lease.length)
-			case "path":
-				found = pathTimeout(ms(1))
+			case "delay":
+				found = s.pace.jitter(searchDelayMax, k.lot)
 			case "upkeep":
 				found = s.pace.firstUpkeep(s.lease.length, k.lot)
 			case "refill":

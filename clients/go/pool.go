@@ -82,7 +82,7 @@ func (p *pool) next(ctx context.Context, wait time.Duration, k *link) (e event) 
 //
 // A firewall may have dropped an idle connection. TCP can tell that from a slow member, whose kernel still acknowledges
 // the bytes, so such a connection fails if they go unacknowledged for the path timeout.
-func (p *pool) call(m *spare, pathTimeout time.Duration, work func(*wire.Conn) event) {
+func (p *pool) call(m *spare, work func(*wire.Conn) event) {
 	m.asked = time.Now()
 	wasIdle := m.asked.Sub(m.heard) > pathTimeout
 	go func() {

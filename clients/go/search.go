@@ -130,7 +130,7 @@ func (s *search) greetSpares() time.Duration {
 		if pause := m.nextGreet.Sub(now); pause > 0 {
 			wait = shorter(wait, pause)
 		} else if m.asked.IsZero() {
-			s.pool.call(m, pathTimeout(s.dialTimeout()), s.ask)
+			s.pool.call(m, s.ask)
 		}
 	}
 	return wait

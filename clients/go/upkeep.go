@@ -53,7 +53,7 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 	s.mu.Unlock()
 
 	if isDue {
-		u.checkSpares(pathTimeout(timeout))
+		u.checkSpares()
 		return nil, nil
 	}
 	if u.awaitsView && hasView {
@@ -69,10 +69,10 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 }
 
 // checkSpares calls status on each spare connection, and gives up those that have not answered since the last time.
-func (u *upkeep) checkSpares(pathTimeout time.Duration) {
+func (u *upkeep) checkSpares() {
 	for _, m := range u.pool.spares {
 		if m.asked.IsZero() {
-			u.pool.call(m, pathTimeout, func(conn *wire.Conn) event {
+			u.pool.call(m, func(conn *wire.Conn) event {
 				_, err := wire.Do(context.Background(), conn, wire.GetStatus())
 				return event{err: err}
 			})
@@ -131,7 +131,7 @@ func (u *upkeep) onDialled(current *wire.Conn, d *dial, err error) {
 	if errors.Is(err, wire.ErrTLS) && !u.hasWarned {
 		// No call would show this fault before it matters.
 		u.hasWarned = true
-		u.pool.client.warn("plumeria: TLS fails on a spare connection, and so would a failover: %s: %v", d.endpoint, err)
+		u.pool.client.warn("plumeria: TLS fails on the spare connection, and so would a failover: %s: %v", d.endpoint, err)
 	} else if err == nil && d.conn.Member == current.Member {
 		d.discard()
 	} else if err == nil {
