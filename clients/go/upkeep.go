@@ -72,15 +72,17 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 func (u *upkeep) checkSpares() {
 	for _, m := range u.pool.spares {
 		if m.asked.IsZero() {
-			u.pool.call(m, func(conn *wire.Conn) event {
-				_, err := wire.Do(context.Background(), conn, wire.GetStatus())
-				return event{err: err}
-			})
+			u.pool.call(m, askStatus)
 		} else if time.Since(m.asked) > upkeepInterval/2 {
 			m.conn.Close(errSilent)
 		}
 	}
 	u.last, u.awaitsView = time.Now(), true
+}
+
+func askStatus(conn *wire.Conn) event {
+	_, err := wire.Do(context.Background(), conn, wire.GetStatus())
+	return event{err: err}
 }
 
 func (u *upkeep) onView(current *wire.Conn, view uint64) {
