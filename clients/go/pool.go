@@ -30,8 +30,8 @@ type spare struct {
 	conn *wire.Conn
 	// The addresses that have led to its member.
 	endpoints []string
-	// When the member last sent a welcome or an answer, and when the unanswered call was sent, or zero.
-	heard, asked time.Time
+	// When the unanswered call was sent, or zero.
+	asked time.Time
 	progress
 }
 
@@ -68,7 +68,7 @@ func (p *pool) next(ctx context.Context, wait time.Duration, k *link) (e event) 
 	case <-ctx.Done():
 	}
 	if e.spare != nil {
-		e.spare.heard, e.spare.asked = time.Now(), time.Time{}
+		e.spare.asked = time.Time{}
 	} else if e.dial != nil && !p.endDial(e.dial) {
 		// The result has crossed the dial's cancellation.
 		e.dial.discard()
@@ -81,18 +81,13 @@ func (p *pool) next(ctx context.Context, wait time.Duration, k *link) (e event) 
 // call runs work in the background. It must return at the latest when the connection ends.
 //
 // A firewall may have dropped an idle connection. TCP can tell that from a slow member, whose kernel still acknowledges
-// the bytes, so such a connection fails if they go unacknowledged for the path timeout.
+// the bytes, so the connection fails if they go unacknowledged for the path timeout.
 func (p *pool) call(m *spare, work func(*wire.Conn) event) {
 	m.asked = time.Now()
-	wasIdle := m.asked.Sub(m.heard) > pathTimeout
 	go func() {
-		if wasIdle {
-			m.conn.SetPathTimeout(pathTimeout)
-		}
+		m.conn.SetPathTimeout(pathTimeout)
 		e := work(m.conn)
-		if wasIdle {
-			m.conn.SetPathTimeout(0)
-		}
+		m.conn.SetPathTimeout(0)
 		e.spare = m
 		select {
 		case p.events <- e:
@@ -104,7 +99,7 @@ func (p *pool) call(m *spare, work func(*wire.Conn) event) {
 // add makes a connection the spare one for its member.
 func (p *pool) add(conn *wire.Conn) *spare {
 	p.closeMember(conn.Member, errReplaced)
-	m := &spare{conn: conn, endpoints: []string{conn.Endpoint}, heard: time.Now()}
+	m := &spare{conn: conn, endpoints: []string{conn.Endpoint}}
 	p.spares = append(p.spares, m)
 	return m
 }

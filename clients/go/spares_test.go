@@ -70,8 +70,8 @@ func newHolder(t *testing.T) holder {
 	for _, endpoint := range h.endpoints {
 		eventually(t, "a connection to "+endpoint, func() bool { return len(h.to(endpoint)) > 0 })
 	}
-	// The last welcome must have arrived, and the connections must count as idle.
-	time.Sleep(2 * pathTimeout)
+	// The last welcome must have arrived.
+	time.Sleep(time.Second)
 	primary := h.primary(t, h.client)
 	h.order = [3]int{primary, (primary + 1) % 3, (primary + 2) % 3}
 	return h
