@@ -27,6 +27,8 @@ type link struct {
 	queries, fetches chan struct{}
 	// Number of the view in which the server was the primary, or 0.
 	view uint64
+	// Whether the session has had an earlier link.
+	isReconnect bool
 	// Whether a status call is due, to learn the view and its members.
 	needsView bool
 	// Whether the server has renewed the lease or executed a submission.
@@ -69,7 +71,8 @@ type link struct {
 func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
 	s.enter()
 	defer s.mu.Unlock()
-	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
+	k := &link{session: s, conn: conn, isReconnect: isReconnect}
+	k.queries, k.fetches = make(chan struct{}, 64), make(chan struct{}, 128)
 	k.lot, k.changed, k.done = random(time.Second).Seconds(), make(chan struct{}, 1), make(chan struct{})
 	s.onToken(s.id)
 	if s.ended != nil {

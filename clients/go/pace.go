@@ -9,6 +9,8 @@ const (
 	waitingRenewal = 3 * time.Second
 	// A session that is this old opens its spare connections, unless a fifth of its lease is shorter.
 	firstUpkeepMax = 3 * time.Second
+	// The same after a reconnect. The members are busy then, and list a failed primary as in sync for 10 s more.
+	upkeepAfterReconnect = 15 * time.Second
 	// They follow after a random delay of at most this multiple of the announced spread.
 	spareDelayFactor = 8
 	// Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers.
@@ -19,7 +21,7 @@ const (
 	blindDialsMax = 8
 	// Bounds of the time for which a search counts on a spare connection.
 	patienceMin, patienceMax = time.Second, 5 * time.Second
-	// Time in which the bytes of a call on an idle connection must be acknowledged. TCP sends them three times.
+	// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
 	pathTimeout = time.Second
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 	welcomeMax = 10 * time.Second
@@ -56,8 +58,12 @@ func (p *pace) onRenewed(took, announced time.Duration, own lease) {
 }
 
 // firstUpkeep is the age of a link at which the client opens its spare connections. A short job has ended by then.
-func (p *pace) firstUpkeep(lease time.Duration, lot float64) time.Duration {
-	return shorter(lease/5, firstUpkeepMax) + time.Duration(lot*spareDelayFactor*float64(p.announced))
+func (p *pace) firstUpkeep(lease time.Duration, isReconnect bool, lot float64) time.Duration {
+	delay := time.Duration(lot * spareDelayFactor * float64(p.announced))
+	if isReconnect {
+		return upkeepAfterReconnect + delay
+	}
+	return shorter(lease/5, firstUpkeepMax) + delay
 }
 
 // fillPause follows this many attempts in one view that have left a member without a spare connection.

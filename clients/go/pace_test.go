@@ -57,7 +57,7 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 			case "delay":
 				found = s.pace.jitter(searchDelayMax, k.lot)
 			case "upkeep":
-				found = s.pace.firstUpkeep(s.lease.length, k.lot)
+				found = s.pace.firstUpkeep(s.lease.length, count(1) == 1, k.lot)
 			case "refill":
 				found = fillPause(count(1))
 			case "blind":

@@ -42,7 +42,7 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 	s.enter()
 	due, hasView, view := u.last.Add(upkeepInterval), !k.needsView, k.view
 	if u.last.IsZero() {
-		due = u.linked.Add(s.pace.firstUpkeep(s.lease.length, k.lot))
+		due = u.linked.Add(s.pace.firstUpkeep(s.lease.length, k.isReconnect, k.lot))
 	}
 	isDue := !time.Now().Before(due)
 	if isDue {
