@@ -1,5 +1,7 @@
 """Imitates a busy host, which pauses processes or limits their CPU time."""
 
+import ctypes
+import os
 import random
 import signal
 import subprocess
@@ -16,6 +18,9 @@ PERIOD_US = 100_000
 # Limits of the kernel.
 QUOTA_MIN_US = 1000
 PERIOD_MAX_US = 1_000_000
+PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
+# Lets waitpid wait for a thread.
+WAIT_ALL = 0x40000000
 
 Process = subprocess.Popen[bytes]
 
@@ -58,6 +63,27 @@ class Pauses:
             end.wait(stop_at + self.pause_s - time.monotonic())
             process.send_signal(signal.SIGCONT)
             stop_at += self.pause_s + schedule.uniform(0.5, 1.5) * self.pause_s
+
+
+@contextmanager
+def stopped_thread(process: Process, name: str) -> Iterator[None]:
+    """Stops the thread with this name, while the rest of the process keeps running."""
+    tasks = Path(f"/proc/{process.pid}/task").iterdir()
+    (thread,) = (
+        int(it.name) for it in tasks if (it / "comm").read_text() == f"{name}\n"
+    )
+
+    def ptrace(request: int) -> None:
+        if ctypes.CDLL(None, use_errno=True).ptrace(request, thread, None, None):
+            raise OSError(ctypes.get_errno(), f"cannot trace the thread '{name}'")
+
+    ptrace(PTRACE_SEIZE)
+    ptrace(PTRACE_INTERRUPT)
+    os.waitpid(thread, WAIT_ALL)
+    try:
+        yield
+    finally:
+        ptrace(PTRACE_DETACH)
 
 
 def own_cpu_cgroup() -> Path | None:

@@ -33,6 +33,19 @@ def guarded(command: Command) -> Command:
     return ["setpriv", "--pdeathsig", "KILL", *command]
 
 
+def spawn(
+    stack: contextlib.ExitStack, command: Command, variables: dict[str, str]
+) -> subprocess.Popen[str]:
+    """Starts a process that talks in lines, and ends with the stack."""
+    pipe = subprocess.PIPE
+    process = subprocess.Popen(
+        guarded(command), env=variables, stdin=pipe, stdout=pipe, text=True, bufsize=1
+    )
+    stack.enter_context(process)
+    stack.callback(process.kill)
+    return process
+
+
 def free_ports() -> Iterator[int]:
     """Ports below the range for outgoing connections."""
     while True:

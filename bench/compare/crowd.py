@@ -1,119 +1,71 @@
-"""Kills the primary of many clients in Go, and starts it again after 30 s.
+"""Many clients of one library on one host, which hold one lock each.
 
-Each directory has lock-server, lockctl and crowd-go. The members use TLS.
+    crowd-LIBRARY CLIENTS LEASE_MS SPACING_US GRACE_MS
+
+The program starts one client per spacing, with the settings in lockctl's variables.
+When all have finished, and after each order on its input, it prints a JSON object
+whose field `failed` counts the clients that did not succeed. The orders are:
+
+- `"AcquireOne"`: the first client acquires a new lock.
+- `"CheckGuard"`: each client checks that it still has its first lock.
 """
 
-import argparse
 import json
 import math
 import subprocess
-import sys
-import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from clusters import Command, Plumeria, guarded
+from clusters import spawn
+from network import Host
 
+LEASE_S = 15
 # A process may have 20,000 descriptors on small systems.
-CLIENTS_EACH = 5000
-SPACING_US = 3500
-RESTART_S = 30
-# Time for each client until all have their spare connections again.
-SETTLE_S = 0.0055
-BUSY_LOOP = """
-import sys, time
-began = time.monotonic()
-while True:
-    if time.process_time() > float(sys.argv[1]) * (time.monotonic() - began):
-        time.sleep(0.005)
-"""
-
-
-def spawn(
-    stack: ExitStack, command: Command, variables: dict[str, str]
-) -> subprocess.Popen[str]:
-    pipe = subprocess.PIPE
-    process = subprocess.Popen(
-        guarded(command), env=variables, stdin=pipe, stdout=pipe, text=True, bufsize=1
-    )
-    stack.enter_context(process)
-    stack.callback(process.kill)
-    return process
+CLIENTS_EACH = 2500
+# Clients start evenly within one renewal interval, but no faster than this.
+ARRIVALS_PER_S = 286
 
 
 class Crowd:
-    """A cluster, and clients that hold one lock each. They end with the stack."""
+    """The clients begin to arrive at once, and end with the stack."""
 
-    def __init__(self, stack: ExitStack, programs: Path, clients: int) -> None:
-        self.cluster = Plumeria(Path(tempfile.gettempdir()), programs, True)
-        rules = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']"
-        (self.cluster.dir / "rules.toml").write_text(rules)
-        stack.enter_context(self.cluster)
-        endpoints = {"LOCK_ENDPOINTS": ",".join(self.cluster.for_clients(False))}
-        self.variables = self.cluster.variables("worker") | endpoints
+    def __init__(
+        self,
+        stack: ExitStack,
+        program: Path,
+        host: Host,
+        variables: dict[str, str],
+        clients: int,
+    ) -> None:
+        self.host, self.clients = host, clients
         count = math.ceil(clients / CLIENTS_EACH)
-        numbers = (clients // count, 15_000, SPACING_US * count, 0)
-        command: Command = [programs / "crowd-go", *map(str, numbers)]
-        self.processes = [spawn(stack, command, self.variables) for _ in range(count)]
-        if failed := self.failures():
-            raise RuntimeError(f"{failed} clients got no lock")
+        within_s = max(LEASE_S / 5, clients / ARRIVALS_PER_S)
+        self.processes: list[subprocess.Popen[str]] = []
+        for number in range(count):
+            own = len(range(number, clients, count))
+            numbers = (own, LEASE_S * 1000, round(within_s * 1e6 / own), 0)
+            command = host.command(program, *map(str, numbers))
+            self.processes.append(spawn(stack, command, variables))
 
-    def failures(self) -> int:
-        lines = [p.stdout.readline() for p in self.processes if p.stdout]
-        return sum(json.loads(line)["failed"] for line in lines)
+    def wait_for_arrival(self) -> int:
+        """Returns the number of clients that got no lock."""
+        return sum(map(failures, self.processes))
 
-    def execute(self, order: str) -> int:
-        """Returns the number of failures."""
+    def lost(self) -> int:
         for process in self.processes:
-            print(json.dumps(order), file=process.stdin)
-        return self.failures()
+            print('"CheckGuard"', file=process.stdin)
+        return sum(map(failures, self.processes))
 
-    def primary_percent(self, seconds: float) -> float:
-        before = self.cluster.cpu_us()[self.cluster.primary]
-        time.sleep(seconds)
-        return (self.cluster.cpu_us()[self.cluster.primary] - before) / seconds / 1e4
-
-    def kill(self, settle_s: float) -> str:
-        cluster = self.cluster
-        cluster.wait()
+    def time_request(self) -> float:
+        """Seconds until a connected client has a new lock, or infinity if it fails."""
         began = time.monotonic()
-        cluster.members[cluster.primary].kill()
-        failed, took = self.execute("Acquire"), time.monotonic() - began
-        time.sleep(max(0, RESTART_S - took))
-        cluster.members[cluster.primary].wait()
-        cluster.members[cluster.primary] = cluster.start(cluster.primary)
-        time.sleep(max(1, began + settle_s - time.monotonic()))
-        status, lost = cluster.lockctl("status").returncode, self.execute("CheckGuard")
-        served = f"served after {took:.2f} s, {failed} failed"
-        return f"{served}; {lost} locks lost so far; status exits with {status}"
+        print('"AcquireOne"', file=self.processes[0].stdin)
+        return math.inf if failures(self.processes[0]) else time.monotonic() - began
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="bench/run crowd", description=__doc__)
-    add = parser.add_argument
-    add("folders", metavar="DIR", type=Path, nargs="+")
-    add("--clients", type=int, default=15_000)
-    add("--kills", type=int, default=5)
-    add("--busy", type=float, default=0, help="share of a core for a busy loop")
-    add("--waiters", action="store_true", help="at the end, all wait for one lock")
-    options = parser.parse_args()
-    settle_s = 15 + options.clients * SETTLE_S
-    for directory in options.folders:
-        with ExitStack() as stack:
-            crowd = Crowd(stack, directory.resolve(), options.clients)
-            time.sleep(settle_s / 2)
-            print(f"{directory}: idle primary {crowd.primary_percent(15):.2f} %")
-            if options.busy:
-                spawn(stack, [sys.executable, "-c", BUSY_LOOP, str(options.busy)], {})
-            for _ in range(options.kills):
-                print(f"{directory}: {crowd.kill(settle_s)}")
-            if options.waiters:
-                crowd.cluster.wait()
-                crowd.execute("Wait")
-                time.sleep(3)
-                print(f"{directory}: with waiters {crowd.primary_percent(15):.2f} %")
-
-
-if __name__ == "__main__":
-    main()
+def failures(process: subprocess.Popen[str]) -> int:
+    assert process.stdout
+    if not (line := process.stdout.readline()):
+        raise RuntimeError(f"{process.args!r} has exited")
+    return int(json.loads(line)["failed"])

@@ -1,6 +1,6 @@
 """Measures how soon each library gets a lock after the primary has got SIGSTOP.
 
-Each directory has lock-server, lockctl, crowd-go, and the conformance drivers in
+Each directory has lock-server, lockctl, holders-go, and the conformance drivers in
 `drivers`. The directories take turns. The members use TLS.
 """
 
@@ -10,13 +10,15 @@ import random
 import signal
 import statistics
 import subprocess
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 from cases import LIBRARIES
-from crowd import Crowd, spawn
+from clusters import spawn
+from holders import Holders, SecurePlumeria
 from report import markdown
 
 CASES = ("new request", "queued waiter", "cached lock")
@@ -43,7 +45,7 @@ def answered(driver: Driver, word: str = "granted") -> float:
     return time.monotonic()
 
 
-def hang(crowd: Crowd, drivers: list[Driver]) -> list[float]:
+def hang(cluster: SecurePlumeria, drivers: list[Driver]) -> list[float]:
     """Seconds for each case."""
     (new, waiter, asker, holder, idle), key = drivers, next(KEYS)
     for driver, name in ((new, "a"), (asker, "b"), (holder, "held"), (idle, "cached")):
@@ -52,10 +54,10 @@ def hang(crowd: Crowd, drivers: list[Driver]) -> list[float]:
     print("release", key, file=idle.stdin)
     answered(idle, "released")
     acquire(waiter, key, "held")
-    crowd.cluster.wait()
+    cluster.wait()
     # The other clients return, and the hang has a random distance from the renewals.
     time.sleep(random.uniform(RENEWAL_S / 2, 3 * RENEWAL_S / 2))
-    primary, began = crowd.cluster.members[crowd.cluster.primary], time.monotonic()
+    primary, began = cluster.members[cluster.primary], time.monotonic()
     primary.send_signal(signal.SIGSTOP)
     acquire(new, next(KEYS), "new")
     print("release", key, file=holder.stdin)
@@ -68,22 +70,25 @@ def hang(crowd: Crowd, drivers: list[Driver]) -> list[float]:
     return times
 
 
-def measure(crowds: list[Crowd], language: str, rounds: int) -> list[list[str]]:
+def measure(
+    clusters: list[SecurePlumeria], language: str, rounds: int
+) -> list[list[str]]:
     """One row for each cluster."""
     with ExitStack() as stack:
 
-        def start(crowd: Crowd, cache: str) -> Driver:
-            driver = str(crowd.cluster.programs / "drivers" / language.lower())
-            command = [driver, "-", "bench", "15000", f"cache={cache}"]
-            return spawn(stack, command, crowd.variables)
+        def start(cluster: SecurePlumeria, cache: str) -> Driver:
+            driver = str(cluster.programs / "drivers" / language.lower())
+            endpoints = ",".join(cluster.for_clients(fails=False))
+            command = [driver, endpoints, "bench", "15000", f"cache={cache}"]
+            return spawn(stack, command, cluster.variables("worker"))
 
-        drivers = {crowd: [start(crowd, it) for it in CACHES] for crowd in crowds}
-        times = [{c: hang(c, drivers[c]) for c in crowds} for _ in range(rounds)]
+        drivers = {c: [start(c, it) for it in CACHES] for c in clusters}
+        times = [{c: hang(c, drivers[c]) for c in clusters} for _ in range(rounds)]
     rows = []
-    for crowd in crowds:
-        cases = zip(*(each[crowd] for each in times), strict=True)
+    for cluster in clusters:
+        cases = zip(*(each[cluster] for each in times), strict=True)
         cells = [f"{statistics.median(it):.2f} / {max(it):.2f}" for it in cases]
-        rows.append([f"{language}, {crowd.cluster.programs.name}", *cells])
+        rows.append([f"{language}, {cluster.name}", *cells])
     return rows
 
 
@@ -96,10 +101,14 @@ def main() -> None:
     add("--libraries", default=",".join(LIBRARIES))
     options = parser.parse_args()
     with ExitStack() as stack:
-        others = max(1, options.clients - len(CACHES))
-        crowds = [Crowd(stack, it.resolve(), others) for it in options.folders]
-        languages = options.libraries.split(",")
-        rows = [row for it in languages for row in measure(crowds, it, options.rounds)]
+        data = Path(tempfile.gettempdir())
+        clusters = [SecurePlumeria(data, it.resolve()) for it in options.folders]
+        for cluster in clusters:
+            stack.enter_context(cluster)
+            Holders(stack, cluster, "others", max(1, options.clients - len(CACHES)))
+        rows = []
+        for language in options.libraries.split(","):
+            rows += measure(clusters, language, options.rounds)
     print(markdown(["median / worst, s", *CASES], rows))
 
 

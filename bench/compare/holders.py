@@ -9,8 +9,7 @@ import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses
-from crowd import spawn
+from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses, spawn
 from workers import TIMEOUT_S
 
 # A member that needs longer to report its metrics is treated as paused.

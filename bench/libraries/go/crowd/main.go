@@ -1,5 +1,5 @@
-// Command crowd runs many clients with one lock each, for bench/run scale.
-// bench/src/scale_bench/crowd_process.rs describes its input and output.
+// Command crowd runs many clients with one lock each, for bench/run scale and failover.
+// bench/src/scale_bench/crowd_process.rs and bench/compare/crowd.py describe its input and output.
 //
 // Usage: crowd CLIENTS LEASE_MS SPACING_US GRACE_MS
 //
@@ -28,8 +28,6 @@ type holder struct {
 	client *plumeria.Client
 	// The first lock, or nil if the client got none.
 	guard *plumeria.Guard
-	// The lock for which all clients wait after the order "Wait".
-	wanted *plumeria.Guard
 }
 
 type tally struct {
@@ -64,20 +62,18 @@ func main() {
 		}
 	}
 	for round, lines := 0, bufio.NewScanner(os.Stdin); lines.Scan(); round++ {
+		acquireNew := func(h *holder) error {
+			// The Rust crowd sends no release either.
+			_, err := h.acquire(fmt.Sprint("round-", round))
+			return err
+		}
 		switch lines.Text() {
 		case `"Acquire"`:
-			execute(holders, 0, func(h *holder) error {
-				// The Rust crowd sends no release either.
-				_, err := h.acquire(fmt.Sprint("round-", round))
-				return err
-			})
+			execute(holders, 0, acquireNew)
+		case `"AcquireOne"`:
+			execute(holders[:1], 0, acquireNew)
 		case `"CheckGuard"`:
 			execute(holders, 0, func(h *holder) error { return h.guard.Confirm(context.Background()) })
-		case `"Wait"`:
-			execute(holders, 0, func(h *holder) error {
-				go func() { h.wanted, _ = h.client.Acquire(context.Background(), "wanted") }()
-				return nil
-			})
 		default:
 			log.Fatalf("'%s' is not an order", lines.Text())
 		}

@@ -1,0 +1,172 @@
+"""Measures lost locks, dials and delays while members or the network fail.
+
+Each directory has lock-server, lockctl and a crowd-LIBRARY for each library, and the
+directories take turns. bench/README.md describes the cases.
+"""
+
+import argparse
+import multiprocessing
+import os
+import signal
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TypeVar
+
+from failover_cases import CASES, QUOTA_CLIENTS, Plan, Result, Run
+from overload_report import summary
+from pauses import progress
+from report import markdown
+
+T = TypeVar("T")
+
+LIGHT_CASES = [name for name, case in CASES.items() if not case.is_heavy]
+# Each run has a process, because it needs namespaces of its own.
+PROCESSES = multiprocessing.get_context("fork")
+# Limits the runs whose clients arrive at the same time. Later they need little CPU.
+STARTING = PROCESSES.Semaphore(2)
+# Heading, value and decimal places.
+COLUMNS: list[tuple[str, Callable[[Result], float], int]] = [
+    ("arrival, s", lambda it: it.arrival_s, 0),
+    ("dials before", lambda it: it.early_dials, 1),
+    ("dials in 12 s", lambda it: it.dials, 2),
+    ("handshakes in 12 s", lambda it: it.handshakes, 2),
+    ("new request, s", lambda it: it.delay_s, 2),
+    ("later dials per minute", lambda it: it.steady_dials_per_minute, 1),
+]
+
+
+class Options(argparse.Namespace):
+    folders: list[Path]
+    cases: str
+    libraries: str | None
+    rounds: int
+    clients: int | None
+    idle: float | None
+    down: float
+    parallel: int
+
+    def libraries_of(self, case: str) -> list[str]:
+        # The other libraries need at least one thread for each client.
+        default = "go" if CASES[case].is_heavy else "go,rust,java"
+        return (self.libraries or default).split(",")
+
+
+def plans(name: str, idle_share: float, options: Options) -> Iterator[Plan]:
+    case, libraries = CASES[name], options.libraries_of(name)
+    is_shared = not (case.has_quota or case.is_heavy)
+    clients = options.clients or case.clients
+    for _ in range(options.rounds):
+        for group in [libraries] if is_shared else [[it] for it in libraries]:
+            for programs in options.folders:
+                yield Plan(name, programs, group, clients, idle_share, options.down)
+
+
+def in_processes(
+    work: Callable[[Plan], T], batch: list[Plan], parallel: int
+) -> list[T]:
+    with PROCESSES.Pool(parallel, maxtasksperchild=1) as pool:
+        results = pool.map(work, batch, chunksize=1)
+        # The end of the context would interrupt the idle processes.
+        pool.close()
+        pool.join()
+    return results
+
+
+def measure_idle_share(plan: Plan) -> float:
+    with ExitStack() as stack:
+        return Run(stack, plan).idle_share()
+
+
+def idle_share(options: Options) -> float:
+    """The base of all quotas. It is measured once, with the first directory."""
+    if options.idle:
+        return options.idle / 100
+    libraries = options.libraries_of("quota")[:1]
+    clients = options.clients or QUOTA_CLIENTS
+    plan = Plan("quota", options.folders[0], libraries, clients, 0, 0)
+    (share,) = in_processes(measure_idle_share, [plan], 1)
+    print(f"The idle primary uses {share * 100:.2f} % of a core (--idle).")
+    return share
+
+
+def measure(plan: Plan) -> list[Result]:
+    """Returns no results if the run fails, so that the others can continue."""
+    try:
+        with ExitStack() as stack:
+            with STARTING:
+                run = Run(stack, plan)
+            results = []
+            for result in run.measure():
+                values = (f"{name} {value(result):.{n}f}" for name, value, n in COLUMNS)
+                text = f"{result.lost} of {result.clients} lost; {'; '.join(values)}"
+                progress(result.row, f"{result.library}, {result.build}", text)
+                results.append(result)
+            return results
+    except Exception:
+        progress(plan.case, plan.programs.name, f"FAILED\n{traceback.format_exc()}")
+        return []
+
+
+def table(results: list[Result]) -> str:
+    """The lost locks of each run, and the median and range of the other values."""
+    groups: dict[str, list[Result]] = {}
+    for it in results:
+        name = f"{it.row}, {it.clients} in {it.library}, {it.build}"
+        groups.setdefault(name, []).append(it)
+    rows = []
+    for name, runs in sorted(groups.items()):
+        cells = [summary(list(map(value, runs)), n) for _, value, n in COLUMNS]
+        rows.append([name, ", ".join(str(it.lost) for it in runs), *cells])
+    return markdown(["case", "locks lost", *(name for name, _, _ in COLUMNS)], rows)
+
+
+def parse_options() -> Options:
+    parser = argparse.ArgumentParser(prog="bench/run failover", description=__doc__)
+    add = parser.add_argument
+    add("folders", metavar="DIR", type=lambda it: Path(it).absolute(), nargs="+")
+    add("--cases", default=",".join(LIGHT_CASES), help=f"some of {', '.join(CASES)}")
+    add("--libraries", help="go,rust,java by default, and go in the cases crowd*")
+    add("--rounds", type=int, default=5)
+    add("--clients", type=int, help="in each library; the default depends on the case")
+    add("--idle", type=float, help="base of the quotas, in percent of a core")
+    add("--down", type=float, default=600, help="seconds of the case 'down'")
+    add("--parallel", type=int, default=24, help="most runs at a time, except crowd*")
+    options = parser.parse_args(namespace=Options())
+    for name in ("rounds", "clients", "idle", "down", "parallel"):
+        if (value := getattr(options, name)) is not None and value <= 0:
+            parser.error(f"--{name} must be positive")
+    for case in options.cases.split(","):
+        if case not in CASES:
+            parser.error(f"there is no case '{case}'")
+        crowds = [f"crowd-{library}" for library in options.libraries_of(case)]
+        for name in ["lock-server", "lockctl", *crowds]:
+            for path in (directory / name for directory in options.folders):
+                if not path.exists():
+                    parser.error(f"{path} is missing: see bench/README.md")
+    if os.geteuid() != 0:
+        parser.error("this benchmark needs root, for its namespaces and cgroups")
+    return options
+
+
+def main() -> int:
+    options = parse_options()
+    # The cgroups must also be removed after SIGTERM.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    names = options.cases.split(",")
+    share = idle_share(options) if any(CASES[it].has_quota for it in names) else 0
+    all_plans = [plan for name in names for plan in plans(name, share, options)]
+    light = [plan for plan in all_plans if not CASES[plan.case].is_heavy]
+    heavy = [plan for plan in all_plans if CASES[plan.case].is_heavy]
+    runs = in_processes(measure, light, options.parallel)
+    runs += in_processes(measure, heavy, 1)
+    print(table([result for run in runs for result in run]))
+    if failed := runs.count([]):
+        print(f"{failed} of {len(runs)} runs failed, and are missing from the table.")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

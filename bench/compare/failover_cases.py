@@ -1,0 +1,265 @@
+"""The cases of `bench/run failover`, and one run of a case."""
+
+import os
+import random
+import signal
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import routes
+from busy_host import cpu_quota, stopped_thread
+from clusters import MEMBERS
+from crowd import LEASE_S, Crowd
+from network import Handshakes, Host, become_router, partitioned
+from routes import RoutedCluster
+
+RENEWAL_S = LEASE_S / 5
+# Dials and handshakes are counted for this long after the start of a fault.
+BURST_S = 12
+# It outlasts the lease, so a holder that has its lock afterwards has renewed meanwhile.
+FAULT_S = 18
+STEADY_S = 15
+# The clients have settled when none has dialled for this long.
+QUIET_S = 2 * RENEWAL_S
+PARTITION_S = 5
+# Long enough for each client to miss the answer to a renewal.
+STALL_S = 5
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The arguments of one run."""
+
+    case: str
+    programs: Path
+    libraries: list[str]
+    # Holders in each library.
+    clients: int
+    # The share of a core that the primary needs for the renewals of an idle cluster.
+    idle_share: float
+    down_s: float
+
+
+@dataclass(frozen=True)
+class Result:
+    """What a fault did to the holders of one library. Dials are per client."""
+
+    row: str
+    library: str
+    build: str
+    clients: int
+    arrival_s: float
+    # Dials before the fault, which include the first connection.
+    early_dials: float
+    # This includes the clients that never got their lock.
+    lost: int
+    dials: float
+    handshakes: float
+    delay_s: float
+    steady_dials_per_minute: float
+
+
+class Run:
+    """A cluster with holders. Each library has a host, which counts its dials."""
+
+    def __init__(self, stack: ExitStack, plan: Plan) -> None:
+        self.stack, self.plan, self.case = stack, plan, CASES[plan.case]
+        become_router()
+        self.cluster = RoutedCluster(plan.programs, self.case.has_tls)
+        stack.enter_context(self.cluster)
+        endpoints = self.case.route(stack, self.cluster)
+        variables = self.cluster.variables("worker") | {"LOCK_ENDPOINTS": endpoints}
+        self.hosts = [Host(it, f"10.2.{n}") for n, it in enumerate(plan.libraries)]
+        if self.case.impair:
+            self.case.impair(self)
+        self.handshakes = [Handshakes(stack, host) for host in self.hosts]
+        began = time.monotonic()
+        self.crowds = [
+            Crowd(
+                stack, plan.programs / f"crowd-{it.name}", it, variables, plan.clients
+            )
+            for it in self.hosts
+        ]
+        self.refused = [crowd.wait_for_arrival() for crowd in self.crowds]
+        self.arrival_s = time.monotonic() - began
+
+    def dials(self) -> list[int]:
+        return [host.dials() for host in self.hosts]
+
+    def settle(self) -> None:
+        """Waits for the spare connections, but not forever if the dials never stop."""
+        end = time.monotonic() + 3 * QUIET_S + self.plan.clients / 100
+        dials, quiet_since = self.dials(), time.monotonic()
+        while time.monotonic() < min(end, quiet_since + QUIET_S):
+            time.sleep(1)
+            if (now := self.dials()) != dials:
+                dials, quiet_since = now, time.monotonic()
+        self.cluster.wait()
+        # The fault has a random distance from the renewals.
+        time.sleep(random.uniform(0, RENEWAL_S))
+
+    def idle_share(self) -> float:
+        self.settle()
+        before = self.cluster.cpu_us()[self.cluster.primary]
+        time.sleep(STEADY_S)
+        return (self.cluster.cpu_us()[self.cluster.primary] - before) / STEADY_S / 1e6
+
+    def measure(self) -> Iterator[Result]:
+        for name, fault in self.case.faults.items():
+            self.settle()
+            yield from self.measure_fault(f"{self.plan.case} {name}".strip(), fault)
+
+    def measure_fault(self, row: str, fault: "Fault") -> list[Result]:
+        if self.case.prepare:
+            self.case.prepare(self)
+        early_handshakes = [it.count() for it in self.handshakes]
+        early_dials = self.dials()
+        with ThreadPoolExecutor() as pool, contextmanager(fault)(self):
+            began = time.monotonic()
+            delays = [pool.submit(crowd.time_request) for crowd in self.crowds]
+            time.sleep(BURST_S)
+            dials, handshakes = self.dials(), [it.count() for it in self.handshakes]
+            time.sleep(max(0, began + FAULT_S - time.monotonic()))
+            steady_s = self.plan.down_s if self.case.is_long else STEADY_S
+            late_dials = self.dials()
+            time.sleep(steady_s)
+            last_dials = self.dials()
+        clients = self.plan.clients
+        return [
+            Result(
+                row=row,
+                library=crowd.host.name,
+                build=self.plan.programs.name,
+                clients=clients,
+                arrival_s=self.arrival_s,
+                early_dials=early_dials[n] / clients,
+                lost=self.refused[n] + crowd.lost(),
+                dials=(dials[n] - early_dials[n]) / clients,
+                handshakes=(handshakes[n] - early_handshakes[n]) / clients,
+                delay_s=delays[n].result(),
+                steady_dials_per_minute=(
+                    (last_dials[n] - late_dials[n]) / clients * 60 / steady_s
+                ),
+            )
+            for n, crowd in enumerate(self.crowds)
+        ]
+
+
+# A fault begins before its `yield`, and is repaired after it.
+Fault = Callable[[Run], Iterator[None]]
+
+
+def no_fault(run: Run) -> Iterator[None]:
+    yield
+
+
+def kill(run: Run, after_primary: int = 0) -> Iterator[None]:
+    cluster = run.cluster
+    member = (cluster.primary + after_primary) % MEMBERS
+    cluster.members[member].kill()
+    cluster.members[member].wait()
+    yield
+    cluster.members[member] = cluster.start(member)
+
+
+def kill_under_quota(run: Run, multiple: float) -> Iterator[None]:
+    """The quota is a multiple of the CPU time that the idle primary needs."""
+    cluster = run.cluster
+    backups = [it for n, it in enumerate(cluster.members) if n != cluster.primary]
+    with cpu_quota(backups, multiple * run.plan.idle_share):
+        yield from kill(run)
+
+
+def hang(run: Run) -> Iterator[None]:
+    primary = run.cluster.members[run.cluster.primary]
+    primary.send_signal(signal.SIGSTOP)
+    # The request must not reach the primary before the signal has taken effect.
+    os.waitid(os.P_PID, primary.pid, os.WSTOPPED | os.WNOWAIT)
+    yield
+    primary.send_signal(signal.SIGCONT)
+
+
+def stick(run: Run) -> Iterator[None]:
+    with stopped_thread(run.cluster.members[run.cluster.primary], "replica"):
+        yield
+
+
+def partition(run: Run) -> Iterator[None]:
+    with partitioned(f"{run.cluster.host.subnet}.0/24", PARTITION_S):
+        yield
+
+
+def lose_packets(run: Run) -> None:
+    for host in [*run.hosts, run.cluster.host]:
+        host.lose_packets(0.05)
+
+
+def limit_rate(run: Run) -> None:
+    for host in run.hosts:
+        host.limit_rate(kbit_per_s=16)
+
+
+def drop_idle_connections(run: Run) -> None:
+    """A stall makes even a client without spare connections dial a backup."""
+    primary = run.cluster.endpoints[run.cluster.primary]
+    with partitioned(primary.split(":")[0], STALL_S):
+        time.sleep(STALL_S)
+    run.settle()
+    for host in run.hosts:
+        host.drop_connections(but_to=primary)
+
+
+@dataclass(frozen=True)
+class Case:
+    # The faults happen one after the other. Each has a row with its name.
+    faults: dict[str, Fault]
+    route: Callable[[ExitStack, RoutedCluster], str] = routes.direct
+    # Holders in each library.
+    clients: int = 6
+    has_tls: bool = True
+    # Runs before the clients arrive.
+    impair: Callable[[Run], None] | None = None
+    # Runs just before a fault. Its dials do not count as the fault's.
+    prepare: Callable[[Run], None] | None = None
+    # Whether the case needs `Plan.idle_share`, and so a cluster for each library.
+    has_quota: bool = False
+    # Whether the steady state lasts for `Plan.down_s`.
+    is_long: bool = False
+    # Whether it needs the whole machine.
+    is_heavy: bool = False
+
+
+QUOTA_CLIENTS = 250
+CASES = {
+    "down": Case({"": partial(kill, after_primary=1)}, is_long=True),
+    "quota": Case(
+        {"": partial(kill_under_quota, multiple=0.6)},
+        clients=QUOTA_CLIENTS,
+        has_quota=True,
+    ),
+    "quota-haproxy": Case(
+        {"": partial(kill_under_quota, multiple=0.8)},
+        routes.haproxy,
+        clients=QUOTA_CLIENTS,
+        has_quota=True,
+    ),
+    "hang-nginx": Case({"": hang}, routes.nginx, clients=84),
+    "dropped-kill": Case({"": kill}, prepare=drop_idle_connections),
+    "dropped-hang": Case({"": hang}, prepare=drop_idle_connections),
+    "stuck": Case({"": stick}, routes.haproxy, clients=12),
+    "partition": Case({"": partition}),
+    "loss": Case({"": no_fault}, impair=lose_packets),
+    "slow": Case({"": no_fault}, clients=1, impair=limit_rate),
+    "tunnel": Case({"": no_fault}, routes.tunnel),
+    "kill": Case({"": kill}),
+    "hang": Case({"": hang}),
+    "crowd": Case({"kill": kill, "hang": hang}, clients=15_000, is_heavy=True),
+    "crowd-plain": Case(
+        {"kill": kill, "hang": hang}, clients=15_000, has_tls=False, is_heavy=True
+    ),
+}
