@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
+import itertools
 import select
 import socket
+import struct
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 from launcher import Members
 
 # The client dials a member's port plus this number.
 PORT_OFFSET = 100
+# A member's forwarding port is its own port plus this number.
+FORWARDING_OFFSET = 20
+BALANCER_PORT = 9300
+SO_ATTACH_FILTER = 26
+# The only instruction of a socket filter that discards every packet.
+DISCARD = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+# Positions in a welcome.
+WELCOME_CODE, WELCOME_MEMBER = 10, 27
 
 
 class Flow:
@@ -21,15 +33,37 @@ class Flow:
     def __init__(self, member: int, client: socket.socket) -> None:
         self.member = member
         self.client = client
-        # Whether a firewall discards its bytes, and tells neither side.
+        # The member that has welcomed the client. Another one may forward to it.
+        self.welcomed_by: int | None = None
         self.is_dropped = False
+        ends = client.getpeername(), client.getsockname()
+        self._ends = [
+            f"{struct.unpack('I', socket.inet_aton(host))[0]:08X}:{port:04X}"
+            for host, port in ends
+        ]
+
+    def drop(self) -> None:
+        """A firewall discards its packets, so that not even the kernel answers."""
+        program = struct.pack("HP", 1, ctypes.addressof(DISCARD))
+        self.client.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+        self.is_dropped = True
 
     @property
     def is_open(self) -> bool:
         """Notices the client's close even if earlier bytes are still held back."""
+        if self.is_dropped:
+            return self._is_established_at_client()
         poll = select.poll()
         poll.register(self.client, select.POLLRDHUP)
         return not poll.poll(0)
+
+    def _is_established_at_client(self) -> bool:
+        # Java uses IPv6 sockets, whose addresses have a prefix.
+        tables = (table.read_text() for table in Path("/proc/net").glob("tcp*"))
+        rows = (line.split() for table in tables for line in table.splitlines())
+        return any(
+            [row[1][-13:], row[2][-13:], row[3]] == [*self._ends, "01"] for row in rows
+        )
 
 
 class Network:
@@ -40,16 +74,20 @@ class Network:
         # Delay of everything that the members send.
         self.delay_s = 0.0
         self.addresses: dict[int, str] = {}
+        # The dropped connections that were still open when the client dialled their
+        # member again.
+        self.raced: list[Flow] = []
         self._members = members
         self._runs = {member: threading.Event() for member in members.addresses}
         self._sockets: list[socket.socket] = []
-        for member, address in members.addresses.items():
-            port = int(address.split(":")[1])
-            listener = socket.create_server((members.host, port + PORT_OFFSET))
-            self.addresses[member] = f"{members.host}:{port + PORT_OFFSET}"
-            self._sockets.append(listener)
+        for member in members.addresses:
             self._runs[member].set()
-            start(self._accept, listener, member, port)
+            port = self._port(member) + PORT_OFFSET
+            self.addresses[member] = self._listen(port, itertools.repeat(member), 0)
+
+    def balancer(self, targets: Iterator[int]) -> str:
+        """An address that leads to the forwarding ports of these members in turn."""
+        return self._listen(BALANCER_PORT, targets, FORWARDING_OFFSET)
 
     def close(self) -> None:
         for end in self._sockets:
@@ -59,13 +97,8 @@ class Network:
     def open_flows(self, member: int) -> list[Flow]:
         return [it for it in self.flows if it.member == member and it.is_open]
 
-    def dials_since(self, flow: Flow) -> int:
-        return len(self.flows) - self.flows.index(flow) - 1
-
-    def drop_flows(self) -> None:
-        """A firewall forgets all current connections. New ones work."""
-        for flow in self.flows:
-            flow.is_dropped = True
+    def connected_members(self) -> set[int]:
+        return {it.welcomed_by for it in self.flows if it.welcomed_by and it.is_open}
 
     @contextlib.contextmanager
     def paused(self, *members: int) -> Iterator[None]:
@@ -78,13 +111,30 @@ class Network:
             for member in members:
                 self._runs[member].set()
 
-    def _accept(self, listener: socket.socket, member: int, port: int) -> None:
-        with contextlib.suppress(OSError):
-            while True:
+    def _port(self, member: int) -> int:
+        return int(self._members.addresses[member].split(":")[1])
+
+    def _listen(self, port: int, targets: Iterator[int], offset: int) -> str:
+        listener = socket.create_server((self._members.host, port))
+        self._sockets.append(listener)
+        start(self._accept, listener, targets, offset)
+        return f"{self._members.host}:{port}"
+
+    def _accept(
+        self, listener: socket.socket, targets: Iterator[int], offset: int
+    ) -> None:
+        for member in targets:
+            try:
                 client, _ = listener.accept()
+            except OSError:
+                return
+            self._sockets.append(client)
+            self.raced += [it for it in self.open_flows(member) if it.is_dropped]
+            # The client may already have reset the connection.
+            with contextlib.suppress(OSError):
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.flows.append(flow := Flow(member, client))
-                self._sockets.append(client)
-                start(self._connect, flow, client, port)
+                start(self._connect, flow, client, self._port(member) + offset)
 
     def _connect(self, flow: Flow, client: socket.socket, port: int) -> None:
         # A member would close a connection whose hello is held back.
@@ -96,8 +146,7 @@ class Network:
                 client.shutdown(socket.SHUT_RDWR)
             return
         self._sockets.append(member)
-        for end in (client, member):
-            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        member.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         start(self._pass, flow, member, client, True)
         self._pass(flow, client, member, False)
 
@@ -114,6 +163,12 @@ class Network:
                         data = data.replace(own.encode(), seen.encode())
                 if not flow.is_dropped:
                     sink.sendall(data)
+                if (
+                    is_answer
+                    and data.startswith(b"PLUMERIA")
+                    and not data[WELCOME_CODE]
+                ):
+                    flow.welcomed_by = data[WELCOME_MEMBER]
         if not flow.is_dropped:
             with contextlib.suppress(OSError):
                 sink.shutdown(socket.SHUT_RDWR)

@@ -23,6 +23,7 @@ class Stage:
     def __init__(self, driver: str, directory: Path, stack: contextlib.ExitStack):
         self.directory = directory
         self._driver = driver
+        self.language = Path(driver).name
         self._stack = stack
         self._clients = 0
         self.cluster = self.new_cluster()

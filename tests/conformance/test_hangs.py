@@ -4,26 +4,25 @@ from __future__ import annotations
 
 import re
 import signal
-import socket
-import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from http.client import HTTPConnection
 
 from cluster import DEADLINE, PORT, environment, wait_until
 from driver import Driver
 from launcher import Members
+from network import FORWARDING_OFFSET
 from stage import Stage
 
 # Its renewals are further apart than the deadline of an answer.
 LEASE_MS = 600_000
 # These are added to the id of a member.
-OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + 20
+OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + FORWARDING_OFFSET
 
 
 @contextmanager
-def three_members(stage: Stage) -> Iterator[Members]:
+def three_members(stage: Stage, *settings: str) -> Iterator[Members]:
     members = Members(stage.directory, [OWN_PORTS + member for member in (1, 2, 3)])
     try:
         for member in members.addresses:
@@ -32,7 +31,7 @@ def three_members(stage: Stage) -> Iterator[Members]:
                 f"--metrics-listen={members.host}:{METRICS_PORTS + member}",
                 f"--forward-listen={members.host}:{FORWARDING_PORTS + member}",
             ]
-            members.launch(member, "lock-server", environment(), *flags)
+            members.launch(member, "lock-server", environment(), *flags, *settings)
         for member in members.addresses:
             wait_until("it is ready", lambda it=member: page(members, it, "/readyz"))
         yield members
@@ -102,40 +101,3 @@ def test_c1_a_cached_lock_and_a_waiter_move_on_after_a_hang(stage: Stage) -> Non
         other.acquire("a")
         other.release(held)
         waiter.expect(wait, "granted")
-
-
-def test_c4_the_dials_of_one_address_overlap(stage: Stage) -> None:
-    def copy(source: socket.socket, sink: socket.socket) -> None:
-        with suppress(OSError):
-            while data := source.recv(1 << 16):
-                sink.sendall(data)
-
-    def accept() -> socket.socket:
-        return stack.enter_context(balancer.accept()[0])
-
-    def lead_to_member(caller: socket.socket) -> None:
-        member = socket.create_connection((members.host, FORWARDING_PORTS + 1))
-        for ends in ((caller, stack.enter_context(member)), (member, caller)):
-            threading.Thread(target=copy, args=ends, daemon=True).start()
-
-    with three_members(stage) as members, ExitStack() as stack:
-        balancer = stack.enter_context(socket.create_server((members.host, PORT)))
-        balancer.settimeout(DEADLINE)
-        client = stage.client(endpoints=f"{members.host}:{PORT}")
-        key = client.send("acquire", "a", "exclusive", -1)
-        lead_to_member(current := accept())
-        client.expect(key, "granted")
-        # A later dial passes those at a member that hangs, and the first one keeps its
-        # place at a member that is slow.
-        for answered in (3, 0):
-            balancer.close()
-            balancer = stack.enter_context(socket.create_server((members.host, PORT)))
-            balancer.settimeout(DEADLINE)
-            current.shutdown(socket.SHUT_RDWR)
-            dials = [accept() for _ in range(4)]
-            # Only the first dial stays open.
-            while answered == 0 and dials[1].recv(1 << 16):
-                pass
-            lead_to_member(current := dials[answered])
-            client.use("b", 1)
-        assert client.is_valid(key)
