@@ -1,5 +1,5 @@
 // Holds locks, each with a client of its own. The arguments are a prefix and the number of locks.
-// For each line of its input, it prints how many of them are lost.
+// For each line of its input, it prints how many of them are lost, and how often the clients have dialled.
 package main
 
 import (
@@ -11,6 +11,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
@@ -24,9 +25,14 @@ func main() {
 	defer cancel()
 	count := must(strconv.Atoi(os.Args[2]))
 	clients, guards := make([]*plumeria.Client, count), make([]*plumeria.Guard, count)
+	var dials atomic.Int64
 	forEach(count, func(i int) {
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 1, 0, byte(2+i%hosts))}}
-		clients[i] = must(plumeria.Connect(ctx, plumeria.Config{Dial: dialer.DialContext}))
+		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+			dials.Add(1)
+			return dialer.DialContext(ctx, network, address)
+		}
+		clients[i] = must(plumeria.Connect(ctx, plumeria.Config{Dial: dial}))
 		guards[i] = must(clients[i].Acquire(ctx, fmt.Sprint(os.Args[1], "/", i)))
 	})
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
@@ -36,7 +42,7 @@ func main() {
 				lost++
 			}
 		}
-		fmt.Println(lost)
+		fmt.Println(lost, dials.Load())
 	}
 	forEach(count, func(i int) { _ = clients[i].Close() })
 }

@@ -15,14 +15,16 @@ import pytest
 
 import balancers
 from balancers import METHODS, PORTS
-from deployment import FRONT, Deployment, ask, deploy, need_programs
+from deployment import AS_CLIENT, FRONT, Deployment, ask, deploy, need_programs
 from launcher import TIMEOUT, until
 
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
 # It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
 FAULT_S = 18
-# Each client renews in this time, and so learns how many clients the cluster has.
-RENEWAL_S = 3
+# The clients have their spare connections when none has dialled for this long.
+QUIET_S = 5
+# A failover may need this many dials per holder, because a few do not find every member behind a random balancer.
+FAILOVER_DIALS = 0.2
 
 
 @contextlib.contextmanager
@@ -58,7 +60,7 @@ class Holders:
         self.holders = deployment.client(
             name, self.variables, f"{deployment.directory}/holders", name, str(options.holders)
         )
-        assert ask(self.holders) == "0\n", f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
+        assert ask(self.holders).startswith("0 "), f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
         self.runs = [self.run(str(number)) for number in range(options.runs)]
         assert all(map(ask, self.runs)), "a run has failed before the fault"
 
@@ -66,12 +68,25 @@ class Holders:
         lock = f"{self.name}-{suffix}"
         return self.deployment.client(lock, self.variables, "lockctl", "run", lock, "--", "cat")
 
+    def dials(self) -> int:
+        """All dials of the holders in Go."""
+        return int(ask(self.holders).split()[1])
+
     def end(self) -> tuple[int, int, int]:
         """Returns the lost locks in Go, those of `lockctl`, and the exit status of a new run."""
-        lost, new = int(ask(self.holders)), self.run("new")
+        lost, new = int(ask(self.holders).split()[0]), self.run("new")
         for process in [*self.runs, new, self.holders]:
             process.communicate(timeout=TIMEOUT)
         return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
+
+
+def wait_for_spares(groups: dict[str, Holders]) -> None:
+    def is_quiet() -> bool:
+        before = [group.dials() for group in groups.values()]
+        time.sleep(QUIET_S)
+        return before == [group.dials() for group in groups.values()]
+
+    until(is_quiet, "the clients stop dialling")
 
 
 @pytest.fixture(scope="module")
@@ -93,15 +108,36 @@ def test_no_holder_loses_its_lock(deployment: Deployment, fault: str, pytestconf
     checked = set(options.balancers) - {"nginx"}
     until(lambda: all(set(balancers.states(deployment, it)) == {"UP"} for it in checked), "all members are in use")
     groups = {name: Holders(deployment, f"{fault}-{name}", PORTS[name], options) for name in options.balancers}
-    time.sleep(RENEWAL_S)
+    wait_for_spares(groups)
+    early_dials = {name: group.dials() for name, group in groups.items()}
     (role, kind), primary = fault.split("-"), deployment.primary()
     with failed(deployment, primary if role == "primary" else primary % 3 + 1, kind):
         time.sleep(FAULT_S)
+        dials = {name: group.dials() - early_dials[name] for name, group in groups.items()}
         results = {name: group.end() for name, group in groups.items()}
     for name, (in_go, in_lockctl, status) in results.items():
         lost = f"{in_go} of {options.holders} in Go, {in_lockctl} of {options.runs} in lockctl"
-        print(f"{fault:14} {name:11} lost {lost}; a new run exits with {status}", flush=True)
+        print(f"{fault:14} {name:11} lost {lost}; {dials[name]} dials; a new run exits with {status}", flush=True)
     assert not any(map(any, results.values()))
+    if role == "primary":
+        # With balancing by source address, a client reaches only one member.
+        assert all(count <= FAILOVER_DIALS * options.holders for name, count in dials.items() if name != "source")
+
+
+def test_a_short_job_uses_one_connection(deployment: Deployment) -> None:
+    def dials() -> int:
+        lines = deployment.run(*AS_CLIENT, "cat", "/proc/net/snmp").splitlines()
+        names, values = (line.split() for line in lines if line.startswith("Tcp:"))
+        return int(values[names.index("ActiveOpens")])
+
+    def dials_of_job() -> int:
+        before, variables = dials(), deployment.variables(PORTS["roundrobin"])
+        assert deployment.client("job", variables, "lockctl", "run", "job", "--", "true").wait(TIMEOUT) == 0
+        return dials() - before
+
+    deployment.primary()
+    # On a busy machine, a job can be slow enough to dial again.
+    assert any(dials_of_job() == 1 for _ in range(3))
 
 
 def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
