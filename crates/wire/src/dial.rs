@@ -188,7 +188,7 @@ impl Dial<'_> {
         let Some((tls, expected)) = self.tls else { return Box::pin(exchange(Connection::plain(socket), hello)) };
         let tls = tls.clone();
         Box::pin(async move {
-            let secured = handshake::connect(&tls, expected, socket).await.map_err(DialError::Tls)?;
+            let secured = handshake::connect(&tls, expected, hello.wanted(), socket).await?;
             Ok(Progress::Next(Box::pin(exchange(Connection::secure(secured), hello))))
         })
     }

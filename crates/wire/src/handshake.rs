@@ -7,6 +7,7 @@
 //! A client waits for its turn in a [`HandshakeQueue`] before the member does any cryptography for it.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
@@ -19,7 +20,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use crate::balancer::{NO_HTTP, NO_PROXY, NO_TERMINATION};
 use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name};
-use crate::{HELLO_TIMEOUT, HandshakeQueue};
+use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted};
 
 /// Start of the error for a connection that has ended without a TLS alert.
 pub const ENDED: &str = "the connection ended within the TLS handshake";
@@ -89,26 +90,33 @@ pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     drop(timeout(LINGER, rest).await);
 }
 
-/// Makes the handshake of the dialling side. An error is one line about the other side.
+/// Makes the handshake of the dialling side.
 pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
     tls: &Tls,
     expected: Expected,
+    wanted: Option<Wanted>,
     stream: S,
-) -> Result<TlsStream<S>, String> {
+) -> Result<TlsStream<S>, DialError> {
     tls.refresh();
-    let name = tls.expected_name(expected).map_err(|error| error.to_string())?;
-    let client = tls.sides().client;
+    let name = tls.expected_name(expected).map_err(|error| DialError::Tls(error.to_string()))?;
+    let mut client = tls.sides().client;
+    if let Some(wanted) = wanted {
+        Arc::make_mut(&mut client).alpn_protocols = vec![wanted.protocol()];
+    }
     match TlsConnector::from(client).connect(name, stream).await {
         Ok(stream) => Ok(stream.into()),
+        Err(error) if tls_error(&error) == Some(&Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+            Err(DialError::Refused("the member is not a wanted one, or has no room for a spare connection".into()))
+        }
         Err(error) => {
             let problem = reason(&error, "the other side's certificate");
             // Only a caller that accepts any member can use the address of a load balancer.
             if expected == Expected::AnyMember
                 && let Some(remedy) = tls_error(&error).and_then(balancer_remedy)
             {
-                return Err(format!("{problem}; {remedy}"));
+                return Err(DialError::Tls(format!("{problem}; {remedy}")));
             }
-            Err(problem)
+            Err(DialError::Tls(problem))
         }
     }
 }

@@ -22,7 +22,9 @@ use crate::balancer::NO_HTTP;
 pub const VERSION: u16 = 1;
 /// Revision of the messages within [`VERSION`]. A later revision only adds calls and variants, so a
 /// side may use them only if the other side has their revision.
-pub const REVISION: u32 = 10;
+///
+/// - 11: dials that ask for particular members ([`Hello::wanting`])
+pub const REVISION: u32 = 11;
 /// Oldest revision of a member that can be dialled, which is that of versions 0.1.7 to 0.1.9.
 pub const REVISION_MIN: u32 = 10;
 
@@ -61,7 +63,7 @@ pub struct Hello {
     pub cluster: u128,
     /// Member id of the dialler, or 0 for a client.
     pub sender: u64,
-    /// Incarnation of the dialler, or 0 for a client.
+    /// Incarnation of the dialler. A client sends 0, or the members that it wants ([`Hello::wanting`]).
     pub secret: u128,
 }
 

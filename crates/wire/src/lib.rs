@@ -60,6 +60,7 @@ pub mod route;
 pub mod secret;
 pub mod status;
 mod tls;
+mod wanted;
 
 #[doc(hidden)]
 pub use client_settings::ClientSettings;
@@ -78,3 +79,4 @@ pub use read_share::ReadShare;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};
 #[doc(hidden)]
 pub use tls::{Pem, TlsSource, check_issued};
+pub use wanted::{WANTED_REVISION, Wanted};

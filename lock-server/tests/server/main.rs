@@ -26,6 +26,7 @@ mod service;
 mod session_owner;
 mod setup;
 mod sharing;
+mod spares;
 mod teams;
 mod transfers;
 mod unlinked;

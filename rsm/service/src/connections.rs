@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rsm::{Handle, PeerError};
 use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinSet;
-use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listener, Role, Tls, Welcome};
+use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listener, Role, Tls, Wanted, Welcome};
 
 use crate::forwarding::{Primary, forwarded_max};
 use crate::status::MemberWatch;
@@ -178,9 +178,12 @@ async fn serve<C: Clients>(
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
     };
-    let has_spoken = edge.wait_for_first_byte(&mut connection, &peer).await;
-    if !has_spoken {
-        return;
+    let wanted = match wait_for_first_message(&mut connection).await {
+        Ok(wanted) => wanted,
+        Err(error) => return edge.on_no_first_message(&peer, &error),
+    };
+    if let Some(reason) = edge.reason_to_decline(wanted) {
+        return Box::pin(connection.decline(edge.tls.is_some(), &reason)).await;
     }
 
     if let Some(problem) = connection.balancer_mistake() {
@@ -197,13 +200,15 @@ async fn serve<C: Clients>(
             return Box::pin(connection.refuse_unread(problem)).await;
         }
     } else if port == Port::Forwarding && !connection.is_forwarded() {
-        // A connection is forwarded at most once. `None` means that the relay has ended, or that there was no room for
-        // it. The future is boxed, so that the tasks of other connections do not have the memory of a relay.
-        let Some(unsent) = Box::pin(edge.forward(connection)).await else { return };
-        // This member answers itself, because it is the primary or cannot reach one. The connection is marked as
-        // forwarded anyway. So a member is refused below, and a client gets no addresses of members, which it may be
-        // unable to reach.
-        connection = unsent;
+        // A connection is forwarded at most once, and not at all if it asks for this member.
+        if wanted.is_none() {
+            // `None` means that the relay has ended, or that there was no room for it. The future is boxed, so that the
+            // tasks of other connections do not have the memory of a relay.
+            let Some(unsent) = Box::pin(edge.forward(connection)).await else { return };
+            connection = unsent;
+        }
+        // This member answers itself, but treats the connection as forwarded anyway. So a member is refused below, and
+        // a client gets no addresses of members, which it may be unable to reach.
         connection.set_forwarded();
     }
 
@@ -240,6 +245,13 @@ async fn serve<C: Clients>(
     drop(at_home.join_next().await);
 }
 
+/// Reads the mark with which another member begins a forwarded connection, and returns the members that the caller
+/// wants. The message itself stays unread.
+async fn wait_for_first_message(connection: &mut Connection) -> Result<Option<Wanted>, HelloError> {
+    connection.read_mark().await?;
+    connection.peek_wanted().await
+}
+
 impl<C: Clients> Edge<C> {
     pub(crate) fn new(member: &Member, tls: Option<Tls>, clients: Arc<C>) -> Self {
         Edge {
@@ -263,10 +275,8 @@ impl<C: Clients> Edge<C> {
         if open_before < open_max { Some(counted) } else { None }
     }
 
-    /// Waits until the caller sends something, and reads the mark with which another member begins a forwarded
-    /// connection. Returns false, and records the reason, if the caller is silent or has gone.
-    async fn wait_for_first_byte(&self, connection: &mut Connection, peer: &str) -> bool {
-        let Err(error) = connection.read_mark().await else { return true };
+    /// Records a caller that is silent or has gone.
+    fn on_no_first_message(&self, peer: &str, error: &HelloError) {
         match error {
             HelloError::Timeout if self.tls.is_some() => {
                 self.refused_by_tls(peer, &format!("no TLS handshake within {HELLO_TIMEOUT:?}"));
@@ -275,7 +285,15 @@ impl<C: Clients> Edge<C> {
             // A load balancer checks a port in this way.
             error => tracing::debug!(%peer, %error, "no hello"),
         }
-        false
+    }
+
+    /// Why this member does not take a spare connection, which is one that asks for particular members.
+    fn reason_to_decline(&self, wanted: Option<Wanted>) -> Option<String> {
+        let (wanted, member) = (wanted?, self.handle.member());
+        if !wanted.contains(member.0) {
+            return Some(format!("member {member} is not a wanted one"));
+        }
+        None
     }
 
     /// The queue in which a new client waits for its TLS handshake. A client beyond the limit gets none. It is refused

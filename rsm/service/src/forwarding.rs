@@ -5,6 +5,8 @@
 //! rule depends on this choice, because the member at the other end checks its own role.
 //!
 //! **A connection is forwarded at most once**, because a member never forwards one that has the mark.
+//!
+//! A client's spare connection asks for particular members ([`wire::Wanted`]), and is never forwarded.
 
 use std::time::Duration;
 
