@@ -1,11 +1,19 @@
 //! The spare connections that clients keep to every member.
 
-use lock_protocol::{LockServiceClient, Refusal};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use lock_protocol::{LockServiceClient, MemberChange, Notice, Outcome, Refusal, SessionProof};
+use test_cluster::wait::found;
+use test_cluster::{Launcher, Program};
 use wire::{DialError, Endpoint, Expected, Hello, Tls};
 
 use crate::cluster::metrics::{wait_for, watched};
 use crate::cluster::secured::Secured;
-use crate::cluster::{Cluster, DEADLINE, call, context, free_ports, run};
+use crate::cluster::{Binary, Client, Cluster, DEADLINE, call, context, free_ports, run, token};
+
+const LONG: Duration = Duration::from_secs(600);
 
 /// Returns a connection and the member that has welcomed it. Without `wanted`, this is an ordinary dial.
 async fn dial_wanting(
@@ -63,5 +71,89 @@ fn with_tls_a_wanted_member_answers_itself_and_another_one_declines() {
         let ports = add_forwarding(&mut cluster);
         let secured = Secured::start(cluster);
         assert_only_the_wanted_member_answers(Some(&secured.issue("indexer-7")), &ports[2], metrics[2]).await;
+    });
+}
+
+/// A server that takes 64 client connections.
+#[derive(Default)]
+struct FewFiles;
+
+impl Program for FewFiles {
+    fn command(&self, _: usize, arguments: &[String]) -> Command {
+        let mut process = Command::new("sh");
+        process.args(["-c", r#"ulimit -n 128; exec "$0" "$@""#, env!("CARGO_BIN_EXE_lock-server")]).args(arguments);
+        process
+    }
+
+    fn files(&self) -> &Path {
+        Binary.files()
+    }
+}
+
+#[test]
+fn a_full_member_closes_spare_connections_for_other_clients_and_declines_their_next_dials() {
+    run(async {
+        let cluster = Launcher::<FewFiles>::start(1).await;
+        let at = &cluster.endpoints[0];
+        let mut spares = Vec::new();
+        let declined = loop {
+            match dial_wanting(None, at, &[1]).await {
+                Ok((spare, _)) => spares.push(spare),
+                Err(error) => break error.to_string(),
+            }
+        };
+        assert!(declined.contains("no room for a spare connection"), "{declined}");
+        assert!((40..=48).contains(&spares.len()), "{} spare connections", spares.len());
+        // A connection counts as spare after a second without calls.
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+
+        let mut waiting = Vec::new();
+        for _ in 0..50 {
+            let (service, _) = dial_wanting(None, at, &[]).await.expect("spare connections give way");
+            waiting.push(tokio::spawn(async move { service.fetch_notices(context()).await }));
+        }
+        dial_wanting(None, at, &[1]).await.expect_err("a spare connection displaces none");
+        assert!(waiting.iter().all(|call| !call.is_finished()), "a connection with a call stays");
+    });
+}
+
+async fn promote(cluster: &Cluster, member: usize) {
+    found("the new primary", async || {
+        let primary = cluster.primary().await;
+        if primary == member {
+            return Some(());
+        }
+        let (operator, _) = dial_wanting(None, &cluster.endpoints[primary - 1], &[]).await.ok()?;
+        drop(call(operator.change_members(context(), MemberChange::Promote { member: member as u64 })).await);
+        None
+    })
+    .await;
+}
+
+#[test]
+fn a_connection_to_a_former_primary_loses_its_seat_and_can_attach_again_in_a_later_view() {
+    const SEATS: &str = "plumeria_resource_used{resource=\"seats\"}";
+    run(async {
+        let (mut cluster, metrics) = watched(3);
+        (1..=3).for_each(|id| cluster.spawn(id));
+        let mut holder = Client::open(&cluster, LONG).await;
+        let held = token(&holder.acquire("a").await);
+        let kept = holder.service.clone();
+        let first = call(kept.status(context())).await.expect("an answer").id as usize;
+        let proof = SessionProof { session: holder.session, nonce: holder.nonce };
+        let attach = async || call(kept.attach(context(), vec![proof])).await.expect("the connection stays open");
+        wait_for(metrics[first - 1], SEATS, |seats| seats == 1.0).await;
+
+        promote(&cluster, first % 3 + 1).await;
+        attach().await.expect_err("it is a backup");
+        wait_for(metrics[first - 1], SEATS, |seats| seats == 0.0).await;
+
+        promote(&cluster, first).await;
+        assert_eq!(found("an attach", async || attach().await.ok()).await, [true]);
+        wait_for(metrics[first - 1], SEATS, |seats| seats == 1.0).await;
+        assert_eq!(Client::open(&cluster, LONG).await.acquire("a").await, Outcome::Queued);
+        let fetched = call(kept.fetch_notices(context())).await.expect("an answer").expect("it serves");
+        let mut notices = fetched.iter().flat_map(|of_session| &of_session.notices);
+        assert!(notices.any(|notice| matches!(notice, Notice::Revoke { token, .. } if *token == held)), "{fetched:?}");
     });
 }

@@ -7,6 +7,9 @@
 //! that connection: tarpc, for example, panics at a deadline that overflows. All connections
 //! end with the replica.
 //!
+//! **Spare connections give way to all others.** A member declines them and closes them well before any limit refuses
+//! a connection. Their dials never displace another connection, so the clients do not take turns at dropping each other.
+//!
 //! The *hello* is the caller's first frame, which names its role and its cluster.
 
 use std::sync::Arc;
@@ -32,6 +35,11 @@ const CONNECTIONS_ABOVE: usize = 256;
 /// File descriptors that are not accepted connections: store, listener, runtime, links to other
 /// members.
 const DESCRIPTORS_RESERVED: usize = 64;
+/// Sixteenths of the limit on client connections up to which a member takes spare connections.
+const SPARES_TAKEN_SIXTEENTHS: usize = 12;
+/// Sixteenths above which it closes spare connections, until it is back at [`SPARES_TAKEN_SIXTEENTHS`]. The lowest
+/// limit that refuses other connections is that of [`forwarded_max`], at 14.
+const SPARES_KEPT_SIXTEENTHS: usize = 13;
 /// Most connections that are accepted before other tasks run. When all clients reconnect, the
 /// requests of a group can share one flush. A larger group would delay the messages of members.
 const ACCEPTS_AT_ONCE: u64 = 8;
@@ -59,6 +67,12 @@ pub trait Clients: Send + Sync + 'static {
     /// Serves an accepted connection until it ends. [`serve_calls`](crate::serve_calls) does this
     /// for a tarpc service.
     fn serve(self: &Arc<Self>, connection: Connection) -> impl Future<Output = ()> + Send;
+
+    /// Closes up to this number of connections that their clients keep only for a failover, because the member is
+    /// getting full. Returns how many it has closed.
+    fn close_spares(&self, _most: usize) -> usize {
+        0
+    }
 
     /// Reads the program's own credentials again: all of them, or only changed files. It is called
     /// every two seconds, and with `all` on SIGHUP.
@@ -185,6 +199,7 @@ async fn serve<C: Clients>(
     if let Some(reason) = edge.reason_to_decline(wanted) {
         return Box::pin(connection.decline(edge.tls.is_some(), &reason)).await;
     }
+    edge.make_room().await;
 
     if let Some(problem) = connection.balancer_mistake() {
         // A misconfigured load balancer sends HTTP or the PROXY protocol. The log names that mistake. Such a connection
@@ -293,7 +308,38 @@ impl<C: Clients> Edge<C> {
         if !wanted.contains(member.0) {
             return Some(format!("member {member} is not a wanted one"));
         }
+        if self.open.load(Ordering::Relaxed) > self.sixteenths(SPARES_TAKEN_SIXTEENTHS) {
+            self.on_spares_turned_away(1);
+            return Some(format!("member {member} has no room for a spare connection"));
+        }
         None
+    }
+
+    /// Closes spare connections if the member is getting full.
+    async fn make_room(&self) {
+        let open = self.open.load(Ordering::Relaxed);
+        if open <= self.sixteenths(SPARES_KEPT_SIXTEENTHS) {
+            return;
+        }
+        let closed = self.clients.close_spares(open - self.sixteenths(SPARES_TAKEN_SIXTEENTHS));
+        if closed > 0 {
+            self.on_spares_turned_away(closed);
+        }
+        // A connection counts until its own task has run.
+        tokio::task::yield_now().await;
+    }
+
+    /// A part of the limit on client connections.
+    fn sixteenths(&self, count: usize) -> usize {
+        self.clients_max * count / 16
+    }
+
+    fn on_spares_turned_away(&self, count: usize) {
+        (0..count).for_each(|_| self.counters.turned_away(TurnedAway::Spare));
+        if self.may_log_refusal() {
+            let most = self.sixteenths(SPARES_TAKEN_SIXTEENTHS);
+            tracing::warn!(most, "no room for the spare connections of all clients: raise the limit on open files");
+        }
     }
 
     /// The queue in which a new client waits for its TLS handshake. A client beyond the limit gets none. It is refused

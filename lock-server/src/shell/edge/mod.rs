@@ -20,7 +20,7 @@ mod sessions;
 
 use std::sync::Arc;
 
-use futures::{FutureExt, TryFutureExt};
+use futures::future::Abortable;
 use lock_protocol::{About, Extended, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
 use rsm::Handle;
 use rsm_service::{Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, serve_calls};
@@ -98,7 +98,7 @@ struct Visitor {
     names: Option<CertificateNames>,
     refusals: Arc<Refusals>,
     rounds: Rounds,
-    seat: Seat,
+    seat: Arc<Seat>,
     mailbox: Arc<Mailbox>,
     share: ConnectionShare,
     watcher: Watcher,
@@ -158,14 +158,19 @@ impl Clients for Edge {
         let (present, presence) = watch::channel(());
         // Once the connection has a session, `seat` counts it for the limit on such connections. `rounds` passes its
         // ops to the replica in batches. `mailbox` keeps its notices until the client fetches them.
-        let (edge, seat, rounds) = (Arc::clone(self), self.seats.seat(), self.rounds.of_this_thread(&self.handle));
+        let (edge, seat, rounds) =
+            (Arc::clone(self), Arc::new(self.seats.seat()), self.rounds.of_this_thread(&self.handle));
+        let (listed, closed_as_spare) = self.resources.spares.list(Arc::clone(&seat));
         let mailbox = Arc::default();
         let visitor =
             Arc::new(Visitor { edge, caller, names, refusals, rounds, presence, seat, mailbox, share, watcher });
 
         // The fast path: a submission whose checks need no wait is submitted as soon as it is read, without a handler.
+        // It does not count as a call under way, so it needs a seat, which keeps the connection from being closed.
         let shortcut = |request, arrival: Arrival<'_, _>, span: &Span| match request {
-            Extended::Base(LockServiceRequest::Submit { submission }) if visitor.is_ready_for(&submission) => {
+            Extended::Base(LockServiceRequest::Submit { submission })
+                if visitor.seat.is_taken() && visitor.is_ready_for(&submission) =>
+            {
                 // The span stays open until the answer.
                 let (responder, open_span) = (arrival.responder(), span.clone());
                 Shortcut::Taken(visitor.submit_now(submission, span, |outcomes| {
@@ -180,14 +185,24 @@ impl Clients for Edge {
         // The first `serve` makes tarpc's dispatcher for that trait, and the second one executes the request.
         let answer = |context, request, call| {
             let service = Service { visitor: Arc::clone(&visitor), call };
-            match request {
-                Extended::Base(request) => service.serve().serve(context, request).map_ok(Extended::Base).left_future(),
-                Extended::Added(added) => {
-                    Box::pin(async move { Ok(Extended::Added(service.on_added(added).await)) }).right_future()
-                }
+            let under_way = listed.begin_call();
+            async move {
+                let answer = match request {
+                    Extended::Base(request) => Extended::Base(service.serve().serve(context, request).await?),
+                    Extended::Added(added) => Extended::Added(Box::pin(service.on_added(added)).await),
+                };
+                drop(under_way);
+                Ok(answer)
             }
         };
-        serve_calls(connection, wire::transport, &self.connections, present, shortcut, answer).await;
+        let calls = serve_calls(connection, wire::transport, &self.connections, present, shortcut, answer);
+        if Abortable::new(calls, closed_as_spare).await.is_err() {
+            tracing::debug!("a spare connection was closed");
+        }
+    }
+
+    fn close_spares(&self, most: usize) -> usize {
+        self.resources.spares.close(most)
     }
 
     fn refresh(&self, all: bool) {

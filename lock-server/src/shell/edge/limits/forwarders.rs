@@ -43,7 +43,7 @@ impl Forwarders {
 
     /// Name, use and limit, for the fullest of this member and those that forward to it.
     pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
-        let own = self.own.get().map_or(0, |counters| counters.forwarding_use());
+        let own = self.own.get().map_or(0, |counters| counters.forwarded());
         ("forwarded", self.hosts.lock().values().copied().fold(own, usize::max), self.most)
     }
 }

@@ -3,4 +3,5 @@
 pub(crate) mod forwarders;
 pub(crate) mod seats;
 pub(super) mod shares;
+pub(crate) mod spares;
 pub(crate) mod usage;

@@ -1,8 +1,9 @@
 //! The limit on connections with sessions.
 //!
 //! A connection takes a *seat* when it opens or attaches its first session, and keeps it until its
-//! end. Only an open can be refused, so a client that has a session always gets back in. A new primary
-//! also keeps a seat free for each session that has not come back yet.
+//! end or until another member serves as primary. Only an open can be refused, so a client that has a
+//! session always gets back in. A new primary also keeps a seat free for each session that has not
+//! come back yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -123,12 +124,17 @@ impl Seat {
         self.attached.fetch_add(sessions, Relaxed);
         self.seats.attached.fetch_add(sessions, Relaxed);
     }
+
+    /// Frees the seat, because the connection's sessions have gone.
+    pub(crate) fn give_back(&self) {
+        self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
+        self.seats.attached.fetch_sub(self.attached.swap(0, Relaxed), Relaxed);
+    }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.seats.taken.fetch_sub(usize::from(*self.is_taken.get_mut()), Relaxed);
-        self.seats.attached.fetch_sub(*self.attached.get_mut(), Relaxed);
+        self.give_back();
     }
 }
 

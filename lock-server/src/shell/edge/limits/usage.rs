@@ -8,6 +8,7 @@ use lock_protocol::{Amounts, IDENTITY_MAX_BYTES, IdentityUse, PAGE_MAX_ENTRIES, 
 use super::forwarders::Forwarders;
 use super::seats::Seats;
 use super::shares::Shares;
+use super::spares::Spares;
 use crate::core::machine::Machine;
 use crate::core::primary::{RetryerEvent, RevokerEvent};
 use crate::shell::application::LockApplication;
@@ -20,6 +21,7 @@ use crate::shell::watches::Watches;
 pub(crate) struct Resources {
     pub(crate) seats: Arc<Seats>,
     pub(crate) shares: Arc<Shares>,
+    pub(crate) spares: Arc<Spares>,
     pub(crate) forwarders: Forwarders,
     watches: Arc<Watches>,
     revoker: Outlet<RevokerEvent>,
@@ -56,6 +58,7 @@ impl Resources {
         Arc::new(Resources {
             seats: Arc::clone(seats),
             shares: Shares::new(rsm_service::connections_max()),
+            spares: Arc::default(),
             forwarders: Forwarders::new(rsm_service::forwarded_max(rsm_service::connections_max())),
             watches: Arc::clone(watches),
             revoker: revoker.clone(),

@@ -40,6 +40,8 @@ label! {
         Version = "version",
         /// The member is overloaded or has too many connections.
         Full = "full",
+        /// The member needs the room of a spare connection for others.
+        Spare = "spare",
         /// The caller expects another cluster.
         OtherCluster = "other_cluster",
         /// Another member violated the protocol.
@@ -99,13 +101,9 @@ impl Default for ConnectionCounters {
 }
 
 impl ConnectionCounters {
-    /// The used part of the limit on forwarded connections, or 0 if this member forwards none. Two other connections
-    /// take the room of a forwarded one.
-    #[doc(hidden)]
-    pub fn forwarding_use(&self) -> usize {
-        let forwarded = self.connections.values[Peer::Forwarded as usize].load(Ordering::Relaxed);
-        let all: u64 = self.connections.iter().map(|(_, count)| count).sum();
-        if forwarded == 0 { 0 } else { (forwarded + all).div_ceil(2) as usize }
+    /// Number of connections that this member forwards.
+    pub fn forwarded(&self) -> usize {
+        self.connections.values[Peer::Forwarded as usize].load(Ordering::Relaxed) as usize
     }
 
     /// The age of the oldest TLS handshake of a client that is queued or running.
