@@ -144,6 +144,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         member.spawn(raise_level(handle.clone(), pulse.clone()));
         member.spawn(hand_over_when_due(handle.clone(), preferred.clone(), tls.clone()));
         member.spawn(backup_file.follow());
+        member.spawn(Arc::clone(&resources.spares).follow_primary(handle.clone()));
         // Old ops that a restarted member replays must not count as new events in the metrics.
         member.spawn(count_after_replay(handle.clone()));
 

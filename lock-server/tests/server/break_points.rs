@@ -6,7 +6,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::cluster::{Client, Cluster, free_ports, run, token};
+use test_cluster::wait::found;
+
+use crate::cluster::metrics::{get, watched};
+use crate::cluster::{Client, Cluster, call, context, dial, free_ports, run, token};
 use lock_protocol::{Outcome, Role};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -70,5 +73,31 @@ fn an_unknown_command_is_answered_with_an_error() {
         let (_cluster, controls) = with_break_points().await;
         assert!(send(&controls[0], "arm lunch").contains("is no break point"));
         assert!(send(&controls[0], "lunch").contains("is not a command"));
+    });
+}
+
+#[test]
+fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until_it_runs_again() {
+    run(async {
+        let (mut cluster, ports) = watched(1);
+        let control = format!("127.0.0.1:{}", free_ports(1)[0]);
+        cluster.extra[0].extend(["--test-control".into(), control.clone()]);
+        cluster.spawn(1);
+        let client = Client::open(&cluster, LONG).await;
+        let readiness = async |wanted| Some(get(ports[0], "/readyz").await).filter(|(status, _)| status == wanted);
+        found("a ready member", async || readiness("200").await).await;
+
+        assert_eq!(send(&control, "arm stuck"), "ok");
+        let (_, line) = found("a member that is not ready", async || readiness("503").await).await;
+        assert!(line.contains("has been stuck for"), "{line}");
+        assert_eq!(get(ports[0], "/healthz").await.0, "200");
+        let status = tokio::spawn(async move { client.service.status(context()).await });
+        let refusal = dial(&cluster.endpoints[0]).await.expect_err("it takes no new client").to_string();
+        assert!(refusal.contains("has been stuck for"), "{refusal}");
+        assert!(!status.is_finished(), "an answer would be a sign of life");
+
+        assert_eq!(send(&control, "clear"), "ok");
+        call(async { status.await.expect("no panic") }).await.expect("the connection has stayed open");
+        found("a ready member", async || readiness("200").await).await;
     });
 }

@@ -60,8 +60,8 @@ pub trait Clients: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason for the metrics, and one line for the client.
-    fn check(&self, _connection: &Connection) -> Result<(), (TurnedAway, String)> {
-        Ok(())
+    fn check(&self, _connection: &Connection) -> impl Future<Output = Result<(), (TurnedAway, String)>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Serves an accepted connection until it ends. [`serve_calls`](crate::serve_calls) does this
@@ -448,7 +448,7 @@ impl<C: Clients> Edge<C> {
     }
 
     /// Whether to accept a client's connection. If not, one line for the client says why.
-    fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
+    async fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let (member, cluster) = (self.handle.member(), self.cluster());
         if self.open.load(Ordering::Relaxed) > self.clients_max {
             let full = format!("member {member} has {} client connections: try again later", self.clients_max);
@@ -459,12 +459,12 @@ impl<C: Clients> Edge<C> {
             let other = format!("member {member} belongs to cluster {ours}, not {theirs}: correct the addresses");
             return Err((TurnedAway::OtherCluster, other));
         }
-        self.clients.check(connection)
+        self.clients.check(connection).await
     }
 
     /// Welcomes a client and serves it until the connection ends, or refuses it.
     async fn serve_client(&self, mut connection: Connection, peer: &str, hello: &Hello) {
-        if let Err((reason, line)) = self.check(&connection, hello) {
+        if let Err((reason, line)) = self.check(&connection, hello).await {
             return self.refuse(&mut connection, peer, reason, line).await;
         }
         let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };

@@ -13,6 +13,13 @@ use crate::reachability::Reachability;
 
 /// Time between two checks of what the other members have acknowledged.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// The replica thread begins a round every few milliseconds. Without one for this time, it is *stuck*. This is the
+/// longest election timeout, so the others have replaced a stuck primary, however slow its CPU or disk usually is.
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// Time in which the replica thread begins its next round after the whole process was paused.
+const WAKING_TIME: Duration = Duration::from_millis(250);
+/// Time between two looks at a stuck replica thread.
+const STUCK_POLL: Duration = Duration::from_millis(10);
 
 /// Watches which other members can be reached, and reports the status of this one.
 #[derive(Debug)]
@@ -23,6 +30,8 @@ pub struct MemberWatch {
     core: Mutex<Reachability>,
     /// One line for the operator while a file of the store is deleted or replaced.
     unlinked: Mutex<Option<String>>,
+    /// Lets only one of the tasks that wait for a stuck replica thread poll it.
+    polling: tokio::sync::Mutex<()>,
 }
 
 /// A connection from another member. Dropped when it closes.
@@ -45,6 +54,7 @@ impl MemberWatch {
             started: Instant::now(),
             core: Mutex::default(),
             unlinked: Mutex::default(),
+            polling: tokio::sync::Mutex::default(),
         })
     }
 
@@ -68,13 +78,38 @@ impl MemberWatch {
         MemberConnection { watch: Arc::clone(self), store }
     }
 
-    /// Follows the acknowledgements of the other members until the task is dropped.
+    /// Follows the acknowledgements of the other members, and logs a stuck replica thread, until the task is dropped.
     pub(crate) async fn follow(&self, handle: &Handle) {
         loop {
+            if let Err(problem) = self.check_not_stuck(handle).await {
+                tracing::warn!("{problem}");
+                self.wait_while_stuck(handle).await;
+                tracing::info!("the replica thread runs again");
+            }
             let status = handle.status();
             self.core.lock().acknowledged(self.started.elapsed(), status.last.op, &status.acknowledged);
             tokio::time::sleep(FOLLOW_INTERVAL).await;
         }
+    }
+
+    /// Returns at once unless the replica thread is stuck. Everything that such a member knows about the cluster may be
+    /// outdated.
+    pub async fn wait_while_stuck(&self, handle: &Handle) {
+        if is_stuck(handle) {
+            let _turn = self.polling.lock().await;
+            while is_stuck(handle) {
+                tokio::time::sleep(STUCK_POLL).await;
+            }
+        }
+    }
+
+    /// Checks that the replica thread runs.
+    ///
+    /// # Errors
+    /// One line if it is stuck, and does not just wake up together with the whole process.
+    pub async fn check_not_stuck(&self, handle: &Handle) -> Result<(), String> {
+        drop(tokio::time::timeout(WAKING_TIME, self.wait_while_stuck(handle)).await);
+        why_stuck(handle).map_or(Ok(()), Err)
     }
 
     /// Returns what this member knows about itself and the cluster. The data is at most some
@@ -139,6 +174,18 @@ impl MemberWatch {
         });
         silent.map(|slot| slot.member).collect()
     }
+}
+
+fn is_stuck(handle: &Handle) -> bool {
+    handle.silent_for() >= STUCK_AFTER
+}
+
+/// One line for the operator while the replica thread is stuck.
+pub(crate) fn why_stuck(handle: &Handle) -> Option<String> {
+    is_stuck(handle).then(|| {
+        let (member, seconds) = (handle.member(), handle.silent_for().as_secs());
+        format!("the replica thread of member {member} has been stuck for {seconds} s: check its disk and CPU")
+    })
 }
 
 /// The member's role in its view.

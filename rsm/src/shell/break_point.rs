@@ -7,8 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A point in the code at which a member dies when the break point is armed. `Partition` disconnects it
-/// instead.
+/// A point in the code at which a member dies when the break point is armed. `Partition` and `Stuck` let it
+/// live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakPoint {
     /// The primary has received the first acknowledgement of an entry that it appended after the
@@ -24,17 +24,20 @@ pub enum BreakPoint {
     BetweenAcceptAndDecide,
     /// Messages from and to other members are dropped, and the connections stay.
     Partition,
+    /// The replica thread stops between two rounds, and the other threads go on.
+    Stuck,
 }
 
 impl BreakPoint {
     /// All break points.
-    pub const ALL: [BreakPoint; 6] = [
+    pub const ALL: [BreakPoint; 7] = [
         BreakPoint::AfterFirstAck,
         BreakPoint::BeforeAck,
         BreakPoint::OnEnterView,
         BreakPoint::BetweenPrepareAndAccept,
         BreakPoint::BetweenAcceptAndDecide,
         BreakPoint::Partition,
+        BreakPoint::Stuck,
     ];
 
     fn bit(self) -> u8 {
@@ -51,6 +54,7 @@ impl fmt::Display for BreakPoint {
             BreakPoint::BetweenPrepareAndAccept => "between-prepare-and-accept",
             BreakPoint::BetweenAcceptAndDecide => "between-accept-and-decide",
             BreakPoint::Partition => "partition",
+            BreakPoint::Stuck => "stuck",
         })
     }
 }
@@ -77,7 +81,8 @@ impl BreakPoints {
 
     /// Whether a break point is armed that ends the process.
     pub(super) fn may_die(&self) -> bool {
-        cfg!(feature = "break-points") && self.0.load(Ordering::Relaxed) & !BreakPoint::Partition.bit() != 0
+        cfg!(feature = "break-points")
+            && self.0.load(Ordering::Relaxed) & !(BreakPoint::Partition.bit() | BreakPoint::Stuck.bit()) != 0
     }
 
     #[cfg(feature = "break-points")]

@@ -20,6 +20,7 @@ mod sessions;
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::Abortable;
 use lock_protocol::{About, Extended, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
 use rsm::Handle;
@@ -116,6 +117,14 @@ impl Visitor {
             _ = presence.changed() => Err(Refusal::Invalid("the client has closed the connection".into())),
         }
     }
+
+    /// Makes a member with a stuck replica thread look like a hung process. A client takes any answer as a sign of life,
+    /// and would stay with a primary that the others have replaced. Closing the connection would cost a handshake if the
+    /// member is only slow.
+    async fn hold_answer_while_stuck(&self) {
+        let Edge { members, handle, .. } = &*self.edge;
+        drop(self.while_present(members.wait_while_stuck(handle).map(Ok)).await);
+    }
 }
 
 impl Drop for Edge {
@@ -128,7 +137,8 @@ impl Drop for Edge {
 }
 
 impl Clients for Edge {
-    fn check(&self, connection: &Connection) -> Result<(), (TurnedAway, String)> {
+    async fn check(&self, connection: &Connection) -> Result<(), (TurnedAway, String)> {
+        self.members.check_not_stuck(&self.handle).await.map_err(|reason| (TurnedAway::Stuck, reason))?;
         if self.tls.is_some() {
             let identity = self.caller(self.names(connection)).identity();
             let is_path_full = connection.forwarder().is_some_and(|it| self.resources.forwarders.has_only_reserve(it));
@@ -185,12 +195,13 @@ impl Clients for Edge {
         // The first `serve` makes tarpc's dispatcher for that trait, and the second one executes the request.
         let answer = |context, request, call| {
             let service = Service { visitor: Arc::clone(&visitor), call };
-            let under_way = listed.begin_call();
+            let (visitor, under_way) = (&visitor, listed.begin_call());
             async move {
                 let answer = match request {
                     Extended::Base(request) => Extended::Base(service.serve().serve(context, request).await?),
                     Extended::Added(added) => Extended::Added(Box::pin(service.on_added(added)).await),
                 };
+                visitor.hold_answer_while_stuck().await;
                 drop(under_way);
                 Ok(answer)
             }

@@ -32,6 +32,12 @@ impl<S: RecordStore> ReplicaThread<S> {
         watch.armed_at = armed.then(|| watch.armed_at.unwrap_or(watch.last.op));
     }
 
+    pub(super) fn watch_stuck(&self) {
+        while self.break_points.is_armed(BreakPoint::Stuck) {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
+
     pub(super) fn watch_incoming(&mut self, message: &Message) {
         self.watch_arming();
         if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.watch.armed_at)

@@ -158,6 +158,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Runs a round with the waiting requests. Returns `false` at the end.
     pub(super) fn round(&mut self) -> bool {
+        self.watch_stuck();
         let now = self.clock.now();
         self.inbox.counts.begin_round(now);
         for _ in 0..ROUND_MAX_REQUESTS {

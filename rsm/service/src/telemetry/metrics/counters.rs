@@ -42,6 +42,8 @@ label! {
         Full = "full",
         /// The member needs the room of a spare connection for others.
         Spare = "spare",
+        /// The member's replica thread is stuck.
+        Stuck = "stuck",
         /// The caller expects another cluster.
         OtherCluster = "other_cluster",
         /// Another member violated the protocol.

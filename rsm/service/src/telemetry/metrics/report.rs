@@ -11,7 +11,7 @@ use wire::status::Role;
 use super::counters::ConnectionCounters;
 use super::families::*;
 use crate::expiry;
-use crate::status::{MemberWatch, own_role};
+use crate::status::{MemberWatch, own_role, why_stuck};
 
 /// The replica thread begins a round every few milliseconds. If it has begun none for this long,
 /// the thread or its medium hangs. The longest legitimate round installs a snapshot of a million
@@ -77,6 +77,7 @@ impl<F: Families> Probe<F> {
 
     fn ready_status(&self) -> Result<Arc<Status>, String> {
         let handle = self.handle.get().ok_or("opening the store")?;
+        why_stuck(handle).map_or(Ok(()), Err)?;
         self.tls.iter().try_for_each(expiry::check)?;
         self.watch.unlinked().map_or(Ok(()), Err)?;
         let status = handle.status();
