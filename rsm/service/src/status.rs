@@ -81,7 +81,7 @@ impl MemberWatch {
     /// Follows the acknowledgements of the other members, and logs a stuck replica thread, until the task is dropped.
     pub(crate) async fn follow(&self, handle: &Handle) {
         loop {
-            if let Err(problem) = self.check_not_stuck(handle).await {
+            if let Err(problem) = self.check_not_stuck(handle, WAKING_TIME).await {
                 tracing::warn!("{problem}");
                 self.wait_while_stuck(handle).await;
                 tracing::info!("the replica thread runs again");
@@ -103,12 +103,12 @@ impl MemberWatch {
         }
     }
 
-    /// Checks that the replica thread runs.
+    /// Waits at most `limit` for a stuck replica thread.
     ///
     /// # Errors
-    /// One line if it is stuck, and does not just wake up together with the whole process.
-    pub async fn check_not_stuck(&self, handle: &Handle) -> Result<(), String> {
-        drop(tokio::time::timeout(WAKING_TIME, self.wait_while_stuck(handle)).await);
+    /// One line if it is still stuck.
+    pub async fn check_not_stuck(&self, handle: &Handle, limit: Duration) -> Result<(), String> {
+        drop(tokio::time::timeout(limit, self.wait_while_stuck(handle)).await);
         why_stuck(handle).map_or(Ok(()), Err)
     }
 
