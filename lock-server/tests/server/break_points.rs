@@ -9,8 +9,8 @@ use std::time::Duration;
 use test_cluster::wait::found;
 
 use crate::cluster::metrics::{get, watched};
-use crate::cluster::{Client, Cluster, call, context, dial, free_ports, run, token};
-use lock_protocol::{Outcome, Role};
+use crate::cluster::{Client, Cluster, DEADLINE, call, context, dial, free_ports, run, token};
+use lock_protocol::{Outcome, Refusal, Role};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -92,12 +92,36 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
         assert!(line.contains("has been stuck for"), "{line}");
         assert_eq!(get(ports[0], "/healthz").await.0, "200");
         let status = tokio::spawn(async move { client.service.status(context()).await });
-        let refusal = dial(&cluster.endpoints[0]).await.expect_err("it takes no new client").to_string();
+        let hello = wire::Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
+        let dialled = wire::dial(None, &cluster.endpoints[0], &hello, DEADLINE).await;
+        let refusal = dialled.expect_err("it takes no new client").to_string();
         assert!(refusal.contains("has been stuck for"), "{refusal}");
         assert!(!status.is_finished(), "an answer would be a sign of life");
 
         assert_eq!(send(&control, "clear"), "ok");
         call(async { status.await.expect("no panic") }).await.expect("the connection has stayed open");
         found("a ready member", async || readiness("200").await).await;
+    });
+}
+
+#[test]
+fn a_backup_that_has_lost_its_primarys_connection_does_not_send_a_client_there() {
+    run(async {
+        let (mut cluster, controls) = with_break_points().await;
+        let primary = cluster.primary().await;
+        let backup = primary % 3 + 1;
+        found("a backup that serves", async || cluster.status(backup).await.filter(|status| status.serving)).await;
+        let spare = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
+
+        // The attach arrives before the replica has learned of the primary's end.
+        assert_eq!(send(&controls[backup - 1], "arm stuck"), "ok");
+        cluster.kill(primary);
+        let resume = async {
+            call(spare.status(context())).await.expect("an answer");
+            assert_eq!(send(&controls[backup - 1], "clear"), "ok");
+        };
+        let (answer, ()) = tokio::join!(biased; call(spare.attach(context(), Vec::new())), resume);
+        let stale = Refusal::NotPrimary { hint: Some(cluster.endpoints[primary - 1].to_string()) };
+        assert_ne!(answer.expect("an answer"), Err(stale));
     });
 }

@@ -50,7 +50,9 @@ impl Edge {
     pub(super) async fn wait_for_primary(&self) {
         if self.pulse.borrow().serving.is_none() {
             let mut changes = self.handle.status_changes();
-            let known = changes.wait_for(|status| status.serving || self.has_other_primary(status));
+            // A backup still counts as serving for a moment after its primary's connection has closed.
+            let known =
+                changes.wait_for(|status| (status.serving && status.is_primary) || self.has_other_primary(status));
             drop(tokio::time::timeout(self.wait_limit(), known).await);
         }
     }
