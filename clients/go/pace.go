@@ -20,7 +20,7 @@ const (
 	// Dials for each missing member in the first attempt, if the addresses may lead to any member.
 	blindDialsMax = 8
 	// Bounds of the time for which a search counts on a spare connection.
-	patienceMin, patienceMax = time.Second, 5 * time.Second
+	patienceMin, patienceMax = time.Second, 6 * time.Second
 	// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
 	pathTimeout = time.Second
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
@@ -92,9 +92,10 @@ func (p *pace) retryPause(count int, lot float64, limit time.Duration) time.Dura
 // retryPauseLimit is the limit for a client with a session.
 func retryPauseLimit(lease time.Duration) time.Duration { return shorter(retryPauseMax, lease/10) }
 
-// patience is the time for which a search counts on a spare connection.
+// patience is the time for which a search counts on a spare connection. With less, clients dial a new primary that is
+// only short of CPU time. With more, too little of the lease is left to replace a connection that a proxy has lost.
 func (p *pace) patience(lease time.Duration) time.Duration {
-	return shorter(longer(lease/3, patienceMin), patienceMax) + p.spread
+	return shorter(longer(lease*2/5, patienceMin), patienceMax) + p.spread
 }
 
 // quietTime is the time after a reconnect in which the members are busy with all clients that return.
