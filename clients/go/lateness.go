@@ -27,14 +27,16 @@ const (
 const (
 	// Each answer has a weight of one divided by this number in the usual answer time.
 	averagedAnswers = 8
-	never           = time.Duration(math.MaxInt64)
+	// A longer wait counts only as this long. Otherwise one stall would delay the next failover by seconds.
+	usualAnswerMax = time.Second
+	never          = time.Duration(math.MaxInt64)
 )
 
 // average is a moving average.
 type average time.Duration
 
 func (a *average) add(took time.Duration) {
-	*a = (*a*(averagedAnswers-1) + average(took)) / averagedAnswers
+	*a = (*a*(averagedAnswers-1) + average(shorter(took, usualAnswerMax))) / averagedAnswers
 }
 
 func (k *link) suspicionTimeout() time.Duration {
