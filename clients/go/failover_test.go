@@ -223,3 +223,22 @@ func TestL32ThePartOfTheSpreadDelaysOnlyNewDials(t *testing.T) {
 	equal(t, len(asked), 1)
 	equal(t, len(q.at(t, "third:1", 0)), 0)
 }
+
+func TestAHintWhoseMemberHasGoneDoesNotHoldUpTheSearch(t *testing.T) {
+	client, q := queuedClient(t, time.Hour, "leaves:1", "third:1")
+	found := searching(limited(t), newPool(client), func(conn *wire.Conn) error {
+		if conn.Endpoint == "third:1" {
+			return nil
+		}
+		return &wire.Refusal{Kind: wire.RefusedNotPrimary, Text: "hangs:1"}
+	})
+	source := q.at(t, "leaves:1", 1)[0]
+	admit(t, source)
+	q.at(t, "hangs:1", 1)
+	check(t, source.Close())
+	third := q.at(t, "third:1", 1)[0]
+	// The dial of the hinted address is still under way.
+	must(io.ReadFull(q.at(t, "hangs:1", 1)[0], make([]byte, 51)))(t)
+	admit(t, third)
+	must(found.get())(t).Close(errClosed)
+}

@@ -117,9 +117,6 @@ func (e *keeper) replace(ctx context.Context, k *link, cause error) (*wire.Conn,
 	s.isLeftLive = false
 	if former := e.release(k); former != nil {
 		s.onRefused(former, leadOf(k.conn, cause), cause)
-	} else if named := leadOf(k.conn, cause); named != (lead{}) {
-		// A member that stops can close the connection directly after its refusal.
-		s.onLead(named, nil)
 	}
 	e.onDisconnected(k.conn, cause)
 	// All clients of the member notice its end at once. A client whose link was late has waited already.

@@ -174,6 +174,10 @@ func (s *search) dialNext() (time.Duration, error) {
 		return wait, nil
 	}
 	s.noteUnfinished()
+	// A member that has gone cannot correct its lead.
+	if s.leadSource != nil && s.leadSource.conn.Err() != nil {
+		s.lead, s.leadSource = lead{}, nil
+	}
 	if s.hasWayToLead() {
 		return never, nil
 	}
@@ -250,7 +254,6 @@ func (s *search) endRound() error {
 			return errSessionGone
 		}
 		s.pool.clear()
-		s.lead = lead{}
 	}
 	s.rounds++
 	s.tried, s.census, s.pauseEnd = nil, newCensus(s.session), time.Now().Add(s.pause(s.rounds))
