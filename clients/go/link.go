@@ -133,9 +133,12 @@ func (k *link) onRefusal(refusal *wire.Refusal) {
 	}
 }
 
-// leave makes the keeper end the link, but keep its connection.
+// leave makes the keeper end the link. The connection stays open unless the refusal may be about the connection itself,
+// such as its certificate.
 func (k *link) leave(refusal *wire.Refusal) {
-	if k.refusal == nil {
+	if finalError(refusal) != nil {
+		k.conn.Close(refusal)
+	} else if k.refusal == nil {
 		k.refusal = refusal
 		signal(k.changed)
 	}
