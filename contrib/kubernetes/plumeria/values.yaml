@@ -141,7 +141,8 @@ oneAddress:
   enabled: false
   # oneAddress.type is ClusterIP, NodePort or LoadBalancer.
   type: "ClusterIP"
-  # oneAddress.annotations are for that Service, for example to get an internal load balancer.
+  # oneAddress.annotations are for that Service, for example to get an internal load balancer. The load balancer
+  # must allow one connection per client and replica, and an idle time of 2 minutes.
   annotations: {}
 
 web:
