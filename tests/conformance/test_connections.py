@@ -94,9 +94,9 @@ class Scene:
 
 
 @contextmanager
-def scene(stage: Stage, *settings: str) -> Iterator[Scene]:
+def scene(stage: Stage, program: str = "lock-server") -> Iterator[Scene]:
     with (
-        three_members(stage, *settings) as members,
+        three_members(stage, program) as members,
         closing(Network(members)) as network,
     ):
         yield Scene(stage, members, network)
@@ -322,18 +322,25 @@ def test_l32_a_full_member_drops_a_spare_connection_and_refuses_nobody(
     stage: Stage,
 ) -> None:
     def has_made_room() -> bool:
-        caller = stack.enter_context(socket.create_connection(address, DEADLINE))
-        caller.sendall(HELLO)
-        assert caller.recv(1024)[WELCOME_CODE] == 0
+        for _ in range(5):
+            caller = stack.enter_context(socket.create_connection(address, DEADLINE))
+            caller.sendall(HELLO)
+            assert caller.recv(1024)[WELCOME_CODE] == 0
         return not spare.is_open
 
-    with scene(stage, "--max-connections=16") as it, ExitStack() as stack:
+    # With this limit, a member has room for about 300 connections.
+    server = stage.directory / "small-server"
+    server.write_text('#!/bin/sh\nulimit -n 640; exec lock-server "$@"\n')
+    server.chmod(0o755)
+    with scene(stage, str(server)) as it, ExitStack() as stack:
         it.hold(it.direct())
         it.wait_for_spares()
         (spare,) = it.network.open_flows(it.backups[0])
         address = it.members.addresses[it.backups[0]].split(":")
+        # A member leaves a connection alone for a second after its last call.
+        time.sleep(1)
         wait_until("the end of the spare connection", has_made_room)
-        time.sleep(SPARES_S)
+        time.sleep(1)
         assert len(it.dialled()) <= 1
         it.signal(it.primary, signal.SIGKILL)
         it.check_served("after-failover")

@@ -22,7 +22,7 @@ OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + FORWARDING_
 
 
 @contextmanager
-def three_members(stage: Stage, *settings: str) -> Iterator[Members]:
+def three_members(stage: Stage, program: str = "lock-server") -> Iterator[Members]:
     members = Members(stage.directory, [OWN_PORTS + member for member in (1, 2, 3)])
     try:
         for member in members.addresses:
@@ -31,7 +31,7 @@ def three_members(stage: Stage, *settings: str) -> Iterator[Members]:
                 f"--metrics-listen={members.host}:{METRICS_PORTS + member}",
                 f"--forward-listen={members.host}:{FORWARDING_PORTS + member}",
             ]
-            members.launch(member, "lock-server", environment(), *flags, *settings)
+            members.launch(member, program, environment(), *flags)
         for member in members.addresses:
             wait_until("it is ready", lambda it=member: page(members, it, "/readyz"))
         yield members
