@@ -25,6 +25,8 @@ FAULT_S = 18
 QUIET_S = 5
 # A failover may need this many dials per holder, because a few do not find every member behind a random balancer.
 FAILOVER_DIALS = 0.2
+# These keep choosing the member that has just declined a client, so the client may not get its spare connections.
+STICKY = {"source", "leastconn"}
 
 
 @contextlib.contextmanager
@@ -120,8 +122,7 @@ def test_no_holder_loses_its_lock(deployment: Deployment, fault: str, pytestconf
         print(f"{fault:14} {name:11} lost {lost}; {dials[name]} dials; a new run exits with {status}", flush=True)
     assert not any(map(any, results.values()))
     if role == "primary":
-        # With balancing by source address, a client reaches only one member.
-        assert all(count <= FAILOVER_DIALS * options.holders for name, count in dials.items() if name != "source")
+        assert all(dials[name] <= FAILOVER_DIALS * options.holders for name in dials.keys() - STICKY), dials
 
 
 def test_a_short_job_uses_one_connection(deployment: Deployment) -> None:
