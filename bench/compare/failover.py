@@ -54,11 +54,12 @@ class Options(argparse.Namespace):
         return (self.libraries or default).split(",")
 
 
-def plans(name: str, idle_share: float, options: Options) -> Iterator[Plan]:
-    case, libraries = CASES[name], options.libraries_of(name)
-    is_shared = not (case.has_quota or case.is_heavy)
-    clients = options.clients or case.clients
-    for _ in range(options.rounds):
+def plans(idle_share: float, options: Options) -> Iterator[Plan]:
+    """Round by round, so that the cases with many clients do not all overlap."""
+    for name in options.cases.split(",") * options.rounds:
+        case, libraries = CASES[name], options.libraries_of(name)
+        is_shared = not (case.has_quota or case.is_heavy)
+        clients = options.clients or case.clients
         for group in [libraries] if is_shared else [[it] for it in libraries]:
             for programs in options.folders:
                 yield Plan(name, programs, group, clients, idle_share, options.down)
@@ -132,8 +133,8 @@ def parse_options() -> Options:
     add("--rounds", type=int, default=5)
     add("--clients", type=int, help="in each library; the default depends on the case")
     add("--idle", type=float, help="base of the quotas, in percent of a core")
-    add("--down", type=float, default=600, help="seconds of the case 'down'")
-    add("--parallel", type=int, default=24, help="most runs at a time, except crowd*")
+    add("--down", type=float, default=600, help="seconds of 'down' and 'tunnel'")
+    add("--parallel", type=int, default=40, help="most runs at a time, except crowd*")
     options = parser.parse_args(namespace=Options())
     for name in ("rounds", "clients", "idle", "down", "parallel"):
         if (value := getattr(options, name)) is not None and value <= 0:
@@ -157,7 +158,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     names = options.cases.split(",")
     share = idle_share(options) if any(CASES[it].has_quota for it in names) else 0
-    all_plans = [plan for name in names for plan in plans(name, share, options)]
+    # The long runs start first, and wait while the others take turns.
+    all_plans = sorted(plans(share, options), key=lambda it: not CASES[it.case].is_long)
     light = [plan for plan in all_plans if not CASES[plan.case].is_heavy]
     heavy = [plan for plan in all_plans if CASES[plan.case].is_heavy]
     runs = in_processes(measure, light, options.parallel)

@@ -93,6 +93,7 @@ class Run:
 
     def settle(self) -> None:
         """Waits for the spare connections, but not forever if the dials never stop."""
+        self.cluster.wait()
         end = time.monotonic() + 3 * QUIET_S + self.plan.clients / 100
         dials, quiet_since = self.dials(), time.monotonic()
         while time.monotonic() < min(end, quiet_since + QUIET_S):
@@ -255,7 +256,7 @@ CASES = {
     "partition": Case({"": partition}),
     "loss": Case({"": no_fault}, impair=lose_packets),
     "slow": Case({"": no_fault}, clients=1, impair=limit_rate),
-    "tunnel": Case({"": no_fault}, routes.tunnel),
+    "tunnel": Case({"": no_fault}, routes.tunnel, is_long=True),
     "kill": Case({"": kill}),
     "hang": Case({"": hang}),
     "crowd": Case({"kill": kill, "hang": hang}, clients=15_000, is_heavy=True),

@@ -28,6 +28,8 @@ class RoutedCluster(Plumeria):
     def command(self, member: int) -> Command:
         flags = [f"--forward-listen=10.0.0.{member + 1}:{FORWARDING_PORT}"]
         flags += [f"--metrics-listen=10.0.0.{member + 1}:7111", "--allow-volatile"]
+        # Dozens of clusters run at a time.
+        flags.append("--log-mib=16")
         if not self.secure:
             flags.append("--insecure-listen-anywhere")
         return self.host.command(*super().command(member), *flags)

@@ -56,6 +56,9 @@ public final class Crowd {
             Tally tally = new Tally();
             for (Holder holder : holders) {
                 tally.add(execute(order, holder));
+                if (order.equals("\"AcquireOne\"")) {
+                    break;
+                }
             }
             tally.print();
         }
@@ -65,7 +68,7 @@ public final class Crowd {
 
     private static CompletableFuture<?> execute(String order, Holder holder) {
         return switch (order) {
-            case "\"Acquire\"" -> acquire(holder.client(), Duration.ZERO);
+            case "\"Acquire\"", "\"AcquireOne\"" -> acquire(holder.client(), Duration.ZERO);
             case "\"CheckGuard\"" ->
                 CompletableFuture.completedFuture(holder.guard()).thenAccept(Crowd::confirm);
             default -> throw new IllegalArgumentException("'" + order + "' is not an order");
