@@ -36,8 +36,7 @@ impl Primary {
         if !status.serving || view.primary == handle.member() {
             return None;
         }
-        // The revision is 0 while the link to the primary is down.
-        if handle.revision_of(view.primary) < wire::REVISION_MIN {
+        if !handle.is_connected_to(view.primary) {
             return None;
         }
         let address = view.slot(view.primary)?.address.parse().ok()?;

@@ -370,11 +370,11 @@ impl Service {
         Ok(())
     }
 
-    /// The first other member that is not connected, so that its version is unknown.
+    /// The first other member that is not connected, because it is down or outdated.
     fn unconnected_member(&self) -> Option<MemberId> {
         let status = self.handle.status();
         let mut members = status.view.as_ref()?.slots.iter().map(|slot| slot.member);
-        members.find(|member| *member != self.handle.member() && self.handle.revision_of(*member) == 0)
+        members.find(|member| *member != self.handle.member() && !self.handle.is_connected_to(*member))
     }
 
     /// Enables the database, patches and replays, in this order. All members must be connected, which shows that their

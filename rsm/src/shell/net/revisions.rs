@@ -49,22 +49,30 @@ impl Revisions {
         self.members.lock().get(&member).copied()
     }
 
+    fn is_usable(&self, member: MemberId) -> bool {
+        self.current(member).is_some_and(|found| found >= self.needed())
+    }
+
+    fn needed(&self) -> u32 {
+        wire::REVISION_MIN.max(*self.needed.borrow())
+    }
+
     /// If the member is outdated, one line for the operator.
     pub(super) fn why_outdated(&self, member: MemberId) -> Option<String> {
-        let (found, needed) = (self.current(member)?, wire::REVISION_MIN.max(*self.needed.borrow()));
+        let (found, needed) = (self.current(member)?, self.needed());
         (found < needed).then(|| {
             format!(
-                "member {member} does not count, because its version lacks features of this cluster (revision {found}, \
-                 needed {needed}): upgrade it"
+                "member {member} does not count, because its version is too old (revision {found}, needed {needed}): \
+                 upgrade it"
             )
         })
     }
 }
 
 impl Handle {
-    /// [`wire::REVISION`] of another member's version. 0 if this member is not connected to it.
-    pub fn revision_of(&self, member: MemberId) -> u32 {
-        self.revisions().current(member).unwrap_or(0)
+    /// Whether this member exchanges messages with another one, which is then not outdated.
+    pub fn is_connected_to(&self, member: MemberId) -> bool {
+        self.revisions().is_usable(member)
     }
 
     /// One line for the operator if another member is excluded because its version is too old. See
@@ -75,5 +83,20 @@ impl Handle {
 
     fn revisions(&self) -> &Revisions {
         &self.shared.incoming.context.revisions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_answers_with_an_old_revision_is_not_usable() {
+        let (revisions, member) = (Revisions::default(), MemberId(2));
+        assert!(!revisions.is_usable(member));
+        revisions.on_answered(member, wire::REVISION_MIN - 1);
+        assert!(!revisions.is_usable(member));
+        revisions.on_answered(member, wire::REVISION_MIN);
+        assert!(revisions.is_usable(member));
     }
 }
