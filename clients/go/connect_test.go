@@ -86,7 +86,7 @@ func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 	c := commonCluster(t)
 	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x09\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
-	expect(t, err, ErrTooOld, old[1]+": it runs a version older than 0.1.7 (wire revision 9, needed 10): stop all")
+	expect(t, err, ErrTooOld, old[1]+": it runs a version older than 0.1.7 (wire revision 9, needed 10): upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 

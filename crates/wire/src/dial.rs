@@ -37,8 +37,8 @@ pub enum DialError {
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
     #[error(
-        "member {member} runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): stop all \
-         such members, upgrade them, and start them again"
+        "member {member} runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): upgrade \
+         the cluster to 0.1.9 first"
     )]
     Outdated {
         /// Cluster of the member, or 0 while it has none.
@@ -383,7 +383,7 @@ mod tests {
                 };
                 let error = tokio::join!(answering(&hosts, role), old_member).0.expect_err("too old");
                 assert!(matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision));
-                assert!(error.to_string().contains("stop all such members, upgrade them"), "{error}");
+                assert!(error.to_string().contains("upgrade the cluster to 0.1.9 first"), "{error}");
             }
         }
     }

@@ -27,7 +27,7 @@ const (
 
 var (
 	// ErrTooOld means that the member's revision is too low.
-	ErrTooOld = errors.New("stop all such members, upgrade them, and start them again")
+	ErrTooOld = errors.New("upgrade the cluster to 0.1.9 first")
 	// ErrTLS means that the TLS settings of the two sides do not fit.
 	ErrTLS = errors.New("TLS")
 )
