@@ -122,8 +122,9 @@
 //! - **L35, mark.** Only the exclusive holder of a lock sets its mark, and only for a period that
 //!   begins at or after the end of the stored one. After a change of the schedule, it is enough that the
 //!   period begins after the stored run and its period began. (`lock-server/src/core/machine/marks.rs`)
-//! - **L36, new ops.** No op enters the log before all members know it. A view begins by raising the state to level
-//!   10, and keeps its kind of tokens. (`lock-server/src/core/machine/level.rs`)
+//! - **L36, new ops.** No member receives an op that it does not know, because members exchange no messages with an
+//!   outdated one. A view begins by raising the state to level 10, and keeps its kind of tokens.
+//!   (`lock-server/src/core/machine/level.rs`)
 //! - **L37, quota.** An op that names a quota takes nothing that would bring its owner above it. No quota
 //!   refuses a repetition or a release. (`lock-server/src/core/machine/owners.rs`)
 //! - **L38, eviction.** A session that an operator ends gets no renewal, and keeps its locks and permits until

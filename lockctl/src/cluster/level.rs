@@ -41,7 +41,8 @@ impl From<lock_client::Level> for Level {
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let advice = if self.can_upgrade { "; see 'lockctl upgrade --help'" } else { "" };
+        let can_switch = self.can_upgrade && self.tokens == "counter";
+        let advice = if can_switch { "; see 'lockctl upgrade --help'" } else { "" };
         write!(f, "the cluster issues {} tokens{advice}", self.tokens)
     }
 }

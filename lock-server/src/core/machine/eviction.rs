@@ -30,8 +30,7 @@ pub(super) enum Evict {
 impl Sessions {
     /// Whether the session may be chosen for a lock, a permit or a recovery.
     ///
-    /// Version 0.1.3 also chooses an evicted session, which delays the others until its lease ends. All
-    /// members must choose alike, so this stays while the level of the cluster admits that version.
+    /// Below level 7, an evicted session can be chosen too. Old log entries replay through that rule.
     pub(super) fn is_eligible(&self, session: SessionId) -> bool {
         let skips_evicted = self.has_level_7 && !mutant::is(Mutant::ChoosesEvicted);
         self.live(session).is_some_and(|entry| !(entry.is_evicted && skips_evicted))
