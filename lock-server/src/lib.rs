@@ -10,8 +10,7 @@
 //!     └── callbacks ◀──────────────────────────── revoker, retryer (threads)
 //! ```
 //!
-//! - One socket accepts members, clients, and callback connections of earlier versions. The first frame of a connection
-//!   says which of them it is.
+//! - One socket accepts members and clients. The first frame of a connection says which of them it is.
 //! - The **edge** turns each request into an op, waits until the op is executed, and returns the
 //!   answer. It checks the access rules first. Between requests, it remembers which certificate owns
 //!   each session.

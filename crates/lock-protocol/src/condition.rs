@@ -1,6 +1,6 @@
 //! The conditions of a member on which other processes act.
 //!
-//! [`MemberStatus`] has no field for them, so they travel as phrases in its text `waits_for`. Released members and
+//! [`MemberStatus`] has no field for them, so they travel as phrases in its text `waits_for`. Deployed members and
 //! clients write and search for the same phrases, so they never change.
 
 use std::fmt;

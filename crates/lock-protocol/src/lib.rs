@@ -1,5 +1,5 @@
 //! The protocol between Plumeria's clients and servers: names, ids, commands, answers, notices and
-//! the two tarpc services.
+//! the tarpc service.
 //!
 //! # Overview
 //!

@@ -1,5 +1,5 @@
 //! Beginnings of the texts by which clients classify a [`Refusal`](crate::Refusal). `spec/errors.txt` specifies them.
-//! Released clients match them, and some are part of the replies of ops, so they never change.
+//! Deployed clients match them, and some are part of the replies of ops, so they never change.
 
 /// `Invalid`: a quota is used up.
 pub const QUOTA: &str = "the quota ";
@@ -15,12 +15,3 @@ pub const WATCHES: &str = "the primary is limited to ";
 pub const PREFIXES: &str = "clients watch ";
 /// `Denied`: the access rules do not allow the call.
 pub const NO_RULE: &str = "no access rule allows";
-
-/// Whether a limit or a quota is the cause. `answer` is the refusal as `Display` writes it.
-pub fn is_limit(answer: &str) -> bool {
-    let (text, phrases) = match answer.strip_prefix("busy: ") {
-        Some(text) => (text, [AT_MOST, WATCHES, PREFIXES]),
-        None => (answer, [QUOTA, CONNECTIONS, CONNECTION_WATCHES]),
-    };
-    phrases.iter().any(|phrase| text.starts_with(phrase))
-}

@@ -37,8 +37,7 @@ pub struct Viewstamp {
 impl Incarnation {
     /// Stands for a store that does not exist yet. No member sends messages under it.
     pub const NONE: Incarnation = Incarnation(0);
-    /// Like [`Incarnation::NONE`], for a member that may still have a store of the cluster before a restore. To
-    /// versions up to 0.1.5, it is a store that was lost.
+    /// Like [`Incarnation::NONE`], for a member that may still have a store of the cluster before a restore.
     #[doc(hidden)]
     pub const BEFORE_RESTORE: Incarnation = Incarnation(1 << 127);
     /// Most member lists that a placeholder describes. Its other 64 bits distinguish it from a random incarnation.
@@ -46,7 +45,7 @@ impl Incarnation {
     pub const RESTORE_LISTS_MAX: usize = 8;
 
     /// Like [`Incarnation::BEFORE_RESTORE`], with one byte for each member list of the restore. The application
-    /// interprets the bytes. Unless all are 0, version 0.1.6 treats the result as a store that was lost.
+    /// interprets the bytes.
     #[doc(hidden)]
     pub fn before_restore(lists: [u8; Self::RESTORE_LISTS_MAX]) -> Incarnation {
         Incarnation(Self::BEFORE_RESTORE.0 | u128::from(u64::from_le_bytes(lists)))

@@ -91,8 +91,6 @@ impl From<PermitError> for Refused {
     fn from(error: PermitError) -> Refused {
         match error {
             PermitError::Acquire(error) => error.into(),
-            // The first use of a semaphore needs all members.
-            PermitError::Unsupported(why) => Refused::ForNow(why),
             other => Refused::Wrongly(format!("a request for a permit was answered '{other}'")),
         }
     }

@@ -308,7 +308,7 @@ pub(crate) enum Denial {
         "other mounts use another lock service; use the same lock servers, or run 'yfs remove-mounts' if that service is lost"
     )]
     OtherLocks,
-    /// An operator's command is not possible now. Older releases never get this answer.
+    /// An operator's command is not possible now.
     #[error("{0}")]
     Impossible(String),
 }

@@ -135,7 +135,7 @@ impl Machine {
     /// Decides whether an attempt may run the job in its period (L35). If so, it returns `Yours`, and stores the mark
     /// unless the attempt only checks.
     ///
-    /// `time_ms` is the primary's wall-clock time, which the ops of older versions lack. An op without it never
+    /// `time_ms` is the primary's wall-clock time, which the ops of lower levels lack. An op without it never
     /// replaces a mark that ends after the start of its period.
     pub(super) fn on_set_mark(
         &mut self,

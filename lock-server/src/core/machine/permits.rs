@@ -49,7 +49,7 @@ pub(crate) struct PermitStatistics {
 
 impl Machine {
     /// Whether the log has had an op for permits or marks. Then all members know these ops (L36),
-    /// and snapshots have a format that older versions cannot read.
+    /// and snapshots have a format with permits.
     pub fn has_permits_enabled(&self) -> bool {
         self.has_permits_enabled
     }

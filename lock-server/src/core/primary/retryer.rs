@@ -29,7 +29,7 @@ pub enum RetryerEvent {
     Stopped,
     /// Queued acquires were granted; see [`super::news`].
     Granted(Vec<(SessionId, Notice)>),
-    /// The session has a new callback connection.
+    /// A connection has attached the session.
     Connected(SessionId),
     /// A call has ended.
     Ended {
@@ -111,7 +111,7 @@ impl Retryer {
         self.schedule.first().map(|(at, _)| *at)
     }
 
-    /// The session has no callback connection. The call is repeated later, or when it connects.
+    /// The session has no connection. The call is repeated later, or when it connects.
     pub fn not_connected(&mut self, now: Duration, session: SessionId) {
         self.failed(now, session);
     }

@@ -53,7 +53,7 @@ pub enum RevokerEvent {
     Notices(Vec<(SessionId, Notice)>),
     /// Events were lost: all revokes have to be derived.
     Lost,
-    /// The session has a new callback connection.
+    /// A connection has attached the session.
     Connected(SessionId),
     /// The call with this number to this session has ended.
     Ended(SessionId, u64),
@@ -62,8 +62,8 @@ pub enum RevokerEvent {
 /// What the driver has to do for the revoker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Close all callback connections, so that the clients look for the primary.
-    CloseConnections,
+    /// End all waits for notices, so that the clients look for the primary.
+    WakeClients,
     /// Call the client. Report the end as [`RevokerEvent::Ended`], or call
     /// [`Revoker::not_connected`] at once.
     Call(Call),
@@ -103,7 +103,7 @@ pub struct Revoker {
     derives_again: bool,
     /// Widely held locks whose holders have to be told, with the last holder that has been told.
     widely_held: BTreeMap<LockName, SessionId>,
-    is_closing: bool,
+    must_wake_clients: bool,
     last_call: u64,
 }
 
@@ -135,7 +135,7 @@ impl Revoker {
             RevokerEvent::Lost => self.deriving = Some(FIRST_PAGE),
             // The numbers of calls continue, so that the late end of an old call cannot match a new one.
             RevokerEvent::Stopped => {
-                *self = Revoker { is_closing: true, last_call: self.last_call, ..Revoker::default() };
+                *self = Revoker { must_wake_clients: true, last_call: self.last_call, ..Revoker::default() };
             }
             RevokerEvent::Revokes(revokes) => {
                 for (revoke, told_by_grant) in revokes {
@@ -177,9 +177,9 @@ impl Revoker {
 
     /// The next thing to do. To be called until it returns `None`.
     pub fn next_action(&mut self, now: Duration) -> Option<Action> {
-        if self.is_closing {
-            self.is_closing = false;
-            return Some(Action::CloseConnections);
+        if self.must_wake_clients {
+            self.must_wake_clients = false;
+            return Some(Action::WakeClients);
         }
         if let Some(call) = self.calls.pop_front() {
             return Some(Action::Call(call));
@@ -226,7 +226,7 @@ impl Revoker {
         self.schedule.first().map(|(at, _)| *at)
     }
 
-    /// The session has no callback connection. The notices are sent when it connects.
+    /// The session has no connection. The notices are sent when it connects.
     pub fn not_connected(&mut self, session: SessionId) {
         if let Some(asked) = self.asked.get_mut(&session) {
             asked.flight = None;

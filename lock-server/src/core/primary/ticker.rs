@@ -324,7 +324,7 @@ impl<A> Renewals<A> {
 
     /// Returns the answers. `notices` has the notices of the sessions in [`Renewals::sessions`], or
     /// only of the first ones. A client whose notices are missing is told that there are more, so
-    /// that it checks its callback connection.
+    /// that it attaches its session again.
     pub fn answers(self, notices: Option<Vec<(Vec<Notice>, bool)>>) -> Vec<(A, Result<Renewed, Refusal>)> {
         let answers = self.shared_answers(notices.unwrap_or_default()).into_iter();
         answers.map(|(who, answer)| (who, answer.map(Renewed::from))).collect()

@@ -8,7 +8,7 @@
 //! View 1 has the members of both lists. Any later primary must apply the rule, so the view also describes the lists.
 //! The placeholder incarnation of a member that has not joined has one byte for each list. That byte is the list's
 //! length if the member is in it, and otherwise 0. A list has no byte if each majority of the view is also one of that
-//! list. Version 0.1.6 waits only for placeholders without such bytes.
+//! list.
 
 use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 

@@ -78,7 +78,7 @@ pub(crate) struct Primary {
     pub(crate) visits: Vec<usize>,
     /// Calls to clients, in order.
     pub(crate) calls: Vec<Call>,
-    /// Sessions with a callback connection.
+    /// Sessions that a connection has attached.
     pub(crate) connected: BTreeSet<SessionId>,
     /// Whether clients leave calls unanswered.
     pub(crate) is_deaf: bool,
@@ -281,7 +281,7 @@ impl Primary {
     pub(crate) fn tell(&mut self) {
         while let Some(action) = self.revoker.next_action(self.now) {
             match action {
-                Action::CloseConnections => {}
+                Action::WakeClients => {}
                 Action::Call(call) => {
                     let (session, number) = (call.session, call.number);
                     if !self.call(call) {
@@ -319,7 +319,7 @@ impl Primary {
         is_connected
     }
 
-    /// The notices that the session received on its callback connection.
+    /// The notices that the session received on its connection.
     pub(crate) fn heard(&self, session: SessionId) -> Vec<Notice> {
         let calls = self.calls.iter().filter(|call| call.session == session);
         calls.flat_map(|call| call.notices.clone()).collect()

@@ -1,4 +1,4 @@
-//! Sends spans of requests, views and callback connections to an OpenTelemetry collector.
+//! Sends spans of requests and views to an OpenTelemetry collector.
 //!
 //! Spans wait in a queue of limited length, which a thread of its own empties. If the collector is
 //! slow or down, they are dropped. A span that is not sampled costs one comparison.
@@ -14,7 +14,6 @@
 //! |---|---|
 //! | `RPC` | one call of a client, as a child of the client's span if the client sends one |
 //! | `submit` | the part of a call about locks, with `session`, `requests` and `view` |
-//! | `callback` | one callback connection of a client of an earlier version |
 //! | `notify` | one call to a client, with `session` |
 //! | `replica` | one view |
 //!

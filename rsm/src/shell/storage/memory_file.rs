@@ -1,6 +1,6 @@
 //! The file that names the current memory in the mode `ring`: a hash, the incarnation and the memory number.
 //!
-//! It is separate from the control record, because version 0.1.6 refuses a record with another field.
+//! It is separate from the control record, whose stored format has no field for it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

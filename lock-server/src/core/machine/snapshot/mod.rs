@@ -162,7 +162,7 @@ impl Machine {
         bytes
     }
 
-    /// The oldest format that can express the state, so that older versions can read it for as long as possible.
+    /// The oldest format that can express the state. It records the level, so a restart must find the same one.
     fn snapshot_format(&self) -> Format {
         // Each flag says that the log has had an op of a newer protocol revision, also called a level. Levels and
         // formats are numbered separately. Each format includes the earlier ones.
