@@ -42,6 +42,6 @@ mod shell;
 pub use crate::core::{machine, primary};
 pub use crate::shell::application::LockApplication;
 pub use crate::shell::program::PROGRAM;
-pub use crate::shell::program::command_line::{command_line, command_line_with};
+pub use crate::shell::program::command_line::command_line;
 pub use crate::shell::server::Server;
 pub use rsm_service::{MemberSettings as ServerSettings, ServeError, certificates};

@@ -46,7 +46,7 @@ static PATH: LazyLock<OsString> = LazyLock::new(|| {
 
 fn main() -> ExitCode {
     match this_program().file_name().and_then(|name| name.to_str()) {
-        Some("lock-server") => lock_server::command_line(),
+        Some("lock-server") => lock_server::command_line(std::env::args_os()),
         Some("lockctl") => lockctl::main(env::args_os()),
         _ => {
             let mut arguments = Arguments::from_args();

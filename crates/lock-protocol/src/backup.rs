@@ -196,20 +196,11 @@ impl<W> fmt::Debug for BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Writes the header.
-    ///
-    /// # Errors
-    /// The header cannot be written.
-    pub fn begin(to: W, header: BackupHeader) -> io::Result<Self> {
-        Self::begin_with_view(to, header, &[])
-    }
-
     /// Writes the header with the answer to [`crate::AddedCall::BackupView`].
     ///
     /// # Errors
     /// The header cannot be written.
-    #[doc(hidden)]
-    pub fn begin_with_view(mut to: W, header: BackupHeader, view: &[u8]) -> io::Result<Self> {
+    pub fn begin(mut to: W, header: BackupHeader, view: &[u8]) -> io::Result<Self> {
         to.write_all(&header.encode_with_view(view))?;
         Ok(BackupWriter { to, header, written: 0, checksum: 0 })
     }
@@ -263,7 +254,7 @@ mod tests {
     }
 
     fn backup(state: &[u8]) -> Vec<u8> {
-        let mut writer = BackupWriter::begin(Vec::new(), header(state)).expect("in memory");
+        let mut writer = BackupWriter::begin(Vec::new(), header(state), &[]).expect("in memory");
         state.chunks(3).for_each(|part| writer.part(part).expect("in memory"));
         writer.finish().expect("whole")
     }
@@ -328,7 +319,7 @@ mod tests {
         for (state, parts) in
             [(&b"state"[..], &[&b"stat"[..]][..]), (b"state", &[b"stats"]), (b"state", &[b"sta", b"te."])]
         {
-            let mut writer = BackupWriter::begin(Vec::new(), header(state)).expect("in memory");
+            let mut writer = BackupWriter::begin(Vec::new(), header(state), &[]).expect("in memory");
             let written = parts.iter().try_for_each(|part| writer.part(part));
             assert!(written.and_then(|()| writer.finish()).is_err(), "{parts:?}");
         }

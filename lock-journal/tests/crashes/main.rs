@@ -34,7 +34,7 @@ macro_rules! tests {
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().collect();
     match arguments.get(1).map(String::as_str) {
-        Some("--as-server") => return lock_server::command_line_with(arguments[1..].iter().map(Into::into).collect()),
+        Some("--as-server") => return lock_server::command_line(arguments[1..].iter().map(Into::into)),
         Some("--as-client") => return client::main(&arguments[2..]),
         _ => {}
     }

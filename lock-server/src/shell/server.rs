@@ -195,7 +195,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             handle,
         })
     };
-    Member::start_forwarding(&PROGRAM, settings, forward_listen, application, families, edge).await
+    Member::start(&PROGRAM, settings, forward_listen, application, families, edge).await
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), ServeError> {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,10 +85,6 @@ pub struct Options {
     pub cluster_tls: Option<lock_client::Tls>,
 }
 
-// These traits are part of the public API. The compiler cannot derive them for the trait objects inside `Tls`.
-impl UnwindSafe for Options {}
-impl RefUnwindSafe for Options {}
-
 /// Why the service does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -113,19 +108,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Like [`Server::bind_with`], with the default options.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub async fn bind(settings: Settings) -> Result<Self, StartError> {
-        Server::bind_with(settings, Options::default()).await
-    }
-
     /// Reads the files and binds the addresses. Also sets the umask of this process.
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn bind_with(settings: Settings, options: Options) -> Result<Self, StartError> {
+    pub async fn bind(settings: Settings, options: Options) -> Result<Self, StartError> {
         // The socket and the token are private to this user.
         umask(Mode::RWXG | Mode::RWXO);
         let Settings { listen: address, token_file, https } = settings;

@@ -104,7 +104,7 @@ async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
 
     let https = options.https_cert.zip(options.https_key);
     let settings = Settings { listen: options.listen, token_file: options.token_file, https };
-    Server::bind_with(settings, further).await.map_err(|error| match error {
+    Server::bind(settings, further).await.map_err(|error| match error {
         StartError::Settings(_) => Failure::usage(error),
         StartError::Listen(..) => Failure::system(error),
     })

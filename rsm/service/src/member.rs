@@ -131,24 +131,12 @@ pub struct Member {
 
 impl Member {
     /// Binds the addresses, opens the store, and starts the member in the current runtime. When the
-    /// store is open, `clients` creates the value that serves the connections of clients.
+    /// store is open, `clients` creates the value that serves the connections of clients. At
+    /// `forward_listen`, this member relays clients to the primary.
     ///
     /// # Errors
     /// See [`ServeError`].
     pub async fn start<C: Clients>(
-        program: &Program,
-        settings: MemberSettings,
-        application: impl Application,
-        families: impl Families,
-        clients: impl FnOnce(&mut Member) -> Result<C, ServeError>,
-    ) -> Result<Member, ServeError> {
-        Member::start_forwarding(program, settings, None, application, families, clients).await
-    }
-
-    /// Like [`Member::start`], with a second address, `forward_listen`, at which this member relays clients to the
-    /// primary. It binds the sockets, starts the health checks, opens the store, and then accepts connections.
-    #[doc(hidden)]
-    pub async fn start_forwarding<C: Clients>(
         program: &Program,
         settings: MemberSettings,
         forward_listen: Option<Endpoint>,

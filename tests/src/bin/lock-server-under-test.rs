@@ -13,5 +13,5 @@ fn main() -> ExitCode {
     if std::env::var("PLUMERIA_TEST_IGNORES_PAUSES").is_ok_and(|value| value == "1") {
         rsm::mutant::switch_on_in_process(rsm::mutant::Mutant::IgnoresPauses);
     }
-    lock_server::command_line()
+    lock_server::command_line(std::env::args_os())
 }

@@ -49,7 +49,7 @@ pub(crate) const PROGRAM: Program = Program {
 pub fn command_line() -> ExitCode {
     let name = std::env::args_os().next().map(PathBuf::from);
     match name.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
-        Some(name) if name == lock_server::PROGRAM.name => return lock_server::command_line(),
+        Some(name) if name == lock_server::PROGRAM.name => return lock_server::command_line(std::env::args_os()),
         Some(name) if umount_helper::NAMES.contains(&name) => return umount_helper::run(std::env::args_os()),
         Some(name) if mount_helper::is_meant(name, std::env::args_os()) => {
             return mount_helper::run(std::env::args_os());

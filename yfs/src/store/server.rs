@@ -86,7 +86,7 @@ pub(crate) async fn start(
     };
     let mut store = Store::new(Box::new(disk));
     store.bootstrap = bootstrap;
-    Member::start(&PROGRAM, settings, store, StoreFamilies, mounts).await
+    Member::start(&PROGRAM, settings, None, store, StoreFamilies, mounts).await
 }
 
 rsm_service::families! {

@@ -32,7 +32,9 @@ pub(crate) use trials;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1) {
-        Some(first) if first == "dev" || first == "certs" || first.starts_with("--id") => lock_server::command_line(),
+        Some(first) if first == "dev" || first == "certs" || first.starts_with("--id") => {
+            lock_server::command_line(std::env::args_os())
+        }
         Some(first) if first == guide::SAMPLES => {
             run(samples::run()).expect("the samples work");
             ExitCode::SUCCESS

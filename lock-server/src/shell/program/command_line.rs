@@ -17,13 +17,8 @@ use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, show, writ
 use crate::shell::replaced::other_cluster;
 use crate::shell::server;
 
-/// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
-pub fn command_line() -> ExitCode {
-    command_line_with(std::env::args_os().collect())
-}
-
-/// Like [`command_line`], with other arguments. The first one is the name of the program.
-pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
+/// Runs the program `lock-server`. The first argument is the name of the program.
+pub fn command_line(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let flags: Flags = match PROGRAM.parse(arguments.into_iter()) {
         Ok(flags) => flags,
         Err(exit) => return exit,

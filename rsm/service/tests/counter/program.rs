@@ -135,6 +135,6 @@ pub(crate) fn main() -> ExitCode {
         let (handle, watch) = (member.handle().clone(), Arc::clone(member.watch()));
         Ok(Server { handle, watch, connections: Arc::clone(member.counters()) })
     };
-    let start = async || Member::start(&PROGRAM, settings.clone(), Sum::default(), SumFamily, server).await;
+    let start = async || Member::start(&PROGRAM, settings.clone(), None, Sum::default(), SumFamily, server).await;
     PROGRAM.run(PROGRAM.serve(&settings, async || None, start))
 }
