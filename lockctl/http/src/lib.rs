@@ -58,7 +58,7 @@ use lock_client::{About, LockClient, Operator};
 #[doc(hidden)]
 pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
-pub use crate::server::{Options, Server, Settings, StartError};
+pub use crate::server::{Server, Settings, StartError};
 #[doc(hidden)]
 pub use crate::service::TAKE_LEASE_MAX;
 pub use crate::time_span::time_span;

@@ -60,18 +60,12 @@ const PROBE_LIMITS: Limits = Limits {
 /// Where the service listens, and how it is protected.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Address to listen on. If other hosts can reach it, the other settings are required.
+    /// Address to listen on. If other hosts can reach it, `token_file` and `https` are required.
     pub listen: Endpoint,
     /// File with the token. It is created if it does not exist.
     pub token_file: Option<PathBuf>,
     /// PEM files with the certificate and the private key for HTTPS.
     pub https: Option<(PathBuf, PathBuf)>,
-}
-
-/// Further settings. The default has none of them.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
     /// Whether every request needs the token, also on an address that only this host reaches.
     pub require_token: bool,
     /// Whether every process on this host may use the certificate in `cluster_tls` without the token.
@@ -104,7 +98,7 @@ pub struct Server {
     probe_listener: Option<Listener>,
     secrets: Arc<Secrets>,
     protection: Protection,
-    options: Options,
+    settings: Settings,
 }
 
 impl Server {
@@ -112,10 +106,10 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn bind(settings: Settings, options: Options) -> Result<Self, StartError> {
+    pub async fn bind(settings: Settings) -> Result<Self, StartError> {
         // The socket and the token are private to this user.
         umask(Mode::RWXG | Mode::RWXO);
-        let Settings { listen: address, token_file, https } = settings;
+        let Settings { listen: address, token_file, https, .. } = settings.clone();
         let is_public = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
         if is_public && (https.is_none() || token_file.is_none()) {
             return Err(StartError::Settings(format!(
@@ -123,8 +117,8 @@ impl Server {
             )));
         }
         // Any user can connect to a TCP port, including those who cannot read the certificate's key.
-        let lends_certificate = options.cluster_tls.is_some() && matches!(address, Endpoint::Tcp(_));
-        let needs_token = is_public || options.require_token || (lends_certificate && !options.trust_local);
+        let lends_certificate = settings.cluster_tls.is_some() && matches!(address, Endpoint::Tcp(_));
+        let needs_token = is_public || settings.require_token || (lends_certificate && !settings.trust_local);
         if needs_token && token_file.is_none() {
             return Err(StartError::Settings(format!(
                 "any process on this host could use the service's client certificate through {address}: pass \
@@ -133,15 +127,15 @@ impl Server {
             )));
         }
         let secrets =
-            Arc::new(Secrets::read(token_file, https, options.cluster_tls.clone()).map_err(StartError::Settings)?);
+            Arc::new(Secrets::read(token_file, https, settings.cluster_tls.clone()).map_err(StartError::Settings)?);
         let bind =
             async |at: &Endpoint| Listener::bind(at).await.map_err(|error| StartError::Listen(at.clone(), error));
-        let probe_listener = match &options.metrics_listen {
+        let probe_listener = match &settings.metrics_listen {
             Some(address) => Some(bind(address).await?),
             None => None,
         };
         let protection = Protection { always: needs_token };
-        Ok(Server { listener: bind(&address).await?, address, probe_listener, secrets, protection, options })
+        Ok(Server { listener: bind(&address).await?, address, probe_listener, secrets, protection, settings })
     }
 
     /// The URL of the service, or `unix:PATH`.
@@ -166,10 +160,10 @@ impl Server {
     /// Dropping the future stops at once. Locks that callers still hold are never released, but end
     /// with their leases.
     pub async fn run(self, backend: impl Backend, stop: impl Future<Output = ()>) {
-        let Server { address, listener, probe_listener, secrets, protection, options } = self;
+        let Server { address, listener, probe_listener, secrets, protection, settings } = self;
         let cluster = Cluster::start(backend.clone());
         let service = Service::start(Arc::clone(&cluster));
-        let running = Running { service: Arc::clone(&service), addresses: [Some(address), options.metrics_listen] };
+        let running = Running { service: Arc::clone(&service), addresses: [Some(address), settings.metrics_listen] };
         let tls = secrets.certificate().map(|first| {
             let secrets = Arc::clone(&secrets);
             Arc::new(move || secrets.certificate().unwrap_or_else(|| first.clone()).config) as TlsSource
@@ -193,7 +187,7 @@ impl Server {
             () = http::serve(listener, limits, tls, move |request| Arc::clone(&api).answer(request)) => {}
             () = probes => {}
             () = report_warnings(&secrets, &backend) => {}
-            () = async { stop.await; running.let_callers_finish(options.stop_timeout, &backend).await } => {}
+            () = async { stop.await; running.let_callers_finish(settings.stop_timeout, &backend).await } => {}
         }
         drop(running);
         let closed = async {

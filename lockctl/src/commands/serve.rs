@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_client::history::{self, History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::input::or_variable;
 use lock_client::{About, LockClient, Operator, Role, member_about};
-use lock_http::{Backend, MemberState, Options, Overview, Server, Settings, StartError};
+use lock_http::{Backend, MemberState, Overview, Server, Settings, StartError};
 use rustix::process::{Pid, Signal, getppid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -94,17 +94,18 @@ fn end_with_parent(parent: Pid) -> Result<(), Failure> {
 
 /// Reads the service's files and binds its addresses.
 async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
-    let mut further = Options::default();
-    further.require_token = options.require_token;
-    further.trust_local = options.trust_local || trusts_local_by_variable()?;
-    further.metrics_listen = options.metrics_listen;
-    further.cluster_tls.clone_from(&common.tls);
-    // The parent takes its cluster with it, so no caller could finish.
-    further.stop_timeout = if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout };
-
-    let https = options.https_cert.zip(options.https_key);
-    let settings = Settings { listen: options.listen, token_file: options.token_file, https };
-    Server::bind(settings, further).await.map_err(|error| match error {
+    let settings = Settings {
+        listen: options.listen,
+        token_file: options.token_file,
+        https: options.https_cert.zip(options.https_key),
+        require_token: options.require_token,
+        trust_local: options.trust_local || trusts_local_by_variable()?,
+        metrics_listen: options.metrics_listen,
+        // The parent takes its cluster with it, so no caller could finish.
+        stop_timeout: if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout },
+        cluster_tls: common.tls.clone(),
+    };
+    Server::bind(settings).await.map_err(|error| match error {
         StartError::Settings(_) => Failure::usage(error),
         StartError::Listen(..) => Failure::system(error),
     })
