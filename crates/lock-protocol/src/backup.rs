@@ -196,7 +196,7 @@ impl<W> fmt::Debug for BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Writes the header with the answer to [`crate::AddedCall::BackupView`].
+    /// Writes the header with the answer to [`crate::AuxiliaryCall::BackupView`].
     ///
     /// # Errors
     /// The header cannot be written.

@@ -151,7 +151,7 @@
 //!   locks. A `withheld_ms` is the time for which a lock is blocked.
 #![forbid(unsafe_code)]
 
-mod added;
+mod auxiliary;
 mod backup;
 mod command;
 mod condition;
@@ -166,11 +166,9 @@ mod mark;
 mod members;
 mod notice;
 mod permit;
-#[doc(hidden)]
 pub mod phrases;
 mod query;
 mod recovery;
-#[doc(hidden)]
 pub mod reservation;
 mod service;
 mod session;
@@ -181,7 +179,7 @@ mod value;
 mod waits;
 mod watch;
 
-pub use added::{AddedAnswer, AddedCall, Extended, Level};
+pub use auxiliary::{AuxiliaryAnswer, AuxiliaryCall, Extended, Level};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use condition::Condition;

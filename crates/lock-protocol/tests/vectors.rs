@@ -356,7 +356,7 @@ fn the_call_for_the_history_keeps_its_number_and_bytes() {
         order: Order::Latest,
         limit: 1000,
     };
-    let call = AddedCall::HistoryWithIdentities(Box::new((query, Default::default())));
+    let call = AuxiliaryCall::HistoryWithIdentities(Box::new((query, Default::default())));
     assert_eq!(hex(&encoded(&call)), "0801610180a0f1c2b13480fdccc4b13400e80700000000");
 
     let record = Record {
@@ -378,7 +378,7 @@ fn the_call_for_the_history_keeps_its_number_and_bytes() {
     let page = HistoryPage { records: vec![record], more: false, gaps, now_ms: end_ms, threshold_ms: 1000 };
     let (shortest_lease_ms, impact) = (Some(15_000), Impact::LeaseExceeded);
     let outage = Outage { start_ms, end_ms, start_estimated: false, shortest_lease_ms, impact };
-    let answer = AddedAnswer::HistoryWithIdentities(page, vec![outage], Default::default());
+    let answer = AuxiliaryAnswer::HistoryWithIdentities(page, vec![outage], Default::default());
     let expected = "0701000161000707696e64657865720568c3b67374f0a204c80101010080a0f1c2b1340080fdccc4b134050001030769\
         6e64657865720568c3b67374f0a204ffffffffffffff0f000180a0f1c2b134e8a7f1c2b1340280fdccc4b134e8070180\
         a0f1c2b13480fdccc4b134000198750300";
@@ -390,9 +390,10 @@ fn transfers(vectors: &mut Vectors) {
     let call = |command, ticket| {
         let submission =
             Submission { session: SESSION, floor: RequestNumber(4), requests: vec![Request { number, command }] };
-        Extended::<Call, _>::Added(AddedCall::Submit(submission, vec![(number, ticket)]))
+        Extended::<Call, _>::Auxiliary(AuxiliaryCall::Submit(submission, vec![(number, ticket)]))
     };
-    let answer = |outcome| Extended::<Answer, Result<_, Refusal>>::Added(Ok(AddedAnswer::Outcomes(vec![outcome])));
+    let answer =
+        |outcome| Extended::<Answer, Result<_, Refusal>>::Auxiliary(Ok(AuxiliaryAnswer::Outcomes(vec![outcome])));
     let release = Command::Release { name: name("a"), token: TOKEN, requeue: None };
     vectors.call("transfer", call(release, TicketUse::Transfer { secret, within_ms: 600_000 }));
     vectors.answer("transfer", answer(Outcome::Released { requeued: None }));
@@ -428,7 +429,7 @@ fn reservation_calls(vectors: &mut Vectors) {
         ("find", ReservationCall::Find { name: name("a"), holder: "alice".into() }),
         ("borrow", ReservationCall::Borrow { session: SESSION, holder: "alice".into() }),
     ] {
-        vectors.call(&format!("reservation/{case}"), Extended::<Call, _>::Added(AddedCall::Reservation(call)));
+        vectors.call(&format!("reservation/{case}"), Extended::<Call, _>::Auxiliary(AuxiliaryCall::Reservation(call)));
     }
 }
 
@@ -455,21 +456,22 @@ fn reservation_answers(vectors: &mut Vectors) {
         ("not_found", ReservationAnswer::Found(Vec::new())),
         ("recorded", ReservationAnswer::Recorded),
     ] {
-        vectors.answer(&format!("reservation/{case}"), added_answer(Ok(AddedAnswer::Reservation(answer))));
+        vectors.answer(&format!("reservation/{case}"), auxiliary_answer(Ok(AuxiliaryAnswer::Reservation(answer))));
     }
-    vectors.answer("reservation/denied", added_answer(Err(Refusal::Denied("no".into()))));
+    vectors.answer("reservation/denied", auxiliary_answer(Err(Refusal::Denied("no".into()))));
 }
 
 fn reservation_listings(vectors: &mut Vectors) {
-    let next = AddedCall::Reservations { prefix: "a".into(), is_exact: true, after: Some((name("a"), SessionId(3))) };
-    vectors.call("reservations", Extended::<Call, _>::Added(next));
-    let first = AddedCall::Reservations { prefix: String::new(), is_exact: false, after: None };
-    vectors.call("reservations/first", Extended::<Call, _>::Added(first));
-    vectors.answer("reservations", added_answer(Ok(AddedAnswer::Reservations(page(reserved_lock())))));
+    let next =
+        AuxiliaryCall::Reservations { prefix: "a".into(), is_exact: true, after: Some((name("a"), SessionId(3))) };
+    vectors.call("reservations", Extended::<Call, _>::Auxiliary(next));
+    let first = AuxiliaryCall::Reservations { prefix: String::new(), is_exact: false, after: None };
+    vectors.call("reservations/first", Extended::<Call, _>::Auxiliary(first));
+    vectors.answer("reservations", auxiliary_answer(Ok(AuxiliaryAnswer::Reservations(page(reserved_lock())))));
 }
 
-fn added_answer(result: Result<AddedAnswer, Refusal>) -> Extended<Answer, Result<AddedAnswer, Refusal>> {
-    Extended::Added(result)
+fn auxiliary_answer(result: Result<AuxiliaryAnswer, Refusal>) -> Extended<Answer, Result<AuxiliaryAnswer, Refusal>> {
+    Extended::Auxiliary(result)
 }
 
 fn reserved_lock() -> Reservation {

@@ -1,7 +1,7 @@
 //! Reservations at a member with a rules file or the built-in rules.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
-use lock_protocol::{AddedAnswer, AddedCall, Refusal};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal};
 
 use crate::cluster::metrics::wait_for;
 use crate::cluster::secured::{Client, Secured};
@@ -22,8 +22,8 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
         let session = secured.connect(secured.issue("shop")).await.open(1).await;
         let ask = async |client: &str, call| {
             let client = secured.connect(secured.issue(client)).await;
-            match secured.added(&client, AddedCall::Reservation(call)).await? {
-                AddedAnswer::Reservation(answer) => Ok(answer),
+            match secured.auxiliary(&client, AuxiliaryCall::Reservation(call)).await? {
+                AuxiliaryAnswer::Reservation(answer) => Ok(answer),
                 other => panic!("{other:?}"),
             }
         };
@@ -58,8 +58,9 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
 fn under_the_built_in_rules_a_take_over_never_replaces_a_reservation_that_another_identity_has_just_made() {
     run(async {
         let secured = Secured::start(Cluster::stopped(1));
-        let ask = async |client: &Client, call| match secured.added(client, AddedCall::Reservation(call)).await {
-            Ok(AddedAnswer::Reservation(ReservationAnswer::Reserved(reserved))) => Some(*reserved),
+        let ask = async |client: &Client, call| match secured.auxiliary(client, AuxiliaryCall::Reservation(call)).await
+        {
+            Ok(AuxiliaryAnswer::Reservation(ReservationAnswer::Reserved(reserved))) => Some(*reserved),
             Ok(_) | Err(Refusal::Denied(_)) => None,
             Err(refusal) => panic!("{refusal}"),
         };

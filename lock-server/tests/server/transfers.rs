@@ -1,7 +1,7 @@
 //! Transfers and claims at a member with access rules.
 
 use lock_protocol::{
-    AddedAnswer, AddedCall, Command, Outcome, Query, QueryAnswer, Refusal, Request, RequestNumber, SessionId,
+    AuxiliaryAnswer, AuxiliaryCall, Command, Outcome, Query, QueryAnswer, Refusal, Request, RequestNumber, SessionId,
     Submission, Ticket, TicketSecret, TicketUse,
 };
 
@@ -35,8 +35,8 @@ impl User {
         let number = RequestNumber(self.number);
         let submission =
             Submission { session: self.session, floor: number, requests: vec![Request { number, command }] };
-        match secured.added(&self.client, AddedCall::Submit(submission, vec![(number, ticket)])).await? {
-            AddedAnswer::Outcomes(mut outcomes) => Ok(outcomes.remove(0)),
+        match secured.auxiliary(&self.client, AuxiliaryCall::Submit(submission, vec![(number, ticket)])).await? {
+            AuxiliaryAnswer::Outcomes(mut outcomes) => Ok(outcomes.remove(0)),
             other => panic!("no outcomes: {other:?}"),
         }
     }
@@ -62,18 +62,18 @@ fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_app
 
         let (mut worker, mut mail) = (User::open(&secured, "shop", 2).await, User::open(&secured, "mail", 3).await);
         wait_for(port, "plumeria_parked_locks", |count| count == 1.0).await;
-        let list = |prefix: &str, after| AddedCall::Parked { prefix: prefix.into(), after };
-        let Ok(AddedAnswer::Parked(page)) = secured.added(&worker.client, list("a/", None)).await else {
+        let list = |prefix: &str, after| AuxiliaryCall::Parked { prefix: prefix.into(), after };
+        let Ok(AuxiliaryAnswer::Parked(page)) = secured.auxiliary(&worker.client, list("a/", None)).await else {
             panic!("no page")
         };
         let inspected = worker.client.service.query(context(), Query::Inspect { name: name("a/1") }).await;
         let Ok(Ok(QueryAnswer::Inspect(lock))) = inspected else { panic!("{inspected:?}") };
         assert_eq!((&*lock.holders[0].client, lock.holders[0].token), ("parked for 10m by ", page.entries[0].token));
         for call in [list("a/0", None), list("a/", Some(name("a/1")))] {
-            let answer = secured.added(&worker.client, call).await;
-            assert!(matches!(answer, Ok(AddedAnswer::Parked(page)) if page.entries.is_empty()));
+            let answer = secured.auxiliary(&worker.client, call).await;
+            assert!(matches!(answer, Ok(AuxiliaryAnswer::Parked(page)) if page.entries.is_empty()));
         }
-        assert!(matches!(secured.added(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_))));
+        assert!(matches!(secured.auxiliary(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_))));
         assert!(matches!(mail.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. })));
         let token = token(&worker.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
         let release = Command::Release { name: name("a/1"), token, requeue: None };

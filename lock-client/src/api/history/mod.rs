@@ -16,7 +16,7 @@ pub use lock_protocol::history::{
 };
 #[doc(hidden)]
 pub use lock_protocol::history::{Impact, Outage};
-use lock_protocol::{AddedAnswer, AddedCall, Refusal, SessionId, ViewSummary};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal, SessionId, ViewSummary};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 use wire::{Endpoint, Tls};
 
@@ -172,9 +172,11 @@ struct Member {
 impl Member {
     async fn ask(&self, query: &HistoryQuery, filter: &HistoryFilter) -> Result<Answer, HistoryError> {
         let address = &self.address;
-        let call = AddedCall::HistoryWithIdentities(Box::new((query.clone(), filter.clone())));
-        match answer_of(address, self.connected.server.service.added(context(), call)).await {
-            Ok(Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))) => Ok((page, outages, identities)),
+        let call = AuxiliaryCall::HistoryWithIdentities(Box::new((query.clone(), filter.clone())));
+        match answer_of(address, self.connected.server.service.auxiliary(context(), call)).await {
+            Ok(Ok(AuxiliaryAnswer::HistoryWithIdentities(page, outages, identities))) => {
+                Ok((page, outages, identities))
+            }
             Ok(Ok(_)) => Err(HistoryError::Unavailable(format!("{address}: it answered another question"))),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),

@@ -1,6 +1,6 @@
 //! Functions for operators: whether members create a cluster, and letting them do so.
 
-use lock_protocol::{AddedAnswer, AddedCall, Refusal};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal};
 use wire::{Endpoint, Tls};
 
 use super::Operator;
@@ -13,8 +13,8 @@ impl Operator {
     /// As [`Operator::level_at`].
     #[doc(hidden)]
     pub async fn may_bootstrap_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
-        match ask(member, tls, AddedCall::MayBootstrap).await? {
-            AddedAnswer::MayBootstrap(may) => Ok(may),
+        match ask(member, tls, AuxiliaryCall::MayBootstrap).await? {
+            AuxiliaryAnswer::MayBootstrap(may) => Ok(may),
             _ => Err(Refusal::Unknown),
         }
     }
@@ -26,8 +26,8 @@ impl Operator {
     /// As [`Operator::level_at`]. Also [`Refusal::Invalid`] if the member has another code or none.
     #[doc(hidden)]
     pub async fn allow_bootstrap_at(member: &Endpoint, tls: Option<&Tls>, code: &str) -> Result<(), Refusal> {
-        match ask(member, tls, AddedCall::AllowBootstrap(code.to_owned())).await? {
-            AddedAnswer::BootstrapAllowed => Ok(()),
+        match ask(member, tls, AuxiliaryCall::AllowBootstrap(code.to_owned())).await? {
+            AuxiliaryAnswer::BootstrapAllowed => Ok(()),
             _ => Err(Refusal::Unknown),
         }
     }

@@ -1,6 +1,6 @@
 //! Functions for operators: the settings of one member, and the switch to clock tokens.
 
-use lock_protocol::{AddedAnswer, AddedCall, Level, Refusal};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Level, Refusal};
 use wire::{DialError, Endpoint, Tls};
 
 use super::Operator;
@@ -13,7 +13,7 @@ impl Operator {
     /// # Errors
     /// [`Refusal::Invalid`] if the member is too old, or [`Refusal::Unknown`] if it did not respond.
     pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
-        ask_level(member, tls, AddedCall::Level).await
+        ask_level(member, tls, AuxiliaryCall::Level).await
     }
 
     /// Returns one member's setting `preferred-primaries`.
@@ -22,8 +22,8 @@ impl Operator {
     /// As [`Operator::level_at`].
     #[doc(hidden)]
     pub async fn preferred_primaries_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Vec<u64>, Refusal> {
-        match ask(member, tls, AddedCall::PreferredPrimaries).await? {
-            AddedAnswer::PreferredPrimaries(ids) => Ok(ids),
+        match ask(member, tls, AuxiliaryCall::PreferredPrimaries).await? {
+            AuxiliaryAnswer::PreferredPrimaries(ids) => Ok(ids),
             _ => Err(Refusal::Unknown),
         }
     }
@@ -34,8 +34,8 @@ impl Operator {
     /// As [`Operator::level_at`].
     #[doc(hidden)]
     pub async fn forwards_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
-        match ask(member, tls, AddedCall::Forwards).await? {
-            AddedAnswer::Forwards(forwards) => Ok(forwards),
+        match ask(member, tls, AuxiliaryCall::Forwards).await? {
+            AuxiliaryAnswer::Forwards(forwards) => Ok(forwards),
             _ => Err(Refusal::Unknown),
         }
     }
@@ -46,24 +46,28 @@ impl Operator {
     /// # Errors
     /// The same as for [`Operator::level_at`], or the primary's rejection.
     pub async fn upgrade_at(primary: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
-        ask_level(primary, tls, AddedCall::Upgrade).await
+        ask_level(primary, tls, AuxiliaryCall::Upgrade).await
     }
 }
 
-async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<Level, Refusal> {
+async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AuxiliaryCall) -> Result<Level, Refusal> {
     match ask(endpoint, tls, call).await? {
-        AddedAnswer::Level(level) => Ok(level),
+        AuxiliaryAnswer::Level(level) => Ok(level),
         _ => Err(Refusal::Unknown),
     }
 }
 
 /// Asks one member. Returns [`Refusal::Unknown`] if it does not answer.
-pub(super) async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<AddedAnswer, Refusal> {
+pub(super) async fn ask(
+    endpoint: &Endpoint,
+    tls: Option<&Tls>,
+    call: AuxiliaryCall,
+) -> Result<AuxiliaryAnswer, Refusal> {
     let connected = dial_service(endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|error| match error {
         DialError::Outdated { .. } => Refusal::Invalid(error.to_string()),
         _ => Refusal::Unknown,
     })?;
-    match tokio::time::timeout(QUERY_TIMEOUT, connected.server.service.added(context(), call)).await {
+    match tokio::time::timeout(QUERY_TIMEOUT, connected.server.service.auxiliary(context(), call)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) | Err(_) => Err(Refusal::Unknown),
     }

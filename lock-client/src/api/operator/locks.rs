@@ -1,8 +1,8 @@
 //! Functions for operators: list locks, and take locks by force.
 
 use lock_protocol::{
-    AddedAnswer, AddedCall, FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES, ParkedLock,
-    Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, WatchedLock,
+    AuxiliaryAnswer, AuxiliaryCall, FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES,
+    ParkedLock, Query, QueryAnswer, ReadLocks, RetainedLocks, SessionId, WatchedLock,
 };
 
 use super::listings::collect;
@@ -86,9 +86,9 @@ impl Operator {
         let Some(held) = lock.holders.first().filter(|held| held.holder.session.0 == held.holder.token.0) else {
             return Ok(None);
         };
-        let call = AddedCall::Parked { prefix: lock.name.as_str().to_owned(), after: None };
-        match self.call_added(call).await? {
-            AddedAnswer::Parked(page) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
+        let call = AuxiliaryCall::Parked { prefix: lock.name.as_str().to_owned(), after: None };
+        match self.call_auxiliary(call).await? {
+            AuxiliaryAnswer::Parked(page) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
             _ => Err(another_answer()),
         }
     }
@@ -99,10 +99,10 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn parked_locks(&self, prefix: &str) -> Result<Vec<ParkedLock>, QueryError> {
         collect(|last: Option<&ParkedLock>| {
-            let call = AddedCall::Parked { prefix: prefix.to_owned(), after: last.map(|last| last.name.clone()) };
+            let call = AuxiliaryCall::Parked { prefix: prefix.to_owned(), after: last.map(|last| last.name.clone()) };
             async move {
-                match self.call_added(call).await? {
-                    AddedAnswer::Parked(page) => Ok(page),
+                match self.call_auxiliary(call).await? {
+                    AuxiliaryAnswer::Parked(page) => Ok(page),
                     _ => Err(another_answer()),
                 }
             }

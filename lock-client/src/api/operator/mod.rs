@@ -12,7 +12,7 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{AddedAnswer, AddedCall};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall};
 use tokio::sync::Semaphore;
 
 use crate::api::client::LockClient;
@@ -64,9 +64,9 @@ impl Operator {
     }
 
     /// Like [`Operator::call`], for a call outside of the tarpc service.
-    async fn call_added(&self, call: AddedCall) -> Result<AddedAnswer, QueryError> {
+    async fn call_auxiliary(&self, call: AuxiliaryCall) -> Result<AuxiliaryAnswer, QueryError> {
         let call = &call;
-        self.call(|service| async move { service.added(context(), call.clone()).await }).await
+        self.call(|service| async move { service.auxiliary(context(), call.clone()).await }).await
     }
 
     /// Like [`Operator::call`], with another timeout. The call takes one of `permits`.

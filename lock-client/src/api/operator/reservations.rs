@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver};
-use lock_protocol::{AddedAnswer, AddedCall, LockName, Page, SessionId};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, LockName, Page, SessionId};
 
 use super::listings::collect;
 use super::{Operator, another_answer};
@@ -24,8 +24,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 impl Operator {
     /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
     pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
-        match self.call_added(AddedCall::Reservation(call)).await? {
-            AddedAnswer::Reservation(answer) => Ok(answer),
+        match self.call_auxiliary(AuxiliaryCall::Reservation(call)).await? {
+            AuxiliaryAnswer::Reservation(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
     }
@@ -42,18 +42,18 @@ impl Operator {
         prefix: &str,
         after: Option<(LockName, SessionId)>,
     ) -> Result<Page<Reservation>, QueryError> {
-        self.list_reservations(AddedCall::Reservations { prefix: prefix.to_owned(), is_exact: false, after }).await
+        self.list_reservations(AuxiliaryCall::Reservations { prefix: prefix.to_owned(), is_exact: false, after }).await
     }
 
     /// Returns the first page of the reservations of the lock and the semaphore with this name.
     pub async fn reservations_of(&self, name: &LockName) -> Result<Vec<Reservation>, QueryError> {
-        let call = AddedCall::Reservations { prefix: name.as_str().to_owned(), is_exact: true, after: None };
+        let call = AuxiliaryCall::Reservations { prefix: name.as_str().to_owned(), is_exact: true, after: None };
         Ok(self.list_reservations(call).await?.entries)
     }
 
-    async fn list_reservations(&self, call: AddedCall) -> Result<Page<Reservation>, QueryError> {
-        match self.call_added(call).await? {
-            AddedAnswer::Reservations(page) => Ok(page),
+    async fn list_reservations(&self, call: AuxiliaryCall) -> Result<Page<Reservation>, QueryError> {
+        match self.call_auxiliary(call).await? {
+            AuxiliaryAnswer::Reservations(page) => Ok(page),
             _ => Err(another_answer()),
         }
     }

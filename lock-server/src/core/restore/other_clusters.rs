@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn only_the_primary_of_the_same_cluster_shows_whether_a_wait_stands_still() {
         let backup = status(Role::Backup, None);
-        // As version 0.1.7 reports them.
+        // The texts are literal, because members of the previous version send them too.
         let standing =
             status(Role::Primary, Some("opens no sessions: restored from a backup, and waiting for member 2"));
         let counting = status(Role::Primary, Some("opens no sessions for 9 s: restored from a backup, and leases"));

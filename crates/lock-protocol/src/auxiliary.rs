@@ -1,6 +1,6 @@
-//! The calls that came after [`crate::LockService`].
+//! The auxiliary calls: transfers, reservations, the history, and an operator's questions to one member.
 //!
-//! They use the same connections, with the number 100 in the place of a method's number.
+//! They share the connections of [`crate::LockService`], with the number 100 in the place of a method's number.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,13 +15,15 @@ use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
 use crate::reservation::{Reservation, ReservationAnswer, ReservationCall};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, SessionId, Submission, TicketUse};
 
-/// Number of the variant [`Extended::Added`] on the wire.
-const ADDED: u32 = 100;
+/// Number of the variant [`Extended::Auxiliary`] on the wire.
+const AUXILIARY: u32 = 100;
 
-/// A call. Its result is a `Result<AddedAnswer, Refusal>`. Variants are only added at the end.
+/// A call. Its result is a `Result<AuxiliaryAnswer, Refusal>`.
+///
+/// The positions of the variants are their numbers on the wire. Do not extend this enum: a new call is a method of the
+/// tarpc service, [`crate::LockService`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum AddedCall {
+pub enum AuxiliaryCall {
     /// Reads the level from this member's state, whatever its role.
     Level,
     /// Switches to clock tokens if the primary's settings allow them, and returns the new level. It needs the right
@@ -75,10 +77,9 @@ pub enum AddedCall {
     },
 }
 
-/// The answer to an [`AddedCall`]. Variants are only added at the end.
+/// The answer to an [`AuxiliaryCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum AddedAnswer {
+pub enum AuxiliaryAnswer {
     /// To `Level` and `Upgrade`.
     Level(Level),
     /// Keeps the number of a retired answer.
@@ -115,7 +116,7 @@ pub enum AddedAnswer {
     Reservations(Page<Reservation>),
 }
 
-/// The features enabled in a cluster, and the files that the responding member is using.
+/// A cluster's level and kind of tokens, and the files that the responding member is using.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Level {
@@ -123,7 +124,7 @@ pub struct Level {
     pub oldest_version: String,
     /// Whether tokens are based on wall-clock time.
     pub has_clock_tokens: bool,
-    /// Whether [`AddedCall::Upgrade`] would switch to clock tokens.
+    /// Whether `lockctl upgrade` would switch to clock tokens.
     pub can_upgrade: bool,
     /// Human-readable reason why tokens could decrease after data loss. Only a primary reports it.
     pub warning: Option<String>,
@@ -141,56 +142,56 @@ pub struct Level {
     pub wants_clock_tokens: bool,
 }
 
-/// A request or response of a tarpc service, or an added one. The former keeps its bytes.
+/// A request or response of a tarpc service, or an auxiliary one. The service's messages keep their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Extended<Base, Added> {
+pub enum Extended<Base, Auxiliary> {
     /// A message of the service.
     Base(Base),
-    /// An added message.
-    Added(Added),
+    /// An auxiliary message.
+    Auxiliary(Auxiliary),
 }
 
-impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
+impl<Base: RequestName> RequestName for Extended<Base, AuxiliaryCall> {
     fn name(&self) -> &str {
         match self {
             Extended::Base(request) => request.name(),
-            Extended::Added(AddedCall::Level | AddedCall::PreferredPrimaries | AddedCall::Forwards) => {
+            Extended::Auxiliary(AuxiliaryCall::Level | AuxiliaryCall::PreferredPrimaries | AuxiliaryCall::Forwards) => {
                 "LockService.level"
             }
-            Extended::Added(AddedCall::BackupView) => "LockService.backup",
-            Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
-            Extended::Added(
-                AddedCall::RetiredHistory(_)
-                | AddedCall::RetiredHistoryWithOutages(_)
-                | AddedCall::HistoryWithIdentities(_),
+            Extended::Auxiliary(AuxiliaryCall::BackupView) => "LockService.backup",
+            Extended::Auxiliary(AuxiliaryCall::Upgrade) => "LockService.upgrade",
+            Extended::Auxiliary(
+                AuxiliaryCall::RetiredHistory(_)
+                | AuxiliaryCall::RetiredHistoryWithOutages(_)
+                | AuxiliaryCall::HistoryWithIdentities(_),
             ) => "LockService.history",
-            Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
-            Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",
-            Extended::Added(AddedCall::Reservation(_) | AddedCall::Reservations { .. }) => "LockService.reservation",
-            Extended::Added(AddedCall::MayBootstrap | AddedCall::AllowBootstrap(_)) => "LockService.bootstrap",
+            Extended::Auxiliary(AuxiliaryCall::Submit(..)) => "LockService.submit",
+            Extended::Auxiliary(AuxiliaryCall::Parked { .. }) => "LockService.parked",
+            Extended::Auxiliary(AuxiliaryCall::Reservation(_) | AuxiliaryCall::Reservations { .. }) => "LockService.reservation",
+            Extended::Auxiliary(AuxiliaryCall::MayBootstrap | AuxiliaryCall::AllowBootstrap(_)) => "LockService.bootstrap",
         }
     }
 }
 
-impl<Base: Serialize, Added: Serialize> Serialize for Extended<Base, Added> {
+impl<Base: Serialize, Auxiliary: Serialize> Serialize for Extended<Base, Auxiliary> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Extended::Base(message) => message.serialize(serializer),
-            Extended::Added(message) => serializer.serialize_newtype_variant("Extended", ADDED, "Added", message),
+            Extended::Auxiliary(message) => serializer.serialize_newtype_variant("Extended", AUXILIARY, "Auxiliary", message),
         }
     }
 }
 
-impl<'de, Base: Deserialize<'de>, Added: Deserialize<'de>> Deserialize<'de> for Extended<Base, Added> {
+impl<'de, Base: Deserialize<'de>, Auxiliary: Deserialize<'de>> Deserialize<'de> for Extended<Base, Auxiliary> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_enum("Extended", &[], ByNumber(PhantomData))
     }
 }
 
-struct ByNumber<Base, Added>(PhantomData<(Base, Added)>);
+struct ByNumber<Base, Auxiliary>(PhantomData<(Base, Auxiliary)>);
 
-impl<'de, Base: Deserialize<'de>, Added: Deserialize<'de>> Visitor<'de> for ByNumber<Base, Added> {
-    type Value = Extended<Base, Added>;
+impl<'de, Base: Deserialize<'de>, Auxiliary: Deserialize<'de>> Visitor<'de> for ByNumber<Base, Auxiliary> {
+    type Value = Extended<Base, Auxiliary>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a call or an answer")
@@ -198,7 +199,7 @@ impl<'de, Base: Deserialize<'de>, Added: Deserialize<'de>> Visitor<'de> for ByNu
 
     fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Self::Value, A::Error> {
         match data.variant()? {
-            (ADDED, content) => content.newtype_variant().map(Extended::Added),
+            (AUXILIARY, content) => content.newtype_variant().map(Extended::Auxiliary),
             (number, content) => {
                 Base::deserialize(EnumAccessDeserializer::new(Begun(number, content))).map(Extended::Base)
             }
@@ -224,10 +225,10 @@ mod tests {
     use crate::MemberChange;
 
     #[test]
-    fn a_base_message_keeps_its_bytes_and_an_added_one_has_the_number_100() {
-        type Message = Extended<MemberChange, AddedCall>;
+    fn a_base_message_keeps_its_bytes_and_an_auxiliary_one_has_the_number_100() {
+        type Message = Extended<MemberChange, AuxiliaryCall>;
         let base = Message::Base(MemberChange::Remove { member: 9 });
-        for (message, bytes) in [(base, [1, 9]), (Message::Added(AddedCall::Upgrade), [100, 1])] {
+        for (message, bytes) in [(base, [1, 9]), (Message::Auxiliary(AuxiliaryCall::Upgrade), [100, 1])] {
             assert_eq!(postcard::to_stdvec(&message), Ok(bytes.to_vec()));
             assert_eq!(postcard::from_bytes(&bytes), Ok(message));
         }

@@ -1,6 +1,6 @@
-//! Dispatches the calls that are not methods of `LockService`, and answers those about the cluster's level.
+//! Dispatches the auxiliary calls, and answers those about the cluster's level.
 
-use lock_protocol::{AddedAnswer, AddedCall, Level, Refusal};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Level, Refusal};
 use wire::Tls;
 
 use super::access::{Access, Action};
@@ -11,41 +11,42 @@ use crate::shell::application::LockApplication;
 use crate::shell::metrics::Request;
 
 impl Service {
-    pub(super) async fn on_added(&self, call: AddedCall) -> Result<AddedAnswer, Refusal> {
-        self.answer_added(call).await.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
+    pub(super) async fn on_auxiliary(&self, call: AuxiliaryCall) -> Result<AuxiliaryAnswer, Refusal> {
+        self.answer_auxiliary(call).await.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
     }
 
-    async fn answer_added(&self, call: AddedCall) -> Result<AddedAnswer, Refusal> {
+    async fn answer_auxiliary(&self, call: AuxiliaryCall) -> Result<AuxiliaryAnswer, Refusal> {
         match call {
-            AddedCall::Level => self.level().await.map(AddedAnswer::Level),
-            AddedCall::Upgrade => self.refusals.answer(self.upgrade().await).map(AddedAnswer::Level),
-            AddedCall::RetiredHistory(_) | AddedCall::RetiredHistoryWithOutages(_) => Err(Refusal::retired()),
-            AddedCall::HistoryWithIdentities(asked) => {
+            AuxiliaryCall::Level => self.level().await.map(AuxiliaryAnswer::Level),
+            AuxiliaryCall::Upgrade => self.refusals.answer(self.upgrade().await).map(AuxiliaryAnswer::Level),
+            AuxiliaryCall::RetiredHistory(_) | AuxiliaryCall::RetiredHistoryWithOutages(_) => Err(Refusal::retired()),
+            AuxiliaryCall::HistoryWithIdentities(asked) => {
                 let (page, outages, identities) = self.count(Request::Query, self.on_history(asked.0, asked.1)).await?;
-                Ok(AddedAnswer::HistoryWithIdentities(page, outages, identities))
+                Ok(AuxiliaryAnswer::HistoryWithIdentities(page, outages, identities))
             }
-            AddedCall::PreferredPrimaries => Ok(AddedAnswer::PreferredPrimaries(self.edge.preferred.ids())),
-            AddedCall::BackupView => {
+            AuxiliaryCall::PreferredPrimaries => Ok(AuxiliaryAnswer::PreferredPrimaries(self.edge.preferred.ids())),
+            AuxiliaryCall::BackupView => {
                 self.caller.may(Action::Backup, "")?;
-                Ok(AddedAnswer::BackupView(self.edge.backups.view()))
+                Ok(AuxiliaryAnswer::BackupView(self.edge.backups.view()))
             }
-            AddedCall::Forwards => Ok(AddedAnswer::Forwards(self.edge.forwards)),
-            AddedCall::Submit(submission, uses) => self.on_submit(submission, &uses).await.map(AddedAnswer::Outcomes),
-            AddedCall::Parked { prefix, after } => {
-                self.count(Request::Query, self.on_parked(prefix, after)).await.map(AddedAnswer::Parked)
+            AuxiliaryCall::Forwards => Ok(AuxiliaryAnswer::Forwards(self.edge.forwards)),
+            AuxiliaryCall::Submit(submission, uses) => {
+                self.on_submit(submission, &uses).await.map(AuxiliaryAnswer::Outcomes)
             }
-            AddedCall::MayBootstrap => self.on_may_bootstrap().await.map(AddedAnswer::MayBootstrap),
-            AddedCall::AllowBootstrap(code) => {
-                self.on_allow_bootstrap(code).await.map(|()| AddedAnswer::BootstrapAllowed)
+            AuxiliaryCall::Parked { prefix, after } => {
+                self.count(Request::Query, self.on_parked(prefix, after)).await.map(AuxiliaryAnswer::Parked)
             }
-            AddedCall::Reservation(call) => {
-                self.count(Request::Reservation, self.on_reservation(call)).await.map(AddedAnswer::Reservation)
+            AuxiliaryCall::MayBootstrap => self.on_may_bootstrap().await.map(AuxiliaryAnswer::MayBootstrap),
+            AuxiliaryCall::AllowBootstrap(code) => {
+                self.on_allow_bootstrap(code).await.map(|()| AuxiliaryAnswer::BootstrapAllowed)
             }
-            AddedCall::Reservations { prefix, is_exact, after } => {
+            AuxiliaryCall::Reservation(call) => {
+                self.count(Request::Reservation, self.on_reservation(call)).await.map(AuxiliaryAnswer::Reservation)
+            }
+            AuxiliaryCall::Reservations { prefix, is_exact, after } => {
                 let page = self.count(Request::Query, self.on_reservations(prefix, is_exact, after));
-                page.await.map(AddedAnswer::Reservations)
+                page.await.map(AuxiliaryAnswer::Reservations)
             }
-            _ => Err(Refusal::Invalid("this member does not know the call".into())),
         }
     }
 
