@@ -11,6 +11,8 @@ mod recovery;
 mod ring;
 mod security;
 mod semaphores;
+mod split_brain;
+mod transfers;
 mod versions;
 mod waiters;
 mod watches;

@@ -248,6 +248,21 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_is_too_old_to_be_asked_can_forbid_but_never_permit() {
+        let outdated = |cluster| Answer { name: None, listed: Vec::new(), ..answer(cluster, "", Presumed) };
+        assert!(against_restore("locks", &[OWN], &[outdated(OTHER)]).is_some());
+        assert!(against_removal(OWN, &[outdated(OTHER)]).is_some());
+
+        let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
+        let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
+        let starter = Starter { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
+        assert!(starter.obstacle(&[outdated(OTHER)]).is_some());
+        assert!(!starter.is_replaced_by(&outdated(OTHER)));
+        assert!(starter.obstacle(&[outdated(OWN)]).is_none());
+        assert!(starter.obstacle(&[outdated(OWN), answer(OTHER, "locks", Confirmed)]).is_some());
+    }
+
+    #[test]
     fn the_lowest_id_decides_only_among_restores_that_stand_still() {
         let advice = |own, others: [(u128, Activity); 2]| {
             let answers = others.map(|(id, activity)| answer(ClusterId(id), "locks", activity));
