@@ -35,7 +35,6 @@
 mod core;
 #[cfg(test)]
 mod error_spec;
-#[doc(hidden)]
 pub mod mutant;
 mod shell;
 

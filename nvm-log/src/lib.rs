@@ -92,7 +92,6 @@
 
 mod core;
 pub mod medium;
-#[doc(hidden)]
 pub mod mutant;
 mod shell;
 pub mod sim;
@@ -105,7 +104,6 @@ pub use crate::core::error::{Error, Part};
 pub use crate::core::frame::Frame;
 pub use crate::core::log_reader::{Outcome, SnapshotMeta, StoreContents};
 pub use crate::core::options::{Backend, FlushMarkMode, Options};
-#[doc(hidden)]
 pub use crate::core::scrub::ScrubReport;
 pub use crate::core::scrub::{Finding, Scrubbed};
 pub use crate::core::statistics::Statistics;
@@ -115,6 +113,5 @@ pub use crate::shell::dax::DaxMedium;
 pub use crate::shell::file::FileMedium;
 pub use crate::shell::native::Native;
 use crate::shell::scrub_step::ScrubFiles;
-#[doc(hidden)]
 pub use crate::shell::scrub_step::ScrubStep;
 pub use crate::shell::shm::ShmMedium;

@@ -89,7 +89,6 @@ mod acceptor;
 mod ballot;
 mod decree;
 mod message;
-#[doc(hidden)]
 pub mod mutant;
 mod node;
 mod proposer;

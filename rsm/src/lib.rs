@@ -126,7 +126,6 @@
 #![forbid(unsafe_code)]
 
 mod core;
-#[doc(hidden)]
 pub mod mutant;
 mod shell;
 
@@ -149,13 +148,11 @@ pub use shell::{
     PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store,
 };
 
-#[doc(hidden)]
 pub use shell::{OldStore, read_old_store, store_before_restore, stored_view};
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
 /// content of an opened store.
 pub mod storage {
-    #[doc(hidden)]
     pub use crate::core::{flush_note::FlushNote, ring::mirror_wait::MirrorWait};
 
     pub use crate::core::repair::{Damaged, Repair, Verdict};
@@ -164,7 +161,6 @@ pub mod storage {
     };
 }
 
-#[doc(hidden)]
 pub use crate::core::clock_comparison::ClockComparison;
 pub use crate::core::running_hash::RunningHash;
 pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine};

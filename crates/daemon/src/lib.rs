@@ -13,6 +13,5 @@ pub mod files;
 pub mod http;
 pub mod metrics;
 pub mod output;
-#[doc(hidden)]
 pub mod platform;
 pub mod procfs;

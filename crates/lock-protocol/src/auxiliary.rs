@@ -43,30 +43,22 @@ pub enum AuxiliaryCall {
     /// Keeps the number of a retired call. A member refuses it.
     RetiredHistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
     /// Asks whether this member would help to create a cluster without an operator.
-    #[doc(hidden)]
     MayBootstrap,
     /// Lets a member with this bootstrap code help to create a cluster during the next seconds. The code is empty
     /// for a member that has none. It needs the right `members`.
-    #[doc(hidden)]
     AllowBootstrap(String),
     /// Reads this member's history whatever its role, with the outages in the span and the identities of the records'
     /// sessions. The filter applies before the query's limit.
-    #[doc(hidden)]
     HistoryWithIdentities(Box<(HistoryQuery, HistoryFilter)>),
     /// Reads this member's setting `preferred-primaries`.
-    #[doc(hidden)]
     PreferredPrimaries,
     /// Reads this member's view for the backup that it has begun. It needs the right `backup`.
-    #[doc(hidden)]
     BackupView,
     /// Asks whether this member has the setting `forward-listen`.
-    #[doc(hidden)]
     Forwards,
     /// Takes, extends or frees a reservation.
-    #[doc(hidden)]
     Reservation(ReservationCall),
     /// Lists the reservations by name and id.
-    #[doc(hidden)]
     Reservations {
         /// Common beginning of the names.
         prefix: String,
@@ -91,28 +83,20 @@ pub enum AuxiliaryAnswer {
     /// Keeps the number of a retired answer.
     RetiredHistoryWithOutages,
     /// To `MayBootstrap`.
-    #[doc(hidden)]
     MayBootstrap(bool),
     /// To `AllowBootstrap`.
-    #[doc(hidden)]
     BootstrapAllowed,
     /// To `HistoryWithIdentities`, with the oldest outage first. A session without a known identity has no entry.
-    #[doc(hidden)]
     HistoryWithIdentities(HistoryPage, Vec<Outage>, BTreeMap<SessionId, String>),
     /// To `PreferredPrimaries`, ascending.
-    #[doc(hidden)]
     PreferredPrimaries(Vec<u64>),
     /// To `BackupView`. Empty if the member has no view to add.
-    #[doc(hidden)]
     BackupView(Vec<u8>),
     /// To `Forwards`.
-    #[doc(hidden)]
     Forwards(bool),
     /// To `Reservation`.
-    #[doc(hidden)]
     Reservation(ReservationAnswer),
     /// To `Reservations`.
-    #[doc(hidden)]
     Reservations(Page<Reservation>),
 }
 
@@ -167,8 +151,12 @@ impl<Base: RequestName> RequestName for Extended<Base, AuxiliaryCall> {
             ) => "LockService.history",
             Extended::Auxiliary(AuxiliaryCall::Submit(..)) => "LockService.submit",
             Extended::Auxiliary(AuxiliaryCall::Parked { .. }) => "LockService.parked",
-            Extended::Auxiliary(AuxiliaryCall::Reservation(_) | AuxiliaryCall::Reservations { .. }) => "LockService.reservation",
-            Extended::Auxiliary(AuxiliaryCall::MayBootstrap | AuxiliaryCall::AllowBootstrap(_)) => "LockService.bootstrap",
+            Extended::Auxiliary(AuxiliaryCall::Reservation(_) | AuxiliaryCall::Reservations { .. }) => {
+                "LockService.reservation"
+            }
+            Extended::Auxiliary(AuxiliaryCall::MayBootstrap | AuxiliaryCall::AllowBootstrap(_)) => {
+                "LockService.bootstrap"
+            }
         }
     }
 }
@@ -177,7 +165,9 @@ impl<Base: Serialize, Auxiliary: Serialize> Serialize for Extended<Base, Auxilia
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Extended::Base(message) => message.serialize(serializer),
-            Extended::Auxiliary(message) => serializer.serialize_newtype_variant("Extended", AUXILIARY, "Auxiliary", message),
+            Extended::Auxiliary(message) => {
+                serializer.serialize_newtype_variant("Extended", AUXILIARY, "Auxiliary", message)
+            }
         }
     }
 }

@@ -55,11 +55,9 @@ use std::time::Duration;
 use lock_client::history::{History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::{About, LockClient, Operator};
 
-#[doc(hidden)]
 pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Server, Settings, StartError};
-#[doc(hidden)]
 pub use crate::service::TAKE_LEASE_MAX;
 pub use crate::time_span::time_span;
 

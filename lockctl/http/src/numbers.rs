@@ -10,7 +10,6 @@ const EXACT_MAX: f64 = (1u64 << 53) as f64;
 ///
 /// # Errors
 /// The cause and the remedy, in one line.
-#[doc(hidden)]
 pub fn id_or_token(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let remedy = "write all its digits without an exponent: keep it as a text, or print it with the format %.0f";

@@ -93,7 +93,6 @@ enum Work {
 }
 
 /// What one step has read. The store may have overwritten the data meanwhile, so a mismatch is not yet a finding.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ScrubReport {
     bytes: u64,
@@ -159,7 +158,6 @@ impl<M: Medium> Store<M> {
     ///
     /// # Errors
     /// As [`Store::scrub`].
-    #[doc(hidden)]
     pub fn conclude_scrub(&mut self, report: Result<ScrubReport, Error>) -> Result<Scrubbed, Error> {
         self.check()?;
         let ScrubReport { bytes, mut mismatches, next } = self.poison_on_io(report)?;

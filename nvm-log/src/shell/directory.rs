@@ -57,7 +57,6 @@ impl Store<Native> {
     }
 
     /// The files of the store in a directory.
-    #[doc(hidden)]
     pub fn files(dir: &Path) -> [PathBuf; 3] {
         [STORE, AREAS[0], AREAS[1]].map(|name| dir.join(name))
     }
@@ -66,7 +65,6 @@ impl Store<Native> {
     ///
     /// # Errors
     /// There is no store, another process uses it, or it cannot be read.
-    #[doc(hidden)]
     pub fn read(dir: &Path) -> Result<StoreContents, Error> {
         let reading = Error::io("opening the store");
         let open = |name: &str| match File::open(dir.join(name)) {
@@ -84,7 +82,6 @@ impl Store<Native> {
     ///
     /// # Errors
     /// See [`Store::read`].
-    #[doc(hidden)]
     pub fn read_control(dir: &Path) -> Result<Option<Vec<u8>>, Error> {
         let reading = Error::io("opening the store");
         let file = File::open(dir.join(STORE)).map_err(&reading)?;
@@ -99,7 +96,6 @@ impl Store<Native> {
     ///
     /// # Errors
     /// The store is missing or open, or the file system has no hard links.
-    #[doc(hidden)]
     pub fn set_aside(from: &Path, to: &Path) -> Result<(), Error> {
         let moving = Error::io("moving the store");
         let file = store_file(from)?.ok_or_else(|| Error::NotFound { dir: from.to_owned() })?;

@@ -15,7 +15,6 @@ use crate::shell::platform::DirectReader;
 use crate::{Error, Store};
 
 /// A planned step. It does not hold the store's lock, so the store can be closed and reopened during a slow read.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ScrubStep {
     plan: Plan,
@@ -37,7 +36,6 @@ impl ScrubFiles {
 impl<M: Medium> Store<M> {
     /// Plans a step that checks about this many bytes. Run it and pass its result to [`Store::conclude_scrub`], or drop
     /// it, before you plan another. Returns `None` unless the store comes from [`Store::open`].
-    #[doc(hidden)]
     pub fn next_scrub_step(&self, budget_bytes: u64) -> Option<ScrubStep> {
         let ScrubFiles([store, area_a, area_b]) = self.scrub_files.as_ref()?;
         let sources = [

@@ -97,7 +97,6 @@ fn is_dns_label(label: &str) -> bool {
 
 impl Holder {
     /// Name of its files, without their extensions. Only that of a URI contains '_'.
-    #[doc(hidden)]
     pub fn file_stem(&self) -> String {
         self.stem().replace("://", "_").replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_")
     }
@@ -108,7 +107,6 @@ impl Authority {
     ///
     /// # Errors
     /// One line with the cause and the remedy.
-    #[doc(hidden)]
     pub fn read(dir: &Path) -> Result<Option<Authority>, String> {
         let (certificate, key) = pair(dir, AUTHORITY_STEM);
         let (missing, found) = match (certificate.exists(), key.exists()) {
@@ -130,7 +128,6 @@ impl Authority {
     ///
     /// # Errors
     /// One line with the cause and the remedy.
-    #[doc(hidden)]
     pub fn issue_verified(&self, holder: &Holder, days: u32) -> Result<Issued, String> {
         let issued = self.issue(holder, SystemTime::now() + days * DAY);
         let issued = issued.map_err(|error| format!("{}: {error}", holder.stem()))?;

@@ -62,15 +62,12 @@ pub use daemon::metrics::{Family, Page};
 
 pub use crate::calls::{Arrival, Call, LargePlace, Responder, Shortcut, no_shortcut, serve_calls};
 pub use crate::certificate_files::CertsFlags;
-#[doc(hidden)]
 pub use crate::certificate_files::client_name;
 pub use crate::connections::{Clients, connections_max};
 pub use crate::data_dir::DataDir;
-#[doc(hidden)]
 pub use crate::forwarding::forwarded_max;
 pub use crate::member::{Member, MemberSettings, ServeError};
 pub use crate::network_threads::NetworkThreads;
-#[doc(hidden)]
 pub use crate::options::bootstrap::BootstrapPolicy;
 pub use crate::options::common::{CommonSettings, LogMib};
 pub use crate::options::member_list::MemberList;
@@ -79,7 +76,6 @@ pub use crate::options::table::{Setting, SettingsSource, SettingsTable, path};
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
-#[doc(hidden)]
 pub use crate::private_files::{create_private_file, create_private_folder};
 pub use crate::processes::{Processes, own_folder, shell};
 pub use crate::program::Program;

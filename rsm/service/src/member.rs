@@ -100,7 +100,6 @@ impl MemberSettings {
     ///
     /// # Errors
     /// The member would not start.
-    #[doc(hidden)]
     pub fn check_listen(&self, listen: &Endpoint) -> Result<(), ServeError> {
         match listen {
             Endpoint::Tcp(text) => {

@@ -155,7 +155,6 @@ impl Processes {
     }
 
     /// Tells the reader of a fatal error how to get at the logs, which a temporary directory takes with it.
-    #[doc(hidden)]
     pub fn advice_on_logs(&self) -> String {
         if self.is_temporary {
             format!("to keep the logs, run it again with {} DIR", self.flag)
@@ -270,7 +269,6 @@ impl Processes {
 
 impl Program {
     /// Returns whether [`Processes`] has started this process, as it does for a development cluster.
-    #[doc(hidden)]
     pub fn has_parent(&self) -> bool {
         std::env::var_os(self.variable(PARENT)).is_some()
     }

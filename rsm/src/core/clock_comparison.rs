@@ -27,7 +27,6 @@ impl Offset {
 }
 
 /// The clocks of a view, as one member sees them.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClockComparison {

@@ -27,13 +27,11 @@ pub struct Control {
 
 impl Control {
     /// What a new incarnation takes over from the old one: the last view, but no promise.
-    #[doc(hidden)]
     pub fn inherited(view: Option<View>) -> Control {
         Control { founding: None, config: view.map(paxos::Durable::after) }
     }
 
     /// The record with this decided view, if that is later. Older promises have no meaning then.
-    #[doc(hidden)]
     #[must_use]
     pub fn at_view(self, view: Option<&View>) -> Control {
         let known = self.config.as_ref().map_or(0, |config| config.last.number);

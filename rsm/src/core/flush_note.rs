@@ -15,7 +15,6 @@ use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Micros, Replica, StateMachine, StoredState, Viewstamp};
 
 /// An entry that an incarnation has flushed.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlushNote {
     incarnation: Incarnation,

@@ -38,21 +38,17 @@ impl Incarnation {
     /// Stands for a store that does not exist yet. No member sends messages under it.
     pub const NONE: Incarnation = Incarnation(0);
     /// Like [`Incarnation::NONE`], for a member that may still have a store of the cluster before a restore.
-    #[doc(hidden)]
     pub const BEFORE_RESTORE: Incarnation = Incarnation(1 << 127);
     /// Most member lists that a placeholder describes. Its other 64 bits distinguish it from a random incarnation.
-    #[doc(hidden)]
     pub const RESTORE_LISTS_MAX: usize = 8;
 
     /// Like [`Incarnation::BEFORE_RESTORE`], with one byte for each member list of the restore. The application
     /// interprets the bytes.
-    #[doc(hidden)]
     pub fn before_restore(lists: [u8; Self::RESTORE_LISTS_MAX]) -> Incarnation {
         Incarnation(Self::BEFORE_RESTORE.0 | u128::from(u64::from_le_bytes(lists)))
     }
 
     /// The argument of [`Incarnation::before_restore`], or `None` for any other incarnation.
-    #[doc(hidden)]
     pub fn restore_lists(self) -> Option<[u8; Self::RESTORE_LISTS_MAX]> {
         u64::try_from(self.0 ^ Self::BEFORE_RESTORE.0).ok().map(u64::to_le_bytes)
     }

@@ -119,7 +119,6 @@ pub trait Application: StateMachine + Any + Send {
     /// A command that brings the state up to [`crate::Handle::majority_time_us`]. Before further commands of a
     /// view, the primary asks if it has not asked for 100 ms, and that time has moved by 2 s since the last
     /// such command. The default is `None`.
-    #[doc(hidden)]
     fn clock_command(&self, majority_time_us: u64) -> Option<Vec<u8>> {
         let _ = majority_time_us;
         None
@@ -127,7 +126,6 @@ pub trait Application: StateMachine + Any + Send {
 
     /// Why this member does not help to create a cluster at this moment, for the operator. A member without
     /// a view asks at each tick. The default is `None`.
-    #[doc(hidden)]
     fn defers_bootstrap(&self) -> Option<&'static str> {
         None
     }

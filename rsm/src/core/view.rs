@@ -90,7 +90,6 @@ pub struct Slot {
 
 impl Slot {
     /// The slot of a member that has not joined a restored cluster.
-    #[doc(hidden)]
     pub fn before_restore(member: MemberId, address: String, kind: Kind) -> Slot {
         Slot { member, incarnation: Incarnation::BEFORE_RESTORE, address, kind, standing: SlotState::Learner }
     }
@@ -124,7 +123,6 @@ impl View {
 
     /// Whether the view lists the member at another address than its `configured` one. That is how a member recognizes
     /// that an operator has changed all addresses at once, which leaves the old ones in the view.
-    #[doc(hidden)]
     pub fn has_moved(&self, member: MemberId, configured: &str) -> bool {
         self.slot(member).is_some_and(|slot| slot.address != configured)
     }

@@ -194,7 +194,6 @@ impl Handle {
     }
 
     /// Whether the last attempt to store a snapshot has found no room. Such a primary hands over when its log is full.
-    #[doc(hidden)]
     pub fn is_disk_full(&self) -> bool {
         self.shared.inbox.counts.is_disk_full()
     }
@@ -206,13 +205,11 @@ impl Handle {
     }
 
     /// The silence after which this member suspects a primary. It rises after members have paused.
-    #[doc(hidden)]
     pub fn patience(&self) -> Duration {
         Duration::from_micros(self.shared.inbox.counts.election_timeout())
     }
 
     /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.
-    #[doc(hidden)]
     pub fn is_in_contact(&self) -> bool {
         self.shared.inbox.counts.is_in_contact()
     }

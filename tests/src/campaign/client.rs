@@ -92,7 +92,6 @@ pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
 }
 
 /// Like [`run_client`], with few calls, so that several clusters can share a small machine.
-#[doc(hidden)]
 pub fn run_calm_client(settings: ClientSettings) -> std::io::Result<()> {
     run(settings, true)
 }

@@ -80,7 +80,6 @@ pub use fault::Fault;
 pub use ground::Ground;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;
-#[doc(hidden)]
 pub use procedures::RandomOperator;
 pub use report::{Report, Runs, Usage};
 pub use round::{RoundSettings, Violation, run_round};

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use crate::{ClientIdentity, FencingToken, LockName, LockValue, Mode, Resource, SessionId};
 pub use filter::{HistoryFilter, Position};
 pub use json::RecordJson;
-#[doc(hidden)]
 pub use outage::{Impact, OUTAGES_MAX, Outage};
 pub use selection::Selection;
 

@@ -5,11 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Most outages in an answer. It has the latest ones.
-#[doc(hidden)]
 pub const OUTAGES_MAX: usize = 100;
 
 /// A time in which no primary served. The fields are also the keys in files and in JSON output.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
     /// Time at which the last primary stopped serving.
@@ -25,7 +23,6 @@ pub struct Outage {
 }
 
 /// What an outage meant for the holders without an outage grace. Variants are only added at the end.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Impact {

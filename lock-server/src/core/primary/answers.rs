@@ -14,7 +14,6 @@ use lock_protocol::{
 };
 use rsm::{MemberId, Rejection, View};
 
-#[doc(hidden)]
 pub use super::commands::{bounded, command, commands};
 use crate::core::machine::Reply;
 

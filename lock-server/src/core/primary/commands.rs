@@ -31,7 +31,6 @@ pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
 }
 
 /// The transfers and claims of a submission.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Tickets(BTreeMap<RequestNumber, TicketUse>);
 

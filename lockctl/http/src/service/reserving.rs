@@ -18,7 +18,6 @@ use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 pub(super) const TAKERS_MAX: usize = 1000;
 /// Longest lease of the session in which a take waits. That session protects no work, but it can get the lock after
 /// the service has died, and then blocks others for the rest of its lease. An outage does not use up a lease.
-#[doc(hidden)]
 pub const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
 
 /// Why one attempt has no answer.

@@ -13,7 +13,6 @@ const CONSENT: Duration = Duration::from_secs(5);
 
 /// Whether a member helps to create a cluster. It answers [`rsm::Application::may_bootstrap`] and
 /// [`rsm::Application::defers_bootstrap`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapPolicy {
     /// `no-bootstrap`.

@@ -15,7 +15,6 @@ use crate::{Control, Identity, MemberId, MemoryId, Micros, StoredState, Timing, 
 pub(crate) const MIRROR_TIMEOUT: Micros = 5_000_000;
 
 /// Decides when a member stops waiting for its mirror.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct MirrorWait {
     deadline: Micros,
@@ -65,7 +64,6 @@ impl RingMember {
     ///
     /// # Errors
     /// The reason for the refusal, in one line.
-    #[doc(hidden)]
     pub fn check_copy(&self, view: Option<&View>, from: Identity, memory: MemoryId) -> Result<View, String> {
         if self.memory != memory {
             return Err(format!("member {} has lost that memory itself", self.me.member));

@@ -12,7 +12,6 @@ use crate::shell::storage::{evidence, memory_file};
 use crate::{ClusterId, Control, Identity, Incarnation, MemberId, StoredState, View};
 
 /// What remains of a member.
-#[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct OldStore {
@@ -34,7 +33,6 @@ pub struct OldStore {
 ///
 /// # Errors
 /// The store is in use, or it cannot be read.
-#[doc(hidden)]
 pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<Option<OldStore>, StartError> {
     // The messages of these errors have advice for a member that starts.
     let damage = match read(dir, memory_dir) {
@@ -132,7 +130,6 @@ fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option
 
 /// The last view that a store in any durability mode knows as decided, without a read of its log. `None` if the store
 /// has no view, is in use, or cannot be read.
-#[doc(hidden)]
 pub fn stored_view(dir: &Path) -> Option<View> {
     let blob = Store::read_control(dir).ok()??;
     let control = format::control_of(&blob)

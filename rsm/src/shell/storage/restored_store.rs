@@ -127,7 +127,6 @@ fn set_content_aside(dir: &Path, new_cluster: ClusterId) -> Result<PathBuf, nvm_
 }
 
 /// The subdirectory with the store that the last restore has replaced, and whether that restore was interrupted.
-#[doc(hidden)]
 pub fn store_before_restore(dir: &Path) -> Option<(PathBuf, bool)> {
     let entries = fs::read_dir(dir).ok()?.flatten();
     let asides = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE));

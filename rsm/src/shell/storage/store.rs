@@ -71,12 +71,10 @@ pub trait RecordStore: Send + 'static {
         Ok(Vec::new())
     }
     /// Plans a step of the scrub for another thread. By default there is nothing to check.
-    #[doc(hidden)]
     fn next_scrub_step(&self, _budget_bytes: u64) -> Option<ScrubStep> {
         None
     }
     /// Takes the result of that step, and returns what is damaged.
-    #[doc(hidden)]
     fn conclude_scrub(&mut self, _report: Result<ScrubReport, nvm_log::Error>) -> Result<Scrubbed, nvm_log::Error> {
         Ok(Scrubbed::default())
     }
@@ -272,7 +270,6 @@ pub fn contents(opened: StoreContents, member: MemberId) -> Result<Contents, Ref
 impl Contents {
     /// Treats the log as damaged if the note proves that its end is lost. The opening has dropped that end for good,
     /// so this also applies to a log that looks clean.
-    #[doc(hidden)]
     #[must_use]
     pub fn checked_with(self, note: Option<FlushNote>) -> Contents {
         let Some((first, last_lost)) = note.and_then(|note| note.lost_ops(self.stored_state())) else { return self };

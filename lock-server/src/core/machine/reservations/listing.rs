@@ -13,7 +13,6 @@ use crate::core::machine::time::ServiceTime;
 
 impl Machine {
     /// The live reservation with this id.
-    #[doc(hidden)]
     pub fn reservation(&self, id: SessionId) -> Option<Reservation> {
         let session = self.sessions.live(id)?;
         let (stored, token) = (session.reservation()?, self.reserved_token(id));
@@ -59,7 +58,6 @@ impl Machine {
     }
 
     /// A page of the reservations whose name has this prefix, or is equal to it.
-    #[doc(hidden)]
     pub fn reservations(
         &self,
         prefix: &str,
