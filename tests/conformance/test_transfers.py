@@ -7,7 +7,7 @@ import time
 
 from cluster import wait_until
 from driver import Driver, kinds
-from relay import ADDED
+from relay import AUXILIARY
 from stage import Stage
 
 HOUR_MS = 3_600_000
@@ -231,7 +231,7 @@ def test_c13_the_error_for_a_wrong_ticket_names_the_cause(stage: Stage) -> None:
 def losing_client(stage: Stage) -> Driver:
     """Its connection ends in place of the answer to its first transfer or claim."""
     relay = stage.relay()
-    relay.is_cut_at = lambda call: call == ADDED and relay.answers[ADDED] == 1
+    relay.is_cut_at = lambda call: call == AUXILIARY and relay.answers[AUXILIARY] == 1
     return stage.client(endpoints=relay.address)
 
 
@@ -242,9 +242,9 @@ def test_c13_a_request_whose_answer_is_lost_is_executed_once(stage: Stage) -> No
 
 def test_c13_an_unknown_outcome_carries_the_ticket_but_hides_it(stage: Stage) -> None:
     def dies_at(call: int) -> bool:
-        if call == ADDED:
+        if call == AUXILIARY:
             stage.cluster.kill()
-        return call == ADDED
+        return call == AUXILIARY
 
     relay = stage.relay()
     relay.is_cut_at = dies_at

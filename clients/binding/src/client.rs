@@ -98,7 +98,6 @@ impl Client {
     }
 
     /// The calls that begin a use, with this outage grace. Check it with [`crate::outage_grace`] first.
-    #[doc(hidden)]
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace }
     }
@@ -128,13 +127,11 @@ impl Client {
     }
 
     /// The events for the program's listener in this process, see [`Settings::with_listener`].
-    #[doc(hidden)]
     pub fn observed(&self) -> Queue<listener::Event> {
         self.sessions().observed()
     }
 
     /// See [`Sessions::current_uses`].
-    #[doc(hidden)]
     pub fn current_uses(&self) -> CurrentUses {
         self.sessions().current_uses()
     }

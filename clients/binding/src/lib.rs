@@ -25,10 +25,8 @@ pub use plumeria::engine::{
     Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Request, Settings,
     State, Wait, duration,
 };
-#[doc(hidden)]
 pub use plumeria::{engine::CurrentUses, engine::Queue, engine::outage_grace, listener};
 
-#[doc(hidden)]
 pub use crate::acquiring::Acquiring;
 pub use crate::client::Client;
 pub use crate::events::Events;

@@ -117,13 +117,11 @@ impl Connection {
     }
 
     /// Whether the caller has come through a forwarding port; see [`crate::forwarding`].
-    #[doc(hidden)]
     pub fn is_forwarded(&self) -> bool {
         self.is_forwarded
     }
 
     /// Treats the connection as forwarded.
-    #[doc(hidden)]
     pub fn set_forwarded(&mut self) {
         self.is_forwarded = true;
     }
@@ -210,7 +208,6 @@ impl Connection {
 
     /// Describes the mistake if the caller's first bytes belong to HTTP or to the PROXY protocol. It does not wait, and
     /// leaves the bytes unread.
-    #[doc(hidden)]
     pub fn balancer_mistake(&self) -> Option<&'static str> {
         let mut start = [0; 8];
         let length = recv(self, &mut start, RecvFlags::PEEK).ok()?.0;
@@ -218,7 +215,6 @@ impl Connection {
     }
 
     /// Refuses a caller whose first bytes are not read.
-    #[doc(hidden)]
     pub async fn refuse_unread(mut self, reason: &str) {
         if self.welcome(&Welcome::Refused(reason.into())).await.is_ok() {
             handshake::linger(self).await;
@@ -235,7 +231,6 @@ impl Connection {
     }
 
     /// Like [`Connection::secured`], but a client waits in the queue first. Returns `None` if the caller gives up.
-    #[doc(hidden)]
     pub async fn secured_in_turn(self, tls: &Tls, queue: Option<&HandshakeQueue>) -> Result<Option<Self>, String> {
         let Stream::Plain(socket) = self.stream else { return Ok(Some(self)) };
         let secured = handshake::accept(tls, socket, queue).await?.map(Connection::secure);

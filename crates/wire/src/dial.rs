@@ -61,7 +61,6 @@ impl DialError {
     }
 
     /// Whether the TLS settings of the two sides do not fit. A connection that only ends does not show that.
-    #[doc(hidden)]
     pub fn is_tls_mismatch(&self) -> bool {
         matches!(self, DialError::Tls(problem) if !problem.starts_with(handshake::ENDED))
     }

@@ -27,7 +27,6 @@ impl Connection {
     ///
     /// # Errors
     /// The caller has gone, or has sent nothing within [`HELLO_TIMEOUT`].
-    #[doc(hidden)]
     pub async fn read_mark(&mut self) -> Result<(), HelloError> {
         let first = timeout(HELLO_TIMEOUT, self.socket().peek()).await.map_err(|_| HelloError::Timeout)??;
         if first == MARK {
@@ -39,7 +38,6 @@ impl Connection {
     }
 
     /// The host of the process that forwards this connection over TCP, if there is one.
-    #[doc(hidden)]
     pub fn forwarder(&self) -> Option<IpAddr> {
         match self.socket() {
             Socket::Tcp(stream) if self.has_mark => Some(stream.peer_addr().ok()?.ip()),

@@ -48,7 +48,6 @@ impl Greetings {
     }
 
     /// Whether there is no connection to continue with.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }

@@ -22,7 +22,6 @@ const STARTS_AT_ONCE: usize = 2;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The handshakes of one listener.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct HandshakeQueue {
     starts: Semaphore,

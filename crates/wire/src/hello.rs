@@ -50,8 +50,6 @@ pub enum Role {
     Peer = 1,
     /// Requests of a client.
     Client = 2,
-    /// No listener accepts this role.
-    Callback = 3,
 }
 
 /// The dialling side's first frame.

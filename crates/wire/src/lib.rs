@@ -33,17 +33,14 @@
 #[cfg(not(unix))]
 compile_error!("Plumeria needs Linux or macOS. On Windows, use WSL, the Go or Java library, or the HTTP API.");
 
-#[doc(hidden)]
 pub mod balancer;
 mod client_settings;
 mod codec;
 mod connection;
-#[doc(hidden)]
 pub mod credentials;
 mod descriptors;
 mod dial;
 mod endpoint;
-#[doc(hidden)]
 pub mod forwarding;
 mod greetings;
 mod handshake;
@@ -56,27 +53,22 @@ mod pem;
 mod per_process;
 mod read_share;
 pub mod route;
-#[doc(hidden)]
 pub mod secret;
 pub mod status;
 mod tls;
 mod wanted;
 
-#[doc(hidden)]
 pub use client_settings::ClientSettings;
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
 pub use connection::Connection;
 pub use dial::{DialError, dial, dial_resuming};
 pub use endpoint::{Endpoint, EndpointError};
 pub use greetings::Greetings;
-#[doc(hidden)]
 pub use handshake::ENDED as HANDSHAKE_ENDED;
-#[doc(hidden)]
 pub use handshake_queue::HandshakeQueue;
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, REVISION_MIN, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use read_share::ReadShare;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};
-#[doc(hidden)]
 pub use tls::{Pem, TlsSource, check_issued};
 pub use wanted::{WANTED_REVISION, Wanted};

@@ -211,7 +211,6 @@ impl Route {
     }
 
     /// All servers among which [`Route::other_server`] chooses, in its order.
-    #[doc(hidden)]
     pub fn other_servers(&self, current: &Endpoint, own_address: Option<&str>) -> Vec<&Endpoint> {
         let own: Option<Endpoint> = own_address.and_then(|address| address.parse().ok());
         // The reported members come first. A configured endpoint can be another name of `current`.
@@ -220,7 +219,6 @@ impl Route {
 
     /// Whether this address is known to lead to the same member each time. A primary has reported it, or its server
     /// has named another configured endpoint as the primary, in `hint`.
-    #[doc(hidden)]
     pub fn is_one_member(&self, endpoint: &Endpoint, hint: Option<&str>) -> bool {
         let hint: Option<Endpoint> = hint.and_then(|hint| hint.parse().ok());
         let configured = &self.endpoints[..self.configured];
@@ -281,7 +279,6 @@ impl Route {
     }
 
     /// The client asks this server next, however many hints it has followed. The caller limits how often it does so.
-    #[doc(hidden)]
     pub fn ask_again(&mut self, endpoint: Endpoint) {
         (self.hint, self.hints_followed) = (Some(endpoint), 0);
     }

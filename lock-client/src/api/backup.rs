@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use lock_protocol::{AddedAnswer, AddedCall, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
 use tarpc::client::RpcError;
 use wire::Tls;
 
@@ -52,10 +52,10 @@ pub async fn fetch_backup<W: Write>(
     };
     // A restore learns the old cluster's members from the member's *view*. It warns if that view is older than the
     // state, so the view is read second.
-    let answer = answer_within(PART_TIMEOUT, endpoint, service.added(context(), AddedCall::BackupView)).await?;
-    let AddedAnswer::BackupView(view) = answer else { return Err(other()) };
+    let answer = answer_within(PART_TIMEOUT, endpoint, service.auxiliary(context(), AuxiliaryCall::BackupView)).await?;
+    let AuxiliaryAnswer::BackupView(view) = answer else { return Err(other()) };
 
-    let mut writer = BackupWriter::begin_with_view(place()?, header.clone(), &view)?;
+    let mut writer = BackupWriter::begin(place()?, header.clone(), &view)?;
     while writer.written() < header.state_bytes {
         // The op number identifies the state that the member has collected for `Begin`.
         let request = BackupRequest::Part { op: header.op, offset: writer.written() };

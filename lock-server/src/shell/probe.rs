@@ -6,8 +6,8 @@ use futures::StreamExt;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
 use lock_protocol::{
-    AddedAnswer, AddedCall, Extended, Level, LockServiceClient, LockServiceRequest, LockServiceResponse, MemberStatus,
-    Refusal,
+    AuxiliaryAnswer, AuxiliaryCall, Extended, Level, LockServiceClient, LockServiceRequest, LockServiceResponse,
+    MemberStatus, Refusal,
 };
 use rsm::ClusterId;
 use tarpc::context;
@@ -97,15 +97,15 @@ async fn try_probe(
 
 /// Returns the level of the member at this address, which includes the fingerprints of its files.
 pub(crate) async fn level(endpoint: &Endpoint, tls: &Tls) -> Option<Level> {
-    type Request = Extended<LockServiceRequest, AddedCall>;
-    type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
+    type Request = Extended<LockServiceRequest, AuxiliaryCall>;
+    type Response = Extended<LockServiceResponse, Result<AuxiliaryAnswer, Refusal>>;
 
     let ask = async {
         let transport = wire::transport(connect(endpoint, Some(tls), PROBE_MAX).await.ok()?);
         let service = tarpc::client::new::<Request, Response, _>(tarpc::client::Config::default(), transport);
         tokio::select! {
-            answer = service.client.call(context::current(), Extended::Added(AddedCall::Level)) => match answer {
-                Ok(Extended::Added(Ok(AddedAnswer::Level(level)))) => Some(level),
+            answer = service.client.call(context::current(), Extended::Auxiliary(AuxiliaryCall::Level)) => match answer {
+                Ok(Extended::Auxiliary(Ok(AuxiliaryAnswer::Level(level)))) => Some(level),
                 _ => None,
             },
             _ = service.dispatch => None,

@@ -39,7 +39,7 @@ impl Duty for RevokerDuty {
     fn act(&mut self, now: Duration) -> bool {
         let Some(action) = self.core.next_action(now) else { return false };
         match action {
-            Action::CloseConnections => self.callbacks.on_stopped_serving(),
+            Action::WakeClients => self.callbacks.on_stopped_serving(),
             Action::Call(call) => self.call(call),
             Action::Derive { after, limit } => {
                 let look = move |application: &mut LockApplication| {

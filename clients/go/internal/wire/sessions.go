@@ -22,7 +22,7 @@ const (
 	methodBeginRun     = 28
 	methodEndRun       = 29
 	methodListWaits    = 38
-	methodAdded        = 100
+	methodAuxiliary    = 100
 )
 
 // RefusalKind is the variant of a Refusal.

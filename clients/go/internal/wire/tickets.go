@@ -12,7 +12,7 @@ import (
 const (
 	ticketPrefix                             = "plt1_"
 	clusterBytes, secretBytes, checksumBytes = 16, 16, 4
-	// Variants of the call methodAdded and of its answer.
+	// Variants of the call methodAuxiliary and of its answer.
 	addedSubmit, addedOutcomes = 3, 2
 )
 
@@ -92,5 +92,5 @@ func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
 		}
 		return readOutcomes(d)
 	}
-	return Call[[]Outcome]{method: methodAdded, encode: encode, decode: decode}
+	return Call[[]Outcome]{method: methodAuxiliary, encode: encode, decode: decode}
 }

@@ -121,7 +121,6 @@ impl TlsFiles {
 ///
 /// # Errors
 /// What is wrong with the authority, for people.
-#[doc(hidden)]
 pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> {
     let chain: Vec<_> =
         pem::certificates(certificate.into())?.into_iter().map(|(_, certificate)| certificate).collect();

@@ -49,7 +49,6 @@ pub struct TlsFiles {
 }
 
 /// Where a certificate, a key or the authorities are.
-#[doc(hidden)]
 #[derive(Clone)]
 pub enum Pem {
     /// In this file.
@@ -59,7 +58,6 @@ pub enum Pem {
 }
 
 /// Like [`TlsFiles`], but each part can be a text.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct TlsSource {
     /// A text has a description in place of its path.

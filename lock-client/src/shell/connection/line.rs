@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use futures::{SinkExt, StreamExt};
-use lock_protocol::{AddedAnswer, AddedCall, Extended, TicketUse};
+use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Extended, TicketUse};
 use lock_protocol::{Command, LockServiceClient, LockServiceRequest, LockServiceResponse};
 use lock_protocol::{Refusal, RequestNumber, SessionId, Submission};
 use tarpc::client::RpcError;
@@ -40,13 +40,13 @@ pub(crate) struct Service {
 
 impl Service {
     /// Makes a call that tarpc's service does not have.
-    pub(crate) async fn added(
+    pub(crate) async fn auxiliary(
         &self,
         context: CallContext,
-        call: AddedCall,
-    ) -> Result<Result<AddedAnswer, Refusal>, RpcError> {
-        match self.line.ask(context, Extended::Added(call)).await? {
-            Extended::Added(answer) => Ok(answer),
+        call: AuxiliaryCall,
+    ) -> Result<Result<AuxiliaryAnswer, Refusal>, RpcError> {
+        match self.line.ask(context, Extended::Auxiliary(call)).await? {
+            Extended::Auxiliary(answer) => Ok(answer),
             Extended::Base(_) => Err(wrong_answer()),
         }
     }
@@ -75,8 +75,8 @@ impl<R, F: Future<Output = Result<Result<R, Refusal>, RpcError>>> Answer<R> for 
 #[derive(Clone)]
 pub(crate) struct Line(Arc<Mutex<Option<Open>>>);
 
-type AnyRequest = Extended<LockServiceRequest, AddedCall>;
-type AnyResponse = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
+type AnyRequest = Extended<LockServiceRequest, AuxiliaryCall>;
+type AnyResponse = Extended<LockServiceResponse, Result<AuxiliaryAnswer, Refusal>>;
 
 struct Open {
     transport: wire::Transport<Response<AnyResponse>, ClientMessage<AnyRequest>>,
@@ -118,7 +118,7 @@ impl Line {
             open.untraced.deadline = Instant::now() + CALL_DEADLINE;
             let request = match tickets.is_empty() {
                 true => Extended::Base(LockServiceRequest::Submit { submission }),
-                false => Extended::Added(AddedCall::Submit(submission, tickets)),
+                false => Extended::Auxiliary(AuxiliaryCall::Submit(submission, tickets)),
             };
             // Only a frame that is too large fails, and the outbox limits each batch.
             drop(open.start(open.untraced, request, Caller::Clerk(session, batch)));
@@ -156,8 +156,8 @@ impl Line {
             (Some(Caller::Clerk(session, batch)), message) => {
                 let answer = match message {
                     Ok(Extended::Base(LockServiceResponse::Submit(answer))) => answer,
-                    Ok(Extended::Added(Ok(AddedAnswer::Outcomes(outcomes)))) => Ok(outcomes),
-                    Ok(Extended::Added(Err(refusal))) => Err(refusal),
+                    Ok(Extended::Auxiliary(Ok(AuxiliaryAnswer::Outcomes(outcomes)))) => Ok(outcomes),
+                    Ok(Extended::Auxiliary(Err(refusal))) => Err(refusal),
                     other => return Poll::Ready(Err(io::Error::other(format!("{other:?}")))),
                 };
                 return Poll::Ready(Ok(ClerkEvent::Submitted { session, batch, answer }));
@@ -203,7 +203,7 @@ impl Stub for Line {
     async fn call(&self, context: CallContext, request: Self::Req) -> Result<Self::Resp, RpcError> {
         match self.ask(context, Extended::Base(request)).await? {
             Extended::Base(response) => Ok(response),
-            Extended::Added(_) => Err(wrong_answer()),
+            Extended::Auxiliary(_) => Err(wrong_answer()),
         }
     }
 }

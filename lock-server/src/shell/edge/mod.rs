@@ -1,9 +1,9 @@
 //! The connections of clients: their requests, and the notices for their sessions.
 
 pub(crate) mod access;
+mod auxiliary;
 mod bootstrap;
 mod eviction;
-pub(crate) mod features;
 mod history;
 mod jobs;
 pub(crate) mod limits;
@@ -206,7 +206,7 @@ impl Clients for Edge {
             async move {
                 let answer = match request {
                     Extended::Base(request) => Extended::Base(service.serve().serve(context, request).await?),
-                    Extended::Added(added) => Extended::Added(Box::pin(service.on_added(added)).await),
+                    Extended::Auxiliary(call) => Extended::Auxiliary(Box::pin(service.on_auxiliary(call)).await),
                 };
                 visitor.hold_answer_while_stuck().await;
                 drop(under_way);

@@ -122,17 +122,9 @@ impl Service {
         edge.handle.visit(look).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
     }
 
-    /// Adds the keep-alives to the next tick, and waits for it.
-    pub(super) async fn renewals(&self, keep_alives: Vec<KeepAlive>) -> Result<Renewals, Refusal> {
-        Ok(self.versioned_renewals(keep_alives).await?.0)
-    }
-
-    /// Like [`Service::renewals`], and also returns the version of each session's waits. A client compares it with the
-    /// version from [`Service::waits_of`], to learn whether its queued acquires have changed.
-    async fn versioned_renewals(
-        &self,
-        keep_alives: Vec<KeepAlive>,
-    ) -> Result<(Renewals, Vec<Option<WaitsVersion>>), Refusal> {
+    /// Adds the keep-alives to the next tick, and waits for it. Also returns the version of each session's waits, which
+    /// a client compares with that from [`Service::waits_of`] to learn whether its queued acquires have changed.
+    async fn renewals(&self, keep_alives: Vec<KeepAlive>) -> Result<(Renewals, Vec<Option<WaitsVersion>>), Refusal> {
         let edge = &self.edge;
         check_count(keep_alives.len())?;
         edge.keep_alives.hear();
@@ -180,7 +172,7 @@ impl Service {
     }
 
     pub(super) async fn on_renew_waits(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedWaits, Refusal> {
-        let (renewals, is_near_quota) = tokio::join!(self.versioned_renewals(keep_alives), self.is_near_quota());
+        let (renewals, is_near_quota) = tokio::join!(self.renewals(keep_alives), self.is_near_quota());
         let (renewals, versions) = renewals?;
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
         let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_crowded };

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use lock_protocol::{
-    AddedAnswer, AddedCall, ClientIdentity, Command, Extended, KeepAlive, LockServiceClient, LockServiceRequest,
-    LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId, SessionProof, Submission,
+    AuxiliaryAnswer, AuxiliaryCall, ClientIdentity, Command, Extended, KeepAlive, LockServiceClient,
+    LockServiceRequest, LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId,
+    SessionProof, Submission,
 };
 use lock_server::certificates::{Authority, Holder, Issued};
 use wire::{Connection, Expected, Hello, Tls, TlsFiles};
@@ -83,12 +84,12 @@ impl Secured {
     }
 
     /// Makes a call on a new connection with the client's certificate.
-    pub(crate) async fn added(&self, client: &Client, added: AddedCall) -> Result<AddedAnswer, Refusal> {
+    pub(crate) async fn auxiliary(&self, client: &Client, call: AuxiliaryCall) -> Result<AuxiliaryAnswer, Refusal> {
         let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
         let connection = self.dial(&client.tls, client.member, hello).await.expect("a connection");
         let channel = tarpc::client::new(Default::default(), wire::transport(connection)).spawn();
-        match channel.call(context(), Extended::<LockServiceRequest, _>::Added(added)).await.expect("an answer") {
-            Extended::<LockServiceResponse, _>::Added(answer) => answer,
+        match channel.call(context(), Extended::<LockServiceRequest, _>::Auxiliary(call)).await.expect("an answer") {
+            Extended::<LockServiceResponse, _>::Auxiliary(answer) => answer,
             Extended::Base(other) => panic!("the answer to another call: {other:?}"),
         }
     }

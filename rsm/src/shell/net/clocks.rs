@@ -160,7 +160,6 @@ impl Handle {
 
     /// Compares this member's clock with those of the others. `None` unless it is the primary, because only
     /// the primary hears from all members.
-    #[doc(hidden)]
     pub fn compare_clocks(&self) -> Option<ClockComparison> {
         let (status, clocks) = (self.status(), &self.shared.incoming.context.clocks);
         let view = status.view.as_ref().filter(|_| status.is_primary)?;
@@ -169,7 +168,6 @@ impl Handle {
 
     /// The wall-clock time for decisions, since 1970. It is this host's time, unless this member is the primary
     /// and the clocks of a majority agree on another one.
-    #[doc(hidden)]
     pub fn agreed_time(&self) -> Duration {
         let correction_us = self.compare_clocks().and_then(|clocks| clocks.correction_us).unwrap_or(0);
         let time_us = (i128::from(time_of_day_us()) + correction_us).max(0);

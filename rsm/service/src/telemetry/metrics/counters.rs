@@ -109,7 +109,6 @@ impl ConnectionCounters {
     }
 
     /// The age of the oldest TLS handshake of a client that is queued or running.
-    #[doc(hidden)]
     pub fn longest_handshake_wait(&self) -> Duration {
         self.handshakes.longest_wait()
     }

@@ -258,7 +258,7 @@ impl World {
         let Some(machine) = replica.machine().locks() else { return false };
         let Some(action) = edge.revoker.next_action(local) else { return false };
         match action {
-            Action::CloseConnections => {
+            Action::WakeClients => {
                 for line in edge.callbacks.values().copied().collect::<BTreeSet<_>>() {
                     self.send_on(line, false, Packet::Notices(Err(self.not_serving(index))));
                 }

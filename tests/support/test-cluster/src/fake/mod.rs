@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use lock_protocol::{
-    AddedAnswer, AddedCall, Extended, LockService, LockServiceRequest, LockServiceResponse, Notice, Refusal, SessionId,
-    SessionNotices,
+    AuxiliaryAnswer, AuxiliaryCall, Extended, LockService, LockServiceRequest, LockServiceResponse, Notice, Refusal,
+    SessionId, SessionNotices,
 };
 use parking_lot::Mutex;
 use service::Server;
@@ -243,15 +243,15 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     let answer = tarpc::server::serve(move |context, request| async move {
         let request = match request {
             Extended::Base(request) => request,
-            Extended::Added(AddedCall::Reservations { .. }) => {
+            Extended::Auxiliary(AuxiliaryCall::Reservations { .. }) => {
                 let page = lock_protocol::Page { entries: Vec::new(), more: false };
-                return Ok(Extended::Added(Ok(AddedAnswer::Reservations(page))));
+                return Ok(Extended::Auxiliary(Ok(AuxiliaryAnswer::Reservations(page))));
             }
-            Extended::Added(AddedCall::BackupView) => {
-                return Ok(Extended::Added(Ok::<_, Refusal>(AddedAnswer::BackupView(Vec::new()))));
+            Extended::Auxiliary(AuxiliaryCall::BackupView) => {
+                return Ok(Extended::Auxiliary(Ok::<_, Refusal>(AuxiliaryAnswer::BackupView(Vec::new()))));
             }
             // A member closes the connection at a call that it does not know.
-            Extended::Added(_) => {
+            Extended::Auxiliary(_) => {
                 server.cut.notify_one();
                 return std::future::pending().await;
             }
