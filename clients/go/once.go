@@ -250,7 +250,7 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	if err != nil {
 		return nil, err
 	} else if answer == nil {
-		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "upgrade all members to record runs"}
+		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "the cluster cannot record runs yet: start all members, or upgrade them"}
 	}
 	r.isOpen = true
 	if taken := answer.Taken; taken != nil {

@@ -156,7 +156,7 @@ impl QueryError {
     /// The error if the cluster has not enabled a feature. It has no variant of its own, because programs match this
     /// enum exhaustively. The client makes it, so it does not depend on a server's wording.
     pub(crate) fn unsupported() -> Self {
-        QueryError::Refused("the cluster has not enabled this feature: upgrade all members first".to_owned())
+        QueryError::Refused("the cluster cannot record runs yet: start all members, or upgrade them".to_owned())
     }
 
     /// Returns whether the cluster does not support the call until its members are upgraded.
@@ -193,7 +193,7 @@ pub enum TransferError {
     /// The lock was lost before the transfer.
     #[error("the lock was lost before its transfer{}", fork::hint())]
     NotHeld,
-    /// The cluster does not allow transfers, for example because it runs an older version.
+    /// The cluster does not allow transfers, for example because it has not enabled them.
     #[error("{0}")]
     Denied(String),
     /// A quota or cluster limit was reached.

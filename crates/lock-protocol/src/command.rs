@@ -72,8 +72,7 @@ pub enum Command {
         set: LockSet,
     },
     /// Acquires a permit of a semaphore or joins the end of its queue (L33). The number of this
-    /// request identifies the permit. A client sends it only after `enable_permits` has succeeded,
-    /// and may repeat it while it is queued (L11).
+    /// request identifies the permit. A client may repeat it while it is queued (L11).
     AcquirePermit {
         /// The semaphore.
         name: LockName,

@@ -72,8 +72,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Asks the members for their state.
     fn overview(&mut self) -> impl Future<Output = Overview> + Send;
 
-    /// Asks one member for its version and the name of its cluster. `None` if it does not answer or
-    /// is too old.
+    /// Asks one member for its version and the name of its cluster. `None` if it does not answer.
     fn about(&self, _address: &str) -> impl Future<Output = Option<About>> + Send {
         std::future::ready(None)
     }

@@ -130,7 +130,7 @@ mod tests {
         (level.rules_fingerprint, level.authorities_fingerprint) = ("aa".into(), Some("bb".into()));
         Setup {
             id,
-            version: Some("0.1.4".into()),
+            version: Some("0.2.0".into()),
             level: Some(level),
             preferred: None,
             forwards: None,
@@ -149,11 +149,11 @@ mod tests {
         assert_eq!(compare(&[member(1), member(2), Setup { version: None, level: None, ..member(3) }]), [""; 0]);
         let mut level = Level::default();
         (level.rules_fingerprint, level.authorities_fingerprint) = ("none".into(), Some("cc".into()));
-        let (other, older) = (Setup { level: Some(level), ..member(2) }, Some("0.1.3".into()));
+        let (other, older) = (Setup { level: Some(level), ..member(2) }, Some("0.1.9".into()));
         assert_eq!(
             compare(&[member(1), other, Setup { version: older, level: None, ..member(3) }]),
             [
-                "the members' versions differ (0.1.3 on member 3; 0.1.4 on member 1, member 2): finish the upgrade",
+                "the members' versions differ (0.1.9 on member 3; 0.2.0 on member 1, member 2): finish the upgrade",
                 "the members' access rules differ (aa on member 1; none on member 2): install the same file on all members, \
                  and name it in their setting access-rules",
                 "the members' CA certificates differ (bb on member 1; cc on member 2): install the same file on all members",

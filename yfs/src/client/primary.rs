@@ -201,8 +201,8 @@ impl StoreClient {
 
     /// Sends a request until the primary answers it. Returns the answer, and the member that has given it.
     ///
-    /// `answer_timeout` is for the first attempt. Returns an error if the primary refuses the request itself, or
-    /// if no primary answers within [`OPERATION_TIMEOUT`].
+    /// `answer_timeout` is for the first attempt. Returns an error if the primary refuses the request itself, if
+    /// the members are outdated, or if no primary answers within [`OPERATION_TIMEOUT`].
     async fn call_for<T: Send + 'static>(
         &self,
         mut answer_timeout: Duration,

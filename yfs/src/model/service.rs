@@ -33,8 +33,8 @@ pub(crate) trait StoreService {
     /// Reads `count` blocks of an extent, from `first` on. A `count` beyond the end reads
     /// up to the end. `None` if this member does not have them.
     async fn get_extent(extent: ExtentId, first: u32, count: u32) -> Option<Bytes>;
-    /// Checks the whole file system. Returns one line for each problem.
-    async fn check() -> Result<Vec<String>, Refusal>;
+    /// Keeps the positions of the later calls. Its answer is a list of problems, which tells the caller to upgrade.
+    async fn retired_check() -> Result<Vec<String>, Refusal>;
     /// The state of the member.
     async fn status() -> StoreStatus;
     /// More about the state of the member. `None` if it has ended.

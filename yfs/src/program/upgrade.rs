@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use super::PROGRAM;
 use super::flags::AccessFlags;
-use crate::model::change::MountId;
 
 pub(super) async fn run(flags: AccessFlags) -> ExitCode {
     match Box::pin(upgrade(&flags)).await {
@@ -18,7 +17,5 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 
 async fn upgrade(flags: &AccessFlags) -> Result<(), String> {
     let store = flags.client()?;
-    store.upgrade().await.map_err(|error| error.to_string())??;
-    // An older primary reports success when the store has the newest format that this primary knows.
-    store.count_executed(MountId(0)).await.map(drop).map_err(|error| error.to_string())
+    store.upgrade().await.map_err(|error| error.to_string())?
 }

@@ -26,10 +26,9 @@ use super::disk::{Files, MemberDisk};
 use super::extents::{self, ExtentDir};
 use super::older_mounts::OlderMounts;
 use super::readers::Readers;
-use super::state::check::Checker;
+use super::state::answers;
 use super::state::machine::{Mount, Store};
-use super::state::rows::{Order, Rows};
-use super::state::{answers, keys};
+use super::state::rows::Rows;
 use super::{chores, scrub, sweeper};
 use crate::client::copies::Copies;
 use crate::client::credentials::Credentials;
@@ -202,14 +201,8 @@ impl StoreService for Service {
         spawn_blocking(move || self.extents.get(extent, first, count)).await.unwrap_or(None)
     }
 
-    async fn check(self, _: Context) -> Result<Vec<String>, Refusal> {
-        let rows = self.look_after(&Command::NOTHING, |store| store.all_rows()).await?;
-        let check = move || {
-            let mut checker = Checker::default();
-            rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
-            checker.finish()
-        };
-        spawn_blocking(check).await.map_err(|_| Refusal::Unavailable)
+    async fn retired_check(self, _: Context) -> Result<Vec<String>, Refusal> {
+        Ok(vec!["this version of 'yfs check' is too old for the store: upgrade it".to_owned()])
     }
 
     async fn status(self, _: Context) -> StoreStatus {
