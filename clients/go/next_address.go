@@ -41,10 +41,10 @@ func (s *search) complete(named lead) lead {
 	return named
 }
 
-// isLive reports whether the search still counts on a connection. One that neither accepts nor fails may have been
-// dropped behind a proxy, or its address may lead to another host by now.
+// isLive reports whether the search still counts on a connection. One that does not answer may have been dropped
+// behind a proxy. One that keeps refusing may lead to an isolated member, and its address to another host by now.
 func (s *search) isLive(m *spare) bool {
-	return m.conn.Err() == nil && (m.awaited.IsZero() || time.Since(m.awaited) < s.patience())
+	return m.conn.Err() == nil && m.refusals < refusalsMax && (m.asked.IsZero() || time.Since(m.asked) < s.patience())
 }
 
 func (s *search) liveSpares() (live []*spare) {

@@ -19,8 +19,10 @@ const (
 	fillPauseMax = time.Hour
 	// Dials for each missing member in the first attempt, if the addresses may lead to any member.
 	blindDialsMax = 8
-	// Bounds of the time for which a search counts on a spare connection.
+	// Bounds of the time for which a search waits for an answer on a spare connection.
 	patienceMin, patienceMax = time.Second, 6 * time.Second
+	// Refusals after which it no longer counts on one. The pauses between them add up to about 20 s and 16 spreads.
+	refusalsMax = 32
 	// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
 	pathTimeout = time.Second
 	// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
@@ -92,7 +94,7 @@ func (p *pace) retryPause(count int, lot float64, limit time.Duration) time.Dura
 // retryPauseLimit is the limit for a client with a session.
 func retryPauseLimit(lease time.Duration) time.Duration { return shorter(retryPauseMax, lease/10) }
 
-// patience is the time for which a search counts on a spare connection. With less, clients dial a new primary that is
+// patience is the time for which a search waits for a spare connection. With less, clients dial a new primary that is
 // only short of CPU time. With more, too little of the lease is left to replace a connection that a proxy has lost.
 func (p *pace) patience(lease time.Duration) time.Duration {
 	return shorter(longer(lease*2/5, patienceMin), patienceMax) + p.spread

@@ -50,7 +50,7 @@ func (e *keeper) serve(k *link) (next *wire.Conn, err error) {
 		switch health, cause := e.observe(k); health {
 		case prompt:
 			e.endSearch(k)
-			next, err = e.upkeep.step(ctx, k)
+			e.upkeep.step(ctx, k)
 		case late, silent:
 			e.beginSearch(k)
 			if e.search.isLeftLive = health == late; health == silent {

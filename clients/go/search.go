@@ -41,8 +41,6 @@ type search struct {
 
 // progress is what a search knows about one spare connection.
 type progress struct {
-	// Since when the search has waited for it, or zero.
-	awaited   time.Time
 	refusals  int
 	nextGreet time.Time
 }
@@ -56,7 +54,7 @@ func newSearch(p *pool, greet func(*wire.Conn) error, own *session, left *wire.C
 		own.mu.Unlock()
 	}
 	for _, m := range p.spares {
-		m.progress = progress{awaited: m.asked}
+		m.progress = progress{}
 		// The spare connections have the first step to themselves.
 		s.stepBegan = time.Now()
 	}
@@ -83,7 +81,7 @@ func (s *search) step(ctx context.Context, k *link) (*wire.Conn, error) {
 		return nil, err
 	}
 	e := s.pool.next(ctx, shorter(untilGreeting, untilDial), k)
-	if found, err := s.pool.outcome(e); found != nil || err != nil {
+	if found, err := s.outcome(e); found != nil || err != nil {
 		return found, err
 	}
 	if e.dial != nil {
@@ -103,11 +101,11 @@ func (s *search) step(ctx context.Context, k *link) (*wire.Conn, error) {
 }
 
 // outcome returns the connection that has accepted a greeting, or the error that every primary would repeat.
-func (p *pool) outcome(e event) (*wire.Conn, error) {
+func (s *search) outcome(e event) (*wire.Conn, error) {
 	if last := (final{}); errors.As(e.err, &last) {
 		return nil, last.error
 	} else if e.isGreeting && e.err == nil && e.spare.conn.Err() == nil {
-		return p.take(e.spare), nil
+		return s.pool.take(e.spare), nil
 	}
 	return nil, nil
 }
@@ -121,16 +119,13 @@ func (s *search) greetSpares() time.Duration {
 		if s.isLeftLive && m.conn.Member == s.left.Member {
 			continue
 		}
-		if m.awaited.IsZero() {
-			m.awaited = now
-		}
-		if s.isLive(m) {
-			wait = shorter(wait, m.awaited.Add(s.patience()).Sub(now))
-		}
 		if pause := m.nextGreet.Sub(now); pause > 0 {
 			wait = shorter(wait, pause)
 		} else if m.asked.IsZero() {
 			s.pool.call(m, s.ask)
+		}
+		if !m.asked.IsZero() && s.isLive(m) {
+			wait = shorter(wait, m.asked.Add(s.patience()).Sub(now))
 		}
 	}
 	return wait

@@ -71,6 +71,24 @@ func TestC4AClientFollowsItsAddressToANewClusterWhileTheOldHostHangs(t *testing.
 	must(searching(limited(t), newPool(client), hangsIn(client.route.cluster)).get())(t).Close(errClosed)
 }
 
+func TestL32ALongElectionCostsNoSecondConnection(t *testing.T) {
+	var dials, refusals atomic.Int32
+	client := clientAmong(t, time.Second, func(string) string {
+		dials.Add(1)
+		return ownID
+	}, "member:1")
+	client.route.onMembers(map[uint64]wire.Member{1: {Address: "member:1"}})
+	found := searching(limited(t), newPool(client), func(*wire.Conn) error {
+		// The pauses between these refusals add up to more than twice the patience.
+		if refusals.Add(1) <= 10 {
+			return &wire.Refusal{Kind: wire.RefusedViewChanging}
+		}
+		return nil
+	})
+	must(found.get())(t).Close(errClosed)
+	equal(t, dials.Load(), 1)
+}
+
 func TestL32TheSearchDialsTheAddressesOfTheSharedCases(t *testing.T) {
 	cases := strings.Split(string(must(os.ReadFile("../../spec/search.txt"))(t)), "\ncase ")[1:]
 	equal(t, len(cases) > 0, true)
@@ -96,8 +114,9 @@ func TestL32TheSearchDialsTheAddressesOfTheSharedCases(t *testing.T) {
 			case "left":
 				s.left, s.isLeftLive = conn, words[3] == "late"
 			case "spare":
-				states := map[string]progress{"rejected": {refusals: 1}, "expired": {awaited: time.Unix(1, 0)}}
-				s.pool.add(conn).progress = states[words[3]]
+				m := s.pool.add(conn)
+				m.refusals = map[string]int{"rejected": 1, "exhausted": 32}[words[3]]
+				m.asked = map[string]time.Time{"waiting": time.Now(), "expired": time.Unix(1, 0)}[words[3]]
 			case "running":
 				s.pool.dials = append(s.pool.dials, &dial{endpoint: addresses(words[1])[0]})
 			case "lead":

@@ -157,6 +157,28 @@ func TestL32APrimaryThatAnswersOnlyStatusCallsIsLeftForTheNextOne(t *testing.T) 
 	h.expectServed(t, [3]int{1, 1, 1})
 }
 
+// A primary that was replaced while it hung may accept the session when it resumes.
+func TestL32AGreetingThatIsAcceptedAfterItsSearchLeavesItsConnectionSpare(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	var k *link
+	until(t, "a link", client, func(s *session) bool {
+		k = s.link
+		return k != nil
+	})
+	u := upkeep{pool: newPool(client)}
+	defer u.pool.close()
+	u.restart()
+	dial := func(context.Context, string, string) (net.Conn, error) { return welcoming(ownID), nil }
+	former := u.pool.add(must(wire.Dial(ctx, dial, "former:1", 0, nil))(t))
+
+	u.pool.call(former, func(*wire.Conn) event { return event{isGreeting: true} })
+	for !former.asked.IsZero() {
+		check(t, ctx.Err())
+		u.step(ctx, k)
+	}
+	equal(t, u.pool.of(former.conn.Member) == former, true)
+}
+
 func TestL32AMemberOutOfReachGetsFewerDialsUntilTheViewChanges(t *testing.T) {
 	client, _ := queuedClient(t, time.Hour, "tunnel:1")
 	client.route.onMembers(map[uint64]wire.Member{

@@ -35,9 +35,10 @@ func (u *upkeep) restart() {
 	u.linked, u.last, u.awaitsView, u.plan = time.Now(), time.Time{}, false, nil
 }
 
-// step does what is due, and waits for one event or for a change of the link. It returns a connection or an error if
-// that is the late result of a search.
-func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
+// step does what is due, and waits for one event or for a change of the link.
+//
+// It ignores the late answer to a search's greeting, which may come from a primary that was replaced while it hung.
+func (u *upkeep) step(ctx context.Context, k *link) {
 	s := k.session
 	s.enter()
 	due, hasView, view := u.last.Add(upkeepInterval), !k.needsView, k.view
@@ -54,7 +55,7 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 
 	if isDue {
 		u.checkSpares()
-		return nil, nil
+		return
 	}
 	if u.awaitsView && hasView {
 		u.awaitsView = false
@@ -65,7 +66,6 @@ func (u *upkeep) step(ctx context.Context, k *link) (*wire.Conn, error) {
 	if e.dial != nil {
 		u.onDialled(k.conn, e.dial, e.err)
 	}
-	return u.pool.outcome(e)
 }
 
 // checkSpares calls status on each spare connection, and gives up those that have not answered since the last time.
