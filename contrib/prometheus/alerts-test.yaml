@@ -351,6 +351,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="PlumeriaResourceNearLimit", job="a"}', value: 1}
 
+  - name: a member declines spare connections for a while
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x40}
+      - {series: 'plumeria_connections_refused_total{job="a", instance="a1", reason="spare"}', values: 0x10 5x29}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaNoRoomForSpareConnections", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
+
   - name: a client stays near its quota
     interval: 1m
     input_series:

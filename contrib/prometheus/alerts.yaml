@@ -362,6 +362,15 @@ groups:
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
           description: "`lockctl usage` shows which clients use them."
 
+      - alert: PlumeriaNoRoomForSpareConnections
+        expr: increase(plumeria_connections_refused_total{reason="spare"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#many-clients
+          summary: "{{ $labels.instance }} has no room for the spare connections of all clients."
+          description: A failover would be slower. Raise the member's open file limit.
+
       - alert: PlumeriaQuotaNearLimit
         expr: max by (job, identity, resource) (plumeria_identity_quota_used_ratio) > 0.9
         for: 15m
