@@ -163,6 +163,8 @@ spec:
   ordinals: {start: 1}
   # A member is ready only when a majority runs, so all must start at once.
   podManagementPolicy: Parallel
+  # Time for clients to connect to a restarted member before an update stops the next one.
+  minReadySeconds: 45
   selector:
     matchLabels:
       app.kubernetes.io/name: "plumeria"

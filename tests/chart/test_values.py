@@ -64,6 +64,7 @@ class Manifest(TestCase):
         self.assertLessEqual(old.keys(), new.keys())
         for objects in (old, new):
             del objects["StatefulSet/plumeria"]["spec"]["template"]
+        del new["StatefulSet/plumeria"]["spec"]["minReadySeconds"]
         for name in old:
             self.assertEqual(old[name]["spec"], new[name]["spec"])
 
