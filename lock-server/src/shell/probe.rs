@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::try_join;
+use futures::future::{join_all, try_join};
 use futures::stream::FuturesUnordered;
 use lock_protocol::{
     AuxiliaryAnswer, AuxiliaryCall, Extended, Level, LockServiceClient, LockServiceRequest, LockServiceResponse,
     MemberStatus, Refusal,
 };
 use rsm::ClusterId;
+use rsm_service::STUCK_WELCOME_MAX;
 use tarpc::context;
 use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
@@ -34,6 +35,17 @@ pub(crate) async fn ask_all(
         answers.extend(answer);
     }
     answers
+}
+
+/// Returns an address at which a member refuses clients, and its reason. [`ask_all`] gets no answer from such a member.
+///
+/// A member with a stuck replica thread refuses only after a while, so this is slow if a host is silent.
+pub(crate) async fn find_refusal(addresses: &[Endpoint], tls: Option<&Tls>) -> Option<(Endpoint, String)> {
+    let refusal_at = async |address: &Endpoint| match try_probe(address, tls, STUCK_WELCOME_MAX + PROBE_MAX).await {
+        Err(DialError::Refused(reason)) => Some((address.clone(), reason)),
+        _ => None,
+    };
+    join_all(addresses.iter().map(refusal_at)).await.into_iter().flatten().next()
 }
 
 async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {

@@ -7,10 +7,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use test_cluster::wait::found;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::metrics::{get, watched};
-use crate::cluster::{Client, Cluster, DEADLINE, call, context, dial, free_ports, run, token};
-use lock_protocol::{Outcome, Refusal, Role};
+use crate::cluster::{Client, Cluster, DEADLINE, call, context, dial, free_ports, output, run, token};
+use lock_protocol::{Outcome, Refusal, Role, SessionProof};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -101,6 +102,67 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
         assert_eq!(send(&control, "clear"), "ok");
         call(async { status.await.expect("no panic") }).await.expect("the connection has stayed open");
         found("a ready member", async || readiness("200").await).await;
+    });
+}
+
+/// Starts a single member, and returns when its replica thread is stuck.
+async fn stuck_member() -> Cluster {
+    let (mut cluster, ports) = watched(1);
+    let control = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.extra[0].extend(["--test-control".into(), control.clone()]);
+    cluster.spawn(1);
+    cluster.primary().await;
+    assert_eq!(send(&control, "arm stuck"), "ok");
+    found("a stuck member", async || get(ports[0], "/readyz").await.1.contains("stuck").then_some(())).await;
+    cluster
+}
+
+#[test]
+fn a_stuck_member_closes_the_connection_of_a_client_that_gives_up_on_its_welcome() {
+    run(async {
+        let cluster = stuck_member().await;
+        let mut socket = tokio::net::TcpStream::connect(cluster.endpoints[0].to_string()).await.expect("connected");
+        let hello = [&b"PLUMERIA\x01\x00\x02"[..], &[0; 40]].concat();
+        socket.write_all(&hello).await.expect("written");
+        socket.shutdown().await.expect("shut down");
+        let mut answer = Vec::new();
+        tokio::time::timeout(DEADLINE, socket.read_to_end(&mut answer)).await.expect("closed").expect("read");
+        assert_eq!(String::from_utf8_lossy(&answer), "", "it does not wait until its refusal is due");
+    });
+}
+
+#[test]
+fn a_restore_is_refused_while_a_member_at_a_configured_address_is_stuck() {
+    run(async {
+        let cluster = stuck_member().await;
+        let data = format!("--data-dir={}", cluster.disk(1).join("restored").display());
+        let members = format!("--cluster=1={}", cluster.endpoints[0]);
+        let ended = output(&["restore", "--id=1", "--max-lease=0s", &members, &data]);
+        let text = String::from_utf8_lossy(&ended.stderr);
+        assert!(!ended.status.success() && text.contains("has been stuck for"), "{text}");
+    });
+}
+
+#[test]
+fn a_primary_that_was_replaced_while_it_was_stuck_attaches_no_session() {
+    run(async {
+        let (cluster, controls) = with_break_points().await;
+        let client = Client::open(&cluster, LONG).await;
+        let former = cluster.primary().await;
+        assert_eq!(send(&controls[former - 1], "arm stuck"), "ok");
+        // A stuck member answers nothing.
+        let answer = || tokio::time::timeout(Duration::from_secs(1), client.service.status(context()));
+        found("a stuck member", async || answer().await.err()).await;
+
+        let proof = SessionProof { session: client.session, nonce: client.nonce };
+        let resume = async {
+            let successor = async || cluster.status(former % 3 + 1).await?.view;
+            found("a successor", async || successor().await.filter(|view| view.primary != former as u64)).await;
+            assert!(answer().await.is_err(), "it is still stuck, and has read the attach");
+            assert_eq!(send(&controls[former - 1], "clear"), "ok");
+        };
+        let (attached, ()) = tokio::join!(biased; call(client.service.attach(context(), vec![proof])), resume);
+        attached.expect("an answer").expect_err("it is no longer the primary");
     });
 }
 

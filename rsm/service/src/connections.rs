@@ -20,6 +20,7 @@ use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use rsm::{Handle, PeerError};
 use rustix::process::{Resource, getrlimit};
+use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listener, Role, Tls, Wanted, Welcome};
 
@@ -40,6 +41,11 @@ const SPARES_TAKEN_SIXTEENTHS: usize = 12;
 /// Sixteenths above which it closes spare connections, until it is back at [`SPARES_TAKEN_SIXTEENTHS`]. The lowest
 /// limit that refuses other connections is that of [`forwarded_max`], at 14.
 const SPARES_KEPT_SIXTEENTHS: usize = 13;
+/// The same for a caller that has not shown a certificate yet, and so may be a stranger.
+const SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS: usize = 14;
+/// Longest time for which a member with a stuck replica thread holds a welcome. A client starts further dials while it
+/// waits for one, but pauses after a refusal. No client waits longer.
+pub const STUCK_WELCOME_MAX: Duration = Duration::from_secs(10);
 /// Most connections that are accepted before other tasks run. When all clients reconnect, the
 /// requests of a group can share one flush. A larger group would delay the messages of members.
 const ACCEPTS_AT_ONCE: u64 = 8;
@@ -60,8 +66,8 @@ pub trait Clients: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason for the metrics, and one line for the client.
-    fn check(&self, _connection: &Connection) -> impl Future<Output = Result<(), (TurnedAway, String)>> + Send {
-        std::future::ready(Ok(()))
+    fn check(&self, _connection: &Connection) -> Result<(), (TurnedAway, String)> {
+        Ok(())
     }
 
     /// Serves an accepted connection until it ends. [`serve_calls`](crate::serve_calls) does this
@@ -199,7 +205,7 @@ async fn serve<C: Clients>(
     if let Some(reason) = edge.reason_to_decline(wanted) {
         return Box::pin(connection.decline(edge.tls.is_some(), &reason)).await;
     }
-    edge.make_room().await;
+    edge.make_room(SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS).await;
 
     if let Some(problem) = connection.balancer_mistake() {
         // A misconfigured load balancer sends HTTP or the PROXY protocol. The log names that mistake. Such a connection
@@ -217,6 +223,7 @@ async fn serve<C: Clients>(
     } else if port == Port::Forwarding && !connection.is_forwarded() {
         // A connection is forwarded at most once, and not at all if it asks for this member.
         if wanted.is_none() {
+            edge.make_room(SPARES_KEPT_SIXTEENTHS).await;
             // `None` means that the relay has ended, or that there was no room for it. The future is boxed, so that the
             // tasks of other connections do not have the memory of a relay.
             let Some(unsent) = Box::pin(edge.forward(connection)).await else { return };
@@ -242,6 +249,9 @@ async fn serve<C: Clients>(
         Err(error) => return edge.on_hello_error(&mut connection, &peer, error).await,
     };
     if hello.role != Role::Peer {
+        if wanted.is_none() {
+            edge.make_room(SPARES_KEPT_SIXTEENTHS).await;
+        }
         return edge.serve_client(connection, &peer, &hello).await;
     }
     // The forwarding port leads to the primary, which need not be the member that the caller wants.
@@ -315,10 +325,10 @@ impl<C: Clients> Edge<C> {
         None
     }
 
-    /// Closes spare connections if the member is getting full.
-    async fn make_room(&self) {
+    /// Closes spare connections if the member has more connections than this part of its limit.
+    async fn make_room(&self, kept_sixteenths: usize) {
         let open = self.open.load(Ordering::Relaxed);
-        if open <= self.sixteenths(SPARES_KEPT_SIXTEENTHS) {
+        if open <= self.sixteenths(kept_sixteenths) {
             return;
         }
         let closed = self.clients.close_spares(open - self.sixteenths(SPARES_TAKEN_SIXTEENTHS));
@@ -448,7 +458,7 @@ impl<C: Clients> Edge<C> {
     }
 
     /// Whether to accept a client's connection. If not, one line for the client says why.
-    async fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
+    fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let (member, cluster) = (self.handle.member(), self.cluster());
         if self.open.load(Ordering::Relaxed) > self.clients_max {
             let full = format!("member {member} has {} client connections: try again later", self.clients_max);
@@ -459,12 +469,21 @@ impl<C: Clients> Edge<C> {
             let other = format!("member {member} belongs to cluster {ours}, not {theirs}: correct the addresses");
             return Err((TurnedAway::OtherCluster, other));
         }
-        self.clients.check(connection).await
+        self.clients.check(connection)
     }
 
     /// Welcomes a client and serves it until the connection ends, or refuses it.
     async fn serve_client(&self, mut connection: Connection, peer: &str, hello: &Hello) {
-        if let Err((reason, line)) = self.check(&connection, hello).await {
+        let running = tokio::select! {
+            biased;
+            running = self.watch.check_not_stuck(&self.handle, STUCK_WELCOME_MAX) => running,
+            // A client sends nothing before the welcome, so it has given up.
+            _ = connection.read_u8() => return,
+        };
+        if let Err(line) = running {
+            return self.refuse(&mut connection, peer, TurnedAway::Stuck, line).await;
+        }
+        if let Err((reason, line)) = self.check(&connection, hello) {
             return self.refuse(&mut connection, peer, reason, line).await;
         }
         let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };

@@ -15,7 +15,7 @@ use crate::reachability::Reachability;
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The replica thread begins a round every few milliseconds. Without one for this time, it is *stuck*. This is the
 /// longest election timeout, so the others have replaced a stuck primary, however slow its CPU or disk usually is.
-const STUCK_AFTER: Duration = Duration::from_secs(2);
+pub const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// Time in which the replica thread begins its next round after the whole process was paused.
 const WAKING_TIME: Duration = Duration::from_millis(250);
 /// Time between two looks at a stuck replica thread.
@@ -107,7 +107,7 @@ impl MemberWatch {
     ///
     /// # Errors
     /// One line if it is still stuck.
-    pub async fn check_not_stuck(&self, handle: &Handle, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn check_not_stuck(&self, handle: &Handle, limit: Duration) -> Result<(), String> {
         drop(tokio::time::timeout(limit, self.wait_while_stuck(handle)).await);
         why_stuck(handle).map_or(Ok(()), Err)
     }

@@ -20,7 +20,8 @@
 //! A cluster is *active* if it serves and its wait does not stand still. Only an active cluster can grant a lock before
 //! an operator acts. A restore that stands still can be a mistake, so it must not cost another cluster any data.
 //!
-//! 4. **A restore is refused while the cluster that it would replace is active at a configured address.**
+//! 4. **A restore is refused while the cluster that it would replace is active at a configured address.** A member
+//!    that refuses clients there, for example because its replica thread is stuck, counts as active.
 //! 5. **A member with a store does not start while another cluster is active at a configured or stored address**,
 //!    unless its own cluster is active, too. If the primary of a cluster with its name confirms that, and the address
 //!    is current, it records it and stays stopped until an operator acts. Otherwise a restart of the new cluster would

@@ -19,7 +19,6 @@ mod service;
 mod sessions;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::Abortable;
@@ -56,9 +55,6 @@ pub(crate) use sessions::ATTACHES_MAX;
 
 /// Most queries that are under way in the log, over all connections.
 pub(crate) const QUERIES_MAX: usize = 16;
-/// Longest time for which a member with a stuck replica thread holds a welcome. A client starts further dials while it
-/// waits for one, but pauses after a refusal. No client waits longer.
-const STUCK_WELCOME_MAX: Duration = Duration::from_secs(10);
 
 /// What all connections share.
 pub(crate) struct Edge {
@@ -141,11 +137,7 @@ impl Drop for Edge {
 }
 
 impl Clients for Edge {
-    async fn check(&self, connection: &Connection) -> Result<(), (TurnedAway, String)> {
-        self.members
-            .check_not_stuck(&self.handle, STUCK_WELCOME_MAX)
-            .await
-            .map_err(|reason| (TurnedAway::Stuck, reason))?;
+    fn check(&self, connection: &Connection) -> Result<(), (TurnedAway, String)> {
         if self.tls.is_some() {
             let identity = self.caller(self.names(connection)).identity();
             let is_path_full = connection.forwarder().is_some_and(|it| self.resources.forwarders.has_only_reserve(it));

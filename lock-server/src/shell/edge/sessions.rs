@@ -2,12 +2,13 @@
 //! fetches their notices.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_protocol::{
     KeepAlive, Load, LockName, NOTICE_WAIT_MAX_MS, Refusal, RenewedSessions, RenewedWaits, SESSIONS_IN_CALL_MAX,
     SessionId, SessionNotices, SessionProof, SessionWaits, WaitsVersion,
 };
+use rsm_service::STUCK_AFTER;
 
 use super::access::Action;
 use super::service::Service;
@@ -50,11 +51,13 @@ impl Service {
         }
 
         let proofs: Arc<[SessionProof]> = proofs.into();
+        let (silence, asked) = (edge.handle.silent_for(), Instant::now());
         // `find` also attaches each session whose proof is right.
         let mut found = self.find(&proofs).await?;
-        if found.contains(&Found::Later) {
-            // A replaced primary lacks the newest sessions. After the confirmation, this member has every session that
-            // was opened before the call.
+        let may_have_been_stuck = silence + asked.elapsed() >= STUCK_AFTER;
+        if may_have_been_stuck || found.contains(&Found::Later) {
+            // A replaced primary lacks the newest sessions, and must not draw clients away from its successor. After
+            // the confirmation, this member has every session that was opened before the call.
             self.confirm_primary().await?;
             found = self.find(&proofs).await?;
         }

@@ -20,7 +20,7 @@ use crate::core::restore::plan::{Request, plan};
 use crate::shell::backup::now_us;
 use crate::shell::options::settings;
 use crate::shell::options::table::LockSettings;
-use crate::shell::probe::ask_all;
+use crate::shell::probe::{ask_all, find_refusal};
 use crate::shell::program::PROGRAM;
 
 /// `lock-server restore`.
@@ -100,7 +100,12 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
         wants_clock_tokens: admission.table.wants_clock_tokens(),
         now_us: now_us(),
     };
-    let addresses = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
+    let addresses: Vec<_> = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
+    if let Some((address, reason)) = find_refusal(&addresses, node.tls.as_ref()).await {
+        return Err(format!(
+            "a member runs at {address} and may still serve, so nothing was restored: stop it first (it says: {reason})"
+        ));
+    }
     let answers = ask_all(addresses, node.tls.as_ref(), |_| false).await;
     let plan = plan(sources, &request, &answers).map_err(|refusal| report::refusal(&refusal))?;
 
