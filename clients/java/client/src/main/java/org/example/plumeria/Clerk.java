@@ -313,7 +313,7 @@ final class Clerk {
         if (!isStarted) {
             isStarted = true;
             writer.start();
-            Threads.start("reader", () -> runOrClose(keeper::run));
+            keeper.start();
         }
     }
 
@@ -458,12 +458,12 @@ final class Clerk {
         if (ended == null) {
             return;
         }
+        session = null;
+        sessionEndedAt = now;
         if (link != null) {
             link.end(new IOException(why));
         }
-        session = null;
-        sessionEndedAt = now;
-        keeper.pool.wake();
+        keeper.startOver();
         ticker.soon();
         isLive = false;
         if (!isClosing) {
@@ -489,9 +489,9 @@ final class Clerk {
         }
         isClosing = true;
         failWaiters(this::closed);
+        keeper.stop();
         endSession("the client is closed");
         queries.failAll(this::closed);
-        keeper.stop();
         ticker.cancel();
         blocks.stop();
         longWaits.stop();

@@ -1,108 +1,83 @@
 package org.example.plumeria;
 
 import java.io.IOException;
-import java.util.ArrayList;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.SocketAddress;
+import java.net.UnixDomainSocketAddress;
+import java.nio.channels.UnsupportedAddressTypeException;
+import java.util.Arrays;
 import java.util.List;
-import java.util.concurrent.Future;
 import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.MemberSet;
+import org.example.plumeria.wire.Tls;
 import org.jspecify.annotations.Nullable;
 
-/**
- * Opens one connection for a peer in the background. The monitor of the {@link Pool} guards it.
- *
- * <p>A load balancer may lead to a member that hangs, so the dial of such an address has overlapping attempts. Only one
- * of them waits long for its welcome, so at most five are open.
- */
+/** Opens one connection outside a step. Any thread may cancel it. */
 final class Dial {
-    /** Monotonic time of the first attempt. */
-    final long begins;
-
-    private final Pool pool;
-    private final Pool.Peer peer;
-    private final long timeout;
-    private final List<Future<?>> attempts = new ArrayList<>();
-    /** The attempt that waits long. */
-    private @Nullable Future<?> patient;
-    /** Number of attempts that have not failed. */
-    private int running;
-    /** Monotonic time of the next attempt. */
-    private long nextAttempt;
-
-    /** The timeout limits the TCP connect. Nothing happens until {@link #advance} is called. */
-    Dial(Pool pool, Pool.Peer peer, long timeout, long begins) {
-        this.pool = pool;
-        this.peer = peer;
-        this.timeout = timeout;
-        this.begins = begins;
-        nextAttempt = begins;
+    private interface Exchange {
+        void run() throws IOException;
     }
 
-    boolean isUnderWay() {
-        return peer.dial == this;
+    final Endpoint endpoint;
+    /** The members that may answer. Only the dial of a spare connection names some. */
+    final MemberSet wanted;
+
+    private volatile @Nullable Connection opening;
+    private volatile boolean isCancelled;
+
+    Dial(Endpoint endpoint, MemberSet wanted) {
+        this.endpoint = endpoint;
+        this.wanted = wanted;
     }
 
-    /** Starts an attempt if one is due, and returns the monotonic time of the next. */
-    long advance() {
-        if (Clerk.mono() >= nextAttempt) {
-            boolean overlaps = pool.route.mayBeShared(peer.endpoint);
-            nextAttempt = overlaps ? Clerk.mono() + Pace.overlapInterval(timeout) : Long.MAX_VALUE;
-            running++;
+    /** Tries all addresses of a name. At the last one it waits longer for the welcome, to keep its place in the queue. */
+    Connection run(@Nullable Tls tls, long timeout, long welcomeTimeout) throws IOException {
+        List<? extends SocketAddress> addresses = endpoint.isUnix()
+                ? List.of(UnixDomainSocketAddress.of(endpoint.host()))
+                : Arrays.stream(InetAddress.getAllByName(endpoint.host()))
+                        .map(host -> new InetSocketAddress(host, endpoint.port()))
+                        .toList();
+        IOException failure = Route.silence();
+        for (SocketAddress address : addresses) {
             try {
-                attempt();
-            } catch (OutOfMemoryError e) {
-                onFailure(new IOException("the dial failed: " + e, e));
-            }
-        }
-        return nextAttempt;
-    }
-
-    /** The interrupt closes each socket before TLS can send an alert, so a member sees that its client has left. */
-    void abandon() {
-        peer.dial = null;
-        attempts.forEach(attempt -> attempt.cancel(true));
-    }
-
-    private void attempt() {
-        attempts.removeIf(Future::isDone);
-        boolean isPatient = patient == null || patient.isDone();
-        long welcomeTimeout = isPatient ? Math.max(timeout, pool.route.welcomeTimeout()) : 2 * timeout;
-        Future<?> attempt = Threads.DIALS.submit(() -> {
-            try {
-                onWelcome(pool.route.dial(peer.endpoint, timeout, welcomeTimeout));
+                Connection connection = new Connection(endpoint, address);
+                opening = connection;
+                if (isCancelled) {
+                    cancel();
+                }
+                within(connection, timeout, connection::connect);
+                boolean isLast = address.equals(addresses.get(addresses.size() - 1));
+                within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted));
+                return connection;
             } catch (IOException e) {
-                onFailure(e);
-            } catch (RuntimeException | Error e) {
-                onFailure(new IOException("the dial failed: " + e, e));
+                failure = e;
+            } catch (UnsupportedAddressTypeException e) {
+                failure = new IOException("this JVM cannot dial " + address, e);
             }
-        });
-        attempts.add(attempt);
-        if (isPatient) {
-            patient = attempt;
+        }
+        throw failure;
+    }
+
+    /** Closes the socket, also if the dial has just succeeded. It never blocks. */
+    void cancel() {
+        isCancelled = true;
+        Connection connection = opening;
+        if (connection != null) {
+            connection.close(Route.silence());
         }
     }
 
-    private void onWelcome(Connection connection) {
-        synchronized (pool) {
-            if (!isUnderWay()) {
-                connection.close(Route.silence());
-                return;
-            }
-            // This thread has finished with the connection, so its own interrupt closes nothing.
-            abandon();
-            // If the peer has a connection, that one was silent and has lost the race.
-            peer.disconnect(Route.silence());
-            peer.connection = connection;
-            pool.wake();
-        }
-    }
-
-    private void onFailure(IOException failure) {
-        synchronized (pool) {
-            if (--running == 0 && isUnderWay()) {
-                peer.dial = null;
-                peer.failure = failure;
-                pool.wake();
-            }
+    /** Closes the connection if the exchange takes too long or fails. */
+    private static void within(Connection connection, long timeout, Exchange exchange) throws IOException {
+        Timer deadline = Timer.after(timeout, () -> connection.close(Route.silence()));
+        try {
+            exchange.run();
+        } catch (IOException e) {
+            throw connection.close(e);
+        } finally {
+            deadline.cancel();
         }
     }
 }

@@ -4,17 +4,20 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.security.SecureRandom;
 import java.util.Optional;
-import org.example.plumeria.Search.Found;
-import org.example.plumeria.Search.Start;
+import org.example.plumeria.Lateness.Health;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The thread that finds the primary, makes a link to it, and reads that link's answers, until the client stops.
+ * Keeps the client linked to the primary. It has no thread of its own, and acts in the clerk's steps.
  *
- * <p>A client makes before it breaks (L32). While a link is late or silent, this thread keeps reading it, and a second
- * thread asks other members or searches. docs/internals/client-protocol.md lists the rules under "Connection rules".
+ * <p>A client makes before it breaks (L32). While its link is prompt, {@link Upkeep} holds a spare connection to each
+ * other member. Otherwise a {@link Search} runs, but the link stays in use until the session is attached elsewhere.
+ * docs/internals/client-protocol.md lists the rules under "Connection rules".
+ *
+ * <p>Invariant: all spare connections and dials belong to the current session, or to the search for a new one.
  */
 final class Keeper {
     static final SecureRandom SECRETS = new SecureRandom();
@@ -22,137 +25,263 @@ final class Keeper {
     final Route route;
     final Pool pool;
     private final Clerk clerk;
+    private final Upkeep upkeep;
 
-    /** Held by the thread that asks or searches, so that only one errand at a time uses the pool. */
-    private final Object errandLock = new Object();
-    /** What a search beside a silent link has found. {@link #errandLock} guards it. */
-    private @Nullable Found replacement;
-
-    private Start nextStart = new Start(null, Optional.empty(), 0);
-    /** Number of searches since a primary has served. The pause before a search grows with it. */
-    private int searches;
+    /** Null while the link is prompt. */
+    private @Nullable Search search;
+    /** Monotonic time at which the search or the upkeep needs to advance. */
+    private long due = Long.MAX_VALUE;
+    /** Number of links in a row that have ended before they served a session. */
+    private int failures;
+    /** Whether the listener was told that the session has no primary. */
+    private boolean isDisconnected;
     /** Whether the log has reported the current outage. */
     private boolean hasWarned;
 
+    private boolean isRunning;
+
     Keeper(Clerk clerk) {
         this.clerk = clerk;
-        route = new Route(clerk.settings, clerk.pace);
-        pool = new Pool(route);
+        route = new Route(clerk.settings.endpoints());
+        pool = new Pool(clerk);
+        upkeep = new Upkeep(clerk, route, pool);
+    }
+
+    void start() {
+        isRunning = true;
+        Threads.CONNECTIONS.execute(
+                () -> AddressCache.warning(clerk.settings).ifPresent(text -> clerk.log(Level.WARNING, text, null)));
+        startOver();
     }
 
     void stop() {
-        pool.stop();
+        isRunning = false;
+        search = null;
+        pool.clear();
     }
 
-    void run() {
-        AddressCache.warning(clerk.settings).ifPresent(text -> clerk.log(Level.WARNING, text, null));
-        while (!pool.isStopped()) {
-            try {
-                Found found = findPrimary();
-                if (found != null) {
-                    clerk.get(() -> link(found)).ifPresent(link -> serve(link, found.connection().endpoint));
-                }
-            } catch (RuntimeException | Error e) {
-                onError(clerk.link, e);
-            }
+    /** Closes all connections, and searches for a primary that opens a new session. */
+    void startOver() {
+        pool.clear();
+        if (isRunning) {
+            search = new Search(clerk, null);
+            delayAfterFailures(search);
+            wake();
         }
     }
 
-    /** Outside a step, a lack of memory or threads damages only the connection. */
-    private void onError(@Nullable Link link, Throwable error) {
+    /** Makes the keeper advance in a step of its own, so it is safe to call in the middle of any change. */
+    void wake() {
+        due = clerk.now;
+        clerk.ticker.plan();
+    }
+
+    /** Monotonic time at which the keeper or the link's health needs a tick. */
+    long nextDue() {
+        Link link = clerk.link;
+        return link == null ? due : Math.min(due, link.lateness.nextDue());
+    }
+
+    void onTick() {
+        if (clerk.now >= due) {
+            advance();
+        }
+    }
+
+    /** Handles the end of a dial or call. Call it outside a step. */
+    void onEvent(Runnable report) {
+        clerk.runOrClose(() -> clerk.step(() -> {
+            report.run();
+            advance();
+            clerk.ticker.plan();
+        }));
+    }
+
+    private void advance() {
+        due = Long.MAX_VALUE;
+        Link link = clerk.link;
         if (link != null) {
-            clerk.step(() -> link.end(new IOException("the client has failed to use it: " + error, error)));
+            observe(link);
         }
-        clerk.log(Level.WARNING, "the connection to the cluster has failed", error);
+        long next = Long.MAX_VALUE;
+        if (search != null) {
+            next = search.advance();
+        } else if (link != null) {
+            next = upkeep.advance(link);
+        }
+        // That call may have woken the keeper.
+        due = Math.min(due, next);
     }
 
-    private @Nullable Found findPrimary() {
-        synchronized (errandLock) {
-            int failedRounds = searches++;
-            Found found = replacement;
-            replacement = null;
-            return found != null
-                    ? found
-                    : clerk.get(() -> new Search(clerk, nextStart, () -> true)).run(failedRounds);
+    /** Begins or ends the search beside a link. */
+    private void observe(Link link) {
+        link.lateness.hasOthers = !pool.spares.isEmpty() || route.hasOtherAddress(link.connection);
+        Health health = link.lateness.health;
+        if (health != Health.PROMPT) {
+            beginSearch(link).choice.isLeftLive = health == Health.LATE;
+        } else if (search != null) {
+            onRecovered(link);
+        }
+        if (health == Health.SILENT) {
+            onDisconnected(link.connection.endpoint, Route.silence());
         }
     }
 
-    /** Returns no link if the session has ended since the search. */
-    private Optional<Link> link(Found found) {
-        Session session = found.session();
-        Connection connection = found.connection();
-        if (pool.isStopped() || (!found.isNew() && clerk.session != session)) {
+    private Search beginSearch(Link link) {
+        if (search == null) {
+            search = new Search(clerk, link.connection);
+            upkeep.dropPlan();
+        }
+        return search;
+    }
+
+    /** Dials of other members go on, because they yield spare connections. */
+    private void onRecovered(Link link) {
+        Connection current = link.connection;
+        search = null;
+        route.forgetFailures();
+        pool.cancelDials(dial -> dial.endpoint.equals(current.endpoint));
+        pool.closeMember(current.member());
+        if (isDisconnected) {
+            onConnected(current.endpoint);
+            link.reclaimNotices();
+        }
+    }
+
+    /** Follows the failure of the link's connection, or a rejection by its member. */
+    void onLinkEnded(Link link, IOException why) {
+        failures = link.hasServed ? 0 : failures + 1;
+        if (clerk.session == null) {
+            return;
+        }
+        boolean isSudden = search == null;
+        Search running = beginSearch(link);
+        running.choice.isLeftLive = false;
+        Optional<Spare> former = keepAsSpare(link);
+        if (why instanceof Refusal refusal) {
+            Lead named = Lead.of(link.connection, refusal);
+            former.ifPresentOrElse(spare -> running.onRejected(spare, named, why), () -> running.onLead(named, null));
+        }
+        onDisconnected(link.connection.endpoint, why);
+        // All clients of the member notice its end at once. A client whose link was late has waited already.
+        if (isSudden) {
+            running.pauseEnd = clerk.now + (long) (link.lateness.lot * clerk.pace.spread);
+        }
+        delayAfterFailures(running);
+        wake();
+    }
+
+    /** Members may accept the session and then fail at once. */
+    private void delayAfterFailures(Search delayed) {
+        if (failures > 1) {
+            delayed.begins = clerk.now + delayed.pause(failures);
+        }
+    }
+
+    /** Keeps the connection of a link that has ended, because its member may serve again. */
+    private Optional<Spare> keepAsSpare(Link link) {
+        Connection connection = link.connection;
+        if (!connection.isOpen()) {
             return Optional.empty();
         }
-        pool.take(connection);
-        if (route.cluster.equals(Connection.NO_CLUSTER)) {
+        Spare spare = pool.add(connection);
+        byte[] cancels = link.cancelFrames();
+        pool.call(
+                spare,
+                () -> {
+                    connection.write(cancels);
+                    return true;
+                },
+                written -> {});
+        return Optional.of(spare);
+    }
+
+    void onWelcome(Dial dial, Connection connection) {
+        if (search != null) {
+            search.noteWelcome(connection);
+        }
+        try {
+            route.checkCluster(connection);
+        } catch (IOException e) {
+            onDialFailed(dial, connection.close(e));
+            return;
+        }
+        Link link = clerk.link;
+        if (search != null) {
+            search.onDialled(connection);
+        } else if (link != null) {
+            upkeep.onDialled(link, connection);
+        }
+    }
+
+    void onDialFailed(Dial dial, IOException failure) {
+        if (search != null) {
+            search.onDialFailed(dial, failure);
+        } else {
+            upkeep.onDialFailed(failure);
+        }
+    }
+
+    void onSpareFailed(Spare spare, IOException failure) {
+        if (search != null) {
+            search.onRejected(spare, Lead.NONE, failure);
+        } else {
+            upkeep.onSpareFailed();
+        }
+    }
+
+    /** An accepted greeting counts even after its search, because the session's notices now go to that connection. */
+    void onAnswer(Spare spare, Greeting.Answer answer) {
+        if (answer instanceof Greeting.Accepted accepted) {
+            moveTo(spare, accepted.session());
+        } else if (answer instanceof Greeting.Rejected rejected) {
+            onRejected(spare, rejected.refusal(), rejected.lead());
+        }
+    }
+
+    private void onRejected(Spare spare, Refusal refusal, Lead named) {
+        if (search != null) {
+            search.onRejected(spare, named, refusal);
+        }
+        if (refusal.kind == Refusal.Kind.SESSION_GONE) {
+            clerk.endSession("the cluster does not know it any more");
+        } else if (refusal.isFinal() && clerk.session == null) {
+            clerk.refuseWithoutSession(name -> RefusedException.of(name, refusal));
+            // The next attempt reads the certificate again, and takes no place of a full member meanwhile.
+            pool.closeMember(spare.member());
+        }
+    }
+
+    private void moveTo(Spare spare, Session session) {
+        Connection connection = spare.connection;
+        pool.spares.remove(spare);
+        pool.cancelDials(dial -> true);
+        Link previous = clerk.link;
+        if (previous != null) {
+            onDisconnected(previous.connection.endpoint, Route.silence());
+            previous.detach();
+            keepAsSpare(previous);
+            pool.closeMember(connection.member());
+        }
+        boolean isNew = clerk.session == null;
+        if (isNew) {
             route.cluster = connection.cluster();
-            // So a client in a quiet cluster has a single connection.
+            // So a short job has a single connection.
             pool.clear();
         }
-        Link link = new Link(clerk, session, connection, !found.isNew());
+        Link link = new Link(clerk, session, connection, !isNew);
         clerk.greatestToken = Math.max(clerk.greatestToken, session.id);
         clerk.session = session;
         clerk.link = link;
+        search = null;
+        upkeep.onLinked(!isNew);
         onConnected(connection.endpoint);
         // The lease counts from the first attempt, so a session that opens late must renew it first.
         Lease lease = session.lease;
-        if (found.isNew() && lease.left(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
+        if (isNew && lease.left(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
             clerk.onRenewed(lease);
         }
         link.begin();
-        return Optional.of(link);
-    }
-
-    private void serve(Link link, Endpoint endpoint) {
-        IOException why = link.read();
-        route.onFailure(endpoint, why);
-        clerk.step(() -> {
-            // The pause also grows if members accept the session and then fail at once.
-            searches = link.hasServed ? 0 : searches;
-            nextStart = new Start(endpoint, Route.hintOf(why), clerk.now + link.viewCheck.pause());
-            onDisconnected("leaves " + endpoint + ": " + why.getMessage());
-        });
-    }
-
-    /** Runs an errand on another thread while the link stays open, and then a step if it is still the client's link. */
-    void runBeside(Link link, Runnable errand, Runnable afterwards) {
-        Threads.patient(Threads.DIALS).execute(() -> {
-            try {
-                synchronized (errandLock) {
-                    errand.run();
-                }
-                clerk.step(() -> {
-                    if (link.isCurrent()) {
-                        afterwards.run();
-                    }
-                });
-            } catch (RuntimeException | Error e) {
-                onError(link, e);
-            }
-        });
-    }
-
-    /** Searches until the silent link answers or ends, or until the session is attached to another connection. */
-    void searchBeside(Link link, Endpoint endpoint, Runnable onAnswer) {
-        route.onFailure(endpoint, Route.silence());
-        onDisconnected("gets no answer from " + endpoint + ", and looks for the primary");
-        Start start = new Start(endpoint, Optional.empty(), 0);
-        Search search = new Search(clerk, start, () -> link.isCurrent() && link.viewCheck.isSilent);
-        runBeside(
-                link,
-                () -> {
-                    search.raceLink(endpoint);
-                    Found found = search.run(0);
-                    if (found != null) {
-                        replacement = found;
-                        clerk.step(() -> link.end(Route.silence()));
-                    }
-                },
-                () -> {
-                    onConnected(endpoint);
-                    onAnswer.run();
-                });
     }
 
     /** Reports the first round of a search that finds no primary. */
@@ -164,18 +293,20 @@ final class Keeper {
         }
     }
 
-    private void onDisconnected(String what) {
-        Session session = clerk.session;
-        if (session != null) {
+    private void onDisconnected(Endpoint left, IOException why) {
+        if (!isDisconnected) {
+            isDisconnected = true;
+            route.onFailure(left, why);
             clerk.events.onChange(Listener.Change.DISCONNECTED);
-            clerk.log(Level.INFO, "session " + session.id + " " + what, null);
+            String what = " looks for the primary, because of " + left + ": " + why.getMessage();
+            clerk.log(Level.INFO, "session " + clerk.openSession().id + what, null);
         }
     }
 
     private void onConnected(Endpoint endpoint) {
+        isDisconnected = false;
         hasWarned = false;
-        route.onSuccess();
-        pool.abandonDials();
+        route.forgetFailures();
         clerk.events.onChange(Listener.Change.CONNECTED);
         clerk.log(Level.INFO, "session " + clerk.openSession().id + " is connected to " + endpoint, null);
     }

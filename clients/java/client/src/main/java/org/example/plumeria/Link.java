@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.lang.System.Logger.Level;
 import java.net.ProtocolException;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
@@ -46,9 +47,9 @@ final class Link {
 
     private final Clerk clerk;
     private final Session session;
-    private final Connection connection;
+    final Connection connection;
     private final WaitCheck waits;
-    final ViewCheck viewCheck;
+    final Lateness lateness;
 
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
     private final Map<Long, Pending<?>> pending = new HashMap<>();
@@ -77,15 +78,14 @@ final class Link {
         this.session = session;
         this.connection = connection;
         waits = new WaitCheck(clerk, this, session.id);
-        // Many clients arrive together after a failover, and their questions can wait.
-        viewCheck = new ViewCheck(clerk, this, connection, clerk.now + (isReconnect ? clerk.pace.quietTime() : 0));
+        lateness = new Lateness(clerk, this, isReconnect);
     }
 
     void begin() {
         clerk.pace.onConnected();
         fetchNotices();
-        viewCheck.closeDuplicates();
         onTick();
+        Threads.CONNECTIONS.execute(() -> clerk.runOrClose(this::read));
         clerk.ticker.plan();
     }
 
@@ -93,30 +93,40 @@ final class Link {
         return clerk.link == this;
     }
 
-    /** Handles responses until the connection ends. Returns why it has ended. */
-    IOException read() {
+    /** Handles responses until the link ends. */
+    private void read() {
         try {
-            while (true) {
-                Decoder response = connection.read();
-                long id = response.number();
-                clerk.step(() -> onResponse(id, response));
-            }
+            do {
+                connection.awaitResponse();
+            } while (clerk.get(this::onResponse));
         } catch (IOException e) {
-            return clerk.get(() -> end(e));
+            clerk.step(() -> end(e));
+        } catch (RuntimeException | Error e) {
+            // Outside a step, a lack of memory damages only the connection.
+            clerk.step(() -> end(new IOException("the client has failed to use it: " + e, e)));
+            clerk.log(Level.WARNING, "the connection to the cluster has failed", e);
         }
     }
 
-    private void onResponse(long id, Decoder response) {
-        Pending<?> call = forget(id);
-        viewCheck.onAnswer();
-        isDrained |= id == lastSent;
+    /** Returns whether the link goes on. If it has ended, the response belongs to the connection's next user. */
+    private boolean onResponse() {
+        if (!isCurrent()) {
+            return false;
+        }
         try {
-            if (call != null && isCurrent()) {
+            Decoder response = connection.takeResponse();
+            long id = response.number();
+            Pending<?> call = forget(id);
+            lateness.beforeAnswer();
+            isDrained |= id == lastSent;
+            if (call != null) {
                 call.answer(response);
             }
+            lateness.afterAnswer();
         } catch (ProtocolException e) {
             end(e);
         }
+        return isCurrent();
     }
 
     /** Writes all frames that are due. */
@@ -169,16 +179,36 @@ final class Link {
         }
     }
 
-    /** Returns the unanswered requests to the session, and returns the first reason of the end. */
-    IOException end(IOException why) {
+    /** Ends the link and its connection. */
+    void end(IOException why) {
+        leave(connection.close(why));
+    }
+
+    /** Ends the link, and makes the keeper search for the primary. */
+    void leave(IOException why) {
         if (isCurrent()) {
-            clerk.link = null;
-            submissions.forEach(session.outbox.again::addAll);
-            clerk.queries.onLinkEnded();
-            clerk.keeper.pool.wake();
-            clerk.onProgress();
+            detach();
+            clerk.keeper.onLinkEnded(this, why);
         }
-        return connection.close(why);
+    }
+
+    /** Returns the unanswered requests to the session. */
+    void detach() {
+        clerk.link = null;
+        submissions.forEach(session.outbox.again::addAll);
+        clerk.queries.onLinkEnded();
+        clerk.onProgress();
+        // The next link needs the writer, which a member that hangs could block forever.
+        if (batchesWritten < batchesTaken) {
+            connection.close(Route.unused());
+        }
+    }
+
+    /** Returns the frames that make the member drop all unanswered calls. */
+    byte[] cancelFrames() {
+        ByteArrayOutputStream frames = new ByteArrayOutputStream();
+        pending.keySet().forEach(id -> frames.writeBytes(Call.cancelFrame(id)));
+        return frames.toByteArray();
     }
 
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
@@ -237,7 +267,7 @@ final class Link {
         } else if (refusal.kind == Refusal.Kind.SESSION_GONE) {
             onSessionGone();
         } else {
-            end(refusal);
+            leave(refusal);
         }
     }
 
@@ -300,7 +330,7 @@ final class Link {
                     }
                     fetchNotices();
                 },
-                this::end);
+                this::leave);
     }
 
     private long oldestAge(Map<Long, Long> sent) {
@@ -325,7 +355,7 @@ final class Link {
     /** Whether an answer is overdue. */
     boolean isSuspect() {
         long waited = Math.max(oldestAge(awaited), oldestAge(keepAlives) - clerk.pace.primaryTick());
-        return viewCheck.isSilent || waited > clerk.pace.timeout(Pace.LATE_ANSWER_TIMEOUT);
+        return lateness.health == Lateness.Health.SILENT || waited > clerk.pace.timeout(Pace.LATE_ANSWER_TIMEOUT);
     }
 
     private long nextKeepAlive() {
@@ -358,7 +388,7 @@ final class Link {
         if (clerk.now >= noticeDue) {
             attachAgain();
         }
-        viewCheck.onTick();
+        lateness.onTick();
     }
 
     /** Call it if the session may have been attached to another connection, which would then have got its notices. */
@@ -403,7 +433,6 @@ final class Link {
         waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
-        viewCheck.onRenewed();
         if (answer.isCrowded()) {
             clerk.cache.onCrowded();
         }

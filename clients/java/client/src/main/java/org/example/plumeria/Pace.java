@@ -4,10 +4,22 @@ package org.example.plumeria;
 final class Pace {
     /** Longest interval between the renewals of a session that waits. They show whether a notice was lost. */
     private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
-    /** Announced spread from which a client opens a spare connection. */
-    private static final long SPARE_FROM = 500 * Clerk.MS;
-    /** A client opens its spare connection after a random delay of at most this multiple of the announced spread. */
+    /** A session that is this old opens its spare connections, unless a fifth of its lease is shorter. */
+    private static final long FIRST_UPKEEP_MAX = 3 * Clerk.SECOND;
+    /** The same after a reconnect. The members are busy then, and list a failed primary as in sync for 10 s more. */
+    private static final long UPKEEP_AFTER_RECONNECT = 15 * Clerk.SECOND;
+    /** They follow after a random delay of at most this multiple of the announced spread. */
     private static final int SPARE_DELAY_FACTOR = 8;
+    /** Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers. */
+    static final long UPKEEP_INTERVAL = 30 * Clerk.SECOND;
+    /** Longest pause between two attempts to open the missing spare connections. */
+    private static final long FILL_PAUSE_MAX = 3600 * Clerk.SECOND;
+    /** Dials for each missing member in the first attempt, if the addresses may lead to any member. */
+    private static final int BLIND_DIALS_MAX = 8;
+    /** Bounds of the time for which a search counts on a spare connection. */
+    private static final long PATIENCE_MIN = Clerk.SECOND;
+
+    private static final long PATIENCE_MAX = 5 * Clerk.SECOND;
     /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
@@ -18,10 +30,10 @@ final class Pace {
     private static final long SUSPICION_TIMEOUT_MIN = 100 * Clerk.MS;
     /** Each answer has a weight of one divided by this number in the usual answer time. */
     private static final int AVERAGED_ANSWERS = 8;
-    /** Pause before a question to another member. After the quick questions, it doubles up to a second. */
-    private static final long QUESTION_PAUSE = 100 * Clerk.MS;
-
-    private static final int QUICK_QUESTIONS = 5;
+    /** Longest further wait for that answer before a search begins, apart from the spread. */
+    private static final long SEARCH_DELAY_MAX = 100 * Clerk.MS;
+    /** Pause before a search tries again. It doubles each time, up to a second. */
+    private static final long RETRY_PAUSE_MIN = 25 * Clerk.MS;
     /** Shortest time without an answer after which a client that waits or caches sends a probe. */
     private static final long PROBE_MIN = 250 * Clerk.MS;
     /** Connections for which a primary announces a spread of 1 ms. */
@@ -40,8 +52,8 @@ final class Pace {
     private long announced;
     /** The same, cut to a fifth of the lease. */
     long spread;
-    /** Monotonic time since which the client waits to open a spare connection, or {@code Long.MAX_VALUE}. */
-    private long missingSince = Long.MAX_VALUE;
+    /** Duration of the last successful dial. */
+    private long lastDial;
     /** Tests add this time to each timeout, so that a slow host does not look like an outage. */
     long extraTimeout;
 
@@ -90,9 +102,19 @@ final class Pace {
         return Math.max(SUSPICION_TIMEOUT_MIN, SUSPICION_FACTOR * Math.max(usualAnswer, usualStatus));
     }
 
-    /** The pause after this many questions. The lot is a random number from 0 to 1. */
-    long questionPause(int asked, double lot) {
-        long half = doubled(QUESTION_PAUSE, asked + 1 - QUICK_QUESTIONS, Clerk.SECOND) / 2;
+    long searchDelay(double lot) {
+        return jitter(SEARCH_DELAY_MAX, lot);
+    }
+
+    /** The pause after this many rejections or rounds. A session must find the primary within its lease. */
+    long retryPause(int count, double lot, boolean hasSession) {
+        long limit = hasSession ? Math.min(lease / 10, Clerk.SECOND) : Clerk.SECOND;
+        return jitter(doubled(RETRY_PAUSE_MIN, count - 1, limit), lot);
+    }
+
+    /** Half of this time, and a part of the other half and of the spread. The lot is a random number from 0 to 1. */
+    private long jitter(long time, double lot) {
+        long half = time / 2;
         return half + (long) (lot * (half + spread));
     }
 
@@ -111,24 +133,43 @@ final class Pace {
         return probeInterval(hasTls) - PROBE_MIN;
     }
 
-    /** Delay of the question for the members. Otherwise all clients of a failover would ask together each minute. */
-    long stagger(double lot) {
-        return (long) (lot * 4 * spread);
+    /**
+     * A fraction of the lease, so that dead hosts do not use it up. A slow network needs a timeout that doubles after
+     * each round of dials that time out. At most one address in a round gets it, each in turn.
+     */
+    long dialTimeout(int addresses, int silences) {
+        int doublings = (silences + 1) % (addresses + 1) == 0 ? silences / addresses : 0;
+        long first = Math.max(Math.min(lease / Math.max(5, addresses + 2), Clerk.SECOND), 2 * lastDial);
+        return doubled(first, doublings, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND)) + spread;
     }
 
-    /** Time between two dials of a load balancer. */
-    static long overlapInterval(long dialTimeout) {
-        return dialTimeout / 2;
+    void onDialled(long took) {
+        lastDial = took;
     }
 
-    /** Longest wait for a welcome. Any thread may call this. */
     long welcomeTimeout() {
         return Math.min(lease / 2, WELCOME_MAX);
     }
 
-    /** Whether the cluster is so large that the client needs a connection to the successor. */
-    boolean needsSpare() {
-        return announced >= SPARE_FROM;
+    /** Time for which a search counts on a spare connection. */
+    long patience() {
+        return Math.min(Math.max(lease / 3, PATIENCE_MIN), PATIENCE_MAX) + spread;
+    }
+
+    /** Age of a link at which the client opens its spare connections. A short job has ended by then. */
+    long firstUpkeep(boolean isReconnect, double lot) {
+        long least = isReconnect ? UPKEEP_AFTER_RECONNECT : Math.min(lease / 5, FIRST_UPKEEP_MAX);
+        return least + (long) (lot * SPARE_DELAY_FACTOR * (double) announced);
+    }
+
+    /** The pause after this many attempts in one view that have left a member without a spare connection. */
+    static long fillPause(int failures) {
+        return doubled(UPKEEP_INTERVAL, 2 * (failures - 1), FILL_PAUSE_MAX);
+    }
+
+    /** Number of dials for each missing member after this many such attempts. */
+    static int blindDials(int failures) {
+        return Math.max(1, BLIND_DIALS_MAX >> Math.min(failures, Integer.SIZE - 1));
     }
 
     /** The times shrink slowly, because a new primary has few connections at first. */
@@ -138,22 +179,9 @@ final class Pace {
         spread = Math.min(announced, lease / 5);
     }
 
-    /** The wait for a spare connection begins anew, so that the end of an outage brings no wave of dials. */
     void onConnected() {
         usualAnswer = 0;
         usualStatus = 0;
-        missingSince = Long.MAX_VALUE;
-    }
-
-    /** Whether to open a spare connection after a renewal. After a slow renewal or a failed dial, it waits anew. */
-    boolean opensSpare(long now, double lot, boolean hasSpare) {
-        missingSince = Math.min(missingSince, now);
-        boolean isMissing = needsSpare() && !hasSpare;
-        boolean opens = isMissing && (double) (now - missingSince) > lot * SPARE_DELAY_FACTOR * (double) announced;
-        if (opens || !isMissing) {
-            missingSince = Long.MAX_VALUE;
-        }
-        return opens && answerTime <= primaryTick() + SUSPICION_TIMEOUT_MIN;
     }
 
     static long doubled(long first, int times, long limit) {

@@ -1,175 +1,138 @@
 package org.example.plumeria;
 
 import java.io.IOException;
-import java.util.HashMap;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
+import java.util.function.Consumer;
+import java.util.function.Predicate;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
-import org.jspecify.annotations.Nullable;
+import org.example.plumeria.wire.MemberSet;
 
 /**
- * A client's connections that carry no session.
+ * A client's spare connections, and the dials that open them.
  *
  * <p>Invariants:
  *
  * <ul>
- *   <li>An address has at most one connection and one dial, and a connection has at most one unanswered call.
+ *   <li>A member has at most one spare connection, and that has at most one unanswered call.
  *   <li>No connection is closed because an answer is late, since a new handshake would only add to the load of a slow
  *       member (L32).
- *   <li>This object's monitor guards its peers, dials and errands. A step may take it, so its holder begins no step.
+ *   <li>Only a dial or a call occupies a thread. The end of an idle connection therefore shows at its next call.
+ *   <li>A cancelled dial or a closed connection reports no result.
  * </ul>
  */
 final class Pool {
-    /** What the pool has for one address. */
-    static final class Peer {
-        final Endpoint endpoint;
+    /** Runs outside a step, and returns at the latest when its connection ends. */
+    interface Work<T> {
+        T run() throws IOException;
+    }
 
-        @Nullable
-        Connection connection;
-        /** The dial in progress. If there is a connection too, that one is silent, and the dial races it. */
-        @Nullable
-        Dial dial;
-        /** Monotonic time of the connection's unanswered call, or {@code Long.MAX_VALUE}. */
-        long callSent = Long.MAX_VALUE;
-        /** Why the last dial or connection has ended. */
-        IOException failure = Route.silence();
+    final List<Spare> spares = new ArrayList<>();
+    /** The running dials, the oldest first. */
+    final List<Dial> dials = new ArrayList<>();
 
-        private Peer(Endpoint endpoint) {
-            this.endpoint = endpoint;
-        }
+    private final Clerk clerk;
 
-        boolean isBusy() {
-            return callSent != Long.MAX_VALUE;
-        }
+    Pool(Clerk clerk) {
+        this.clerk = clerk;
+    }
 
-        boolean isEmpty() {
-            return connection == null && dial == null;
-        }
+    /** Starts a dial whose result goes to the keeper. The timeout limits the TCP connect. */
+    Dial dial(Endpoint endpoint, MemberSet wanted, long timeout) {
+        Dial dial = new Dial(endpoint, wanted);
+        dials.add(dial);
+        long began = clerk.now;
+        long welcomeTimeout = Math.max(timeout, clerk.pace.welcomeTimeout());
+        inBackground(
+                () -> dial.run(clerk.settings.tls(), timeout, welcomeTimeout),
+                connection -> {
+                    if (dials.remove(dial)) {
+                        // A late welcome measures the member's queue, not the network.
+                        clerk.pace.onDialled(Math.min(clerk.now - began, timeout));
+                        clerk.keeper.onWelcome(dial, connection);
+                    }
+                },
+                failure -> {
+                    dial.cancel();
+                    if (dials.remove(dial)) {
+                        clerk.keeper.onDialFailed(dial, failure);
+                    }
+                });
+        return dial;
+    }
 
-        void disconnect(IOException why) {
-            if (connection != null) {
-                failure = connection.close(why);
-                connection = null;
-                callSent = Long.MAX_VALUE;
+    /** Uses an idle connection. If the work throws, the connection is closed, and the keeper learns why. */
+    <T> void call(Spare spare, Work<T> work, Consumer<T> onResult) {
+        spare.asked = clerk.now;
+        inBackground(
+                work,
+                result -> {
+                    spare.asked = Long.MAX_VALUE;
+                    if (spares.contains(spare)) {
+                        onResult.accept(result);
+                    }
+                },
+                failure -> {
+                    if (spares.remove(spare)) {
+                        clerk.keeper.onSpareFailed(spare, spare.connection.close(failure));
+                    }
+                });
+    }
+
+    private <T> void inBackground(Work<T> work, Consumer<T> onResult, Consumer<IOException> onFailure) {
+        Threads.CONNECTIONS.execute(() -> {
+            Runnable report;
+            try {
+                T result = work.run();
+                report = () -> onResult.accept(result);
+            } catch (IOException e) {
+                report = () -> onFailure.accept(e);
+            } catch (RuntimeException | Error e) {
+                // Outside a step, a lack of memory damages only the connection.
+                report = () -> onFailure.accept(new IOException("the client has failed to use it: " + e, e));
             }
-        }
-
-        /** No thread reads an idle connection, so its end shows only here. */
-        void forgetIfEnded() {
-            if (connection != null && !isBusy() && connection.hasEnded()) {
-                disconnect(Route.silence());
-            }
-        }
-
-        void abandonDial() {
-            if (dial != null) {
-                dial.abandon();
-            }
-        }
+            clerk.keeper.onEvent(report);
+        });
     }
 
-    final Route route;
-    private final Map<Endpoint, Peer> peers = new HashMap<>();
-    private volatile boolean isStopped;
-
-    Pool(Route route) {
-        this.route = route;
+    /** Makes a connection the spare one for its member. */
+    Spare add(Connection connection) {
+        closeMember(connection.member());
+        Spare spare = new Spare(connection);
+        spares.add(spare);
+        return spare;
     }
 
-    synchronized Peer peer(Endpoint endpoint) {
-        return peers.computeIfAbsent(endpoint, Peer::new);
+    Optional<Spare> of(long member) {
+        return spares.stream().filter(spare -> spare.member() == member).findAny();
     }
 
-    /** Makes a waiting {@link Errand} look at its attempts, and check whether it is still wanted. */
-    synchronized void wake() {
-        notifyAll();
+    List<Dial> dialsOf(Endpoint endpoint) {
+        return dials.stream().filter(dial -> dial.endpoint.equals(endpoint)).toList();
     }
 
-    /** Whether a connection to this address is open, or is being opened. */
-    synchronized boolean has(Endpoint endpoint) {
-        Peer peer = peers.get(endpoint);
-        return peer != null && !peer.isEmpty();
+    void closeMember(long member) {
+        close(spare -> spare.member() == member);
     }
 
-    synchronized Optional<Connection> connection(Endpoint endpoint) {
-        return Optional.ofNullable(peer(endpoint).connection);
-    }
-
-    /** Why the last dial or connection of this address has ended, until {@link #tidy} forgets that. */
-    synchronized Optional<IOException> failure(Endpoint endpoint) {
-        return Optional.ofNullable(peers.get(endpoint)).map(peer -> peer.failure);
-    }
-
-    /** The first of these addresses that has a connection. */
-    synchronized Optional<Endpoint> firstOpen(List<Endpoint> endpoints) {
-        peers.values().forEach(Peer::forgetIfEnded);
-        return endpoints.stream().filter(it -> peer(it).connection != null).findFirst();
-    }
-
-    /** Starts a dial for which no errand waits. */
-    synchronized void open(Endpoint endpoint, long timeout) {
-        Peer peer = peer(endpoint);
-        if (peer.isEmpty() && !isStopped) {
-            peer.dial = new Dial(this, peer, timeout, Clerk.mono());
-            peer.dial.advance();
+    void close(Predicate<Spare> isUnwanted) {
+        for (Spare spare : spares.stream().filter(isUnwanted).toList()) {
+            spares.remove(spare);
+            spare.connection.close(Route.unused());
         }
     }
 
-    /** Removes a connection that now carries the session. */
-    synchronized void take(Connection connection) {
-        Peer peer = peer(connection.endpoint);
-        if (peer.connection == connection) {
-            peer.connection = null;
+    void cancelDials(Predicate<Dial> isUnwanted) {
+        for (Dial dial : dials.stream().filter(isUnwanted).toList()) {
+            dials.remove(dial);
+            dial.cancel();
         }
     }
 
-    /** Closes a connection, unless another one has replaced it. */
-    synchronized void close(Connection connection, IOException why) {
-        Peer peer = peer(connection.endpoint);
-        if (peer.connection == connection) {
-            peer.disconnect(why);
-        }
-    }
-
-    /**
-     * Forgets the connections that have ended, and closes those that lead to the same member as the session's. Returns
-     * whether there was such a duplicate.
-     */
-    synchronized boolean tidy(Connection ofSession) {
-        boolean hadDuplicate = false;
-        for (Peer peer : peers.values()) {
-            peer.forgetIfEnded();
-            if (peer.connection != null && peer.connection.member() == ofSession.member()) {
-                peer.disconnect(new IOException("the session has another connection to this member"));
-                hadDuplicate = true;
-            }
-        }
-        peers.values().removeIf(Peer::isEmpty);
-        return hadDuplicate;
-    }
-
-    /** Ends the dials of a search that is over. */
-    synchronized void abandonDials() {
-        peers.values().forEach(Peer::abandonDial);
-    }
-
-    /** Ends all dials and closes all connections. */
-    synchronized void clear() {
-        abandonDials();
-        peers.values().forEach(peer -> peer.disconnect(Route.silence()));
-        peers.clear();
-    }
-
-    /** Like {@link #clear}, but also ends all errands, and no dial starts afterwards. */
-    synchronized void stop() {
-        isStopped = true;
-        clear();
-        wake();
-    }
-
-    boolean isStopped() {
-        return isStopped;
+    void clear() {
+        cancelDials(dial -> true);
+        close(spare -> true);
     }
 }

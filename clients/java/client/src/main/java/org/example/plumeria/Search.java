@@ -7,238 +7,198 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
-import java.util.function.BooleanSupplier;
-import java.util.function.LongSupplier;
-import org.example.plumeria.Errand.Result;
-import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
-import org.example.plumeria.wire.Refusal;
+import org.example.plumeria.wire.MemberSet;
 import org.jspecify.annotations.Nullable;
 
-/** One search for the primary. Its errand attaches the client's session, or opens one, which succeeds only there. */
+/**
+ * One search for the primary. It makes its {@link Greeting} on all spare connections at once, and dials only what
+ * {@link DialChoice} asks for. Its times are monotonic.
+ */
 final class Search {
-    /** Hints that are followed in a row. Otherwise two members that name each other would hide a third. */
-    private static final int HINTS_MAX = 3;
-    /** A backup holds back its answer while the members choose a primary, for less than this time. */
-    private static final long ELECTION_WAIT = Clerk.SECOND;
-    /** After this many timeouts at a member that another one names as the primary, the client goes on with its list. */
-    private static final int HINT_TIMEOUTS_MAX = 8;
-
-    /** A connection in the pool to which this session is attached. */
-    record Found(Connection connection, Session session, boolean isNew) {}
-
-    /**
-     * Where a search begins: the address of the last link, and the primary that its member has named. New dials wait
-     * until the monotonic time {@code notBefore}, which ends the client's part of the spread.
-     */
-    record Start(@Nullable Endpoint left, Optional<Endpoint> hint, long notBefore) {}
+    final DialChoice choice;
+    /** No greeting and no dial begins before this time. */
+    long begins;
+    /** No dial begins before this time. */
+    long pauseEnd;
 
     private final Clerk clerk;
     private final Route route;
     private final Pool pool;
-    private final Start start;
-    private final @Nullable Session session;
-    private final long spread;
-    /** Whether all clients have a spare connection, and would overload the members if they dialled further ones. */
-    private final boolean hasSpares;
-
-    private final Errand<Session> errand;
-    /** The cluster that each member has named in this round. */
+    private final Greeting greeting;
+    /** The cluster that each address has named in this round (C4). */
     private final Map<Endpoint, UUID> welcomes = new HashMap<>();
-    /** Monotonic time at which each open connection first refused the session. */
-    private final Map<Connection, Long> refusedAt = new HashMap<>();
 
-    /** The address to visit next, in place of the next one in the list. */
-    private Optional<Endpoint> hint;
-    /** Whether the client has only followed hints since it has left a primary. */
-    private boolean prefersSpare;
-    /** Number of visits without an answer. */
+    private int rounds;
+    /** Number of dials that have timed out. */
     private int silences;
-    /** Number of those visits that followed a hint. */
-    private int hintTimeouts;
+    /** Until this time, the next dial waits for {@link #awaitedDial}, or else for the answers to the greetings. */
+    private long waitEnd;
 
-    private @Nullable Found found;
+    private @Nullable Dial awaitedDial;
 
-    /** Call it in a step. The search ends with the current session, or when {@code isWanted} is false. */
-    Search(Clerk clerk, Start start, BooleanSupplier isWanted) {
+    /** Takes the session's current or last connection, or null for a new session. */
+    Search(Clerk clerk, @Nullable Connection left) {
         this.clerk = clerk;
-        this.start = start;
         route = clerk.keeper.route;
         pool = clerk.keeper.pool;
-        spread = clerk.pace.spread;
-        hasSpares = clerk.pace.needsSpare();
-        hint = start.hint;
-        prefersSpare = start.left != null;
-        Session known = clerk.session;
-        session = known;
-        errand = new Errand<>(
-                pool,
-                clerk.pace.silenceTimeout(),
-                () -> clerk.session == known && isWanted.getAsBoolean(),
-                known == null ? new Opener(clerk)::open : connection -> attach(connection, known));
-        errand.hasSession = known != null;
-    }
-
-    private static Session attach(Connection connection, Session session) throws IOException {
-        if (!connection.ask(Call.attach(session.id, session.nonce))) {
-            throw new Refusal(Refusal.Kind.SESSION_GONE, "");
+        choice = new DialChoice(clerk, left);
+        greeting = new Greeting(clerk);
+        pool.spares.forEach(Spare::onSearchBegun);
+        if (!pool.spares.isEmpty()) {
+            awaitAnswers();
         }
-        return session;
     }
 
-    /** Lets a second connection race the silent link, while the search tries the other members. */
-    void raceLink(Endpoint endpoint) {
-        errand.raceLink(endpoint, timeout());
+    /** Does what is due, and returns when to call it again unless something happens. */
+    long advance() {
+        return clerk.now < begins ? begins : Math.min(greetSpares(), dialNext());
     }
 
-    /** Begins with the pause that follows this many rounds. Returns null if the search ends without a primary. */
-    @Nullable
-    Found run(int failedRounds) {
-        for (int rounds = failedRounds; isOn(); rounds++) {
-            welcomes.clear();
-            pause(route.roundPause(rounds, session != null));
-            round();
-            if (isOn()) {
-                route.endpoints().forEach(this::noteWelcome);
-                clerk.step(this::onFailedRound);
-                if (clerk.get(this::moveIfReplaced)) {
-                    break;
-                }
+    /** Returns the time of the next greeting, or at which a connection ceases to be live. */
+    private long greetSpares() {
+        long due = Long.MAX_VALUE;
+        for (Spare spare : pool.spares) {
+            // A second connection to a member that is only slow would take the session's notices away.
+            if (choice.isLeftLive && choice.left != null && spare.member() == choice.left.member()) {
+                continue;
+            }
+            spare.awaited = Math.min(spare.awaited, clerk.now);
+            if (choice.isLive(spare)) {
+                due = Math.min(due, spare.awaited + clerk.pace.patience());
+            }
+            if (clerk.now < spare.nextGreeting) {
+                due = Math.min(due, spare.nextGreeting);
+            } else if (spare.isIdle()) {
+                pool.call(spare, () -> greeting.make(spare.connection), answer -> clerk.keeper.onAnswer(spare, answer));
             }
         }
-        return found;
+        return due;
     }
 
-    private boolean isOn() {
-        return found == null && errand.isWanted();
+    private long dialNext() {
+        if (awaitedDial == null && choice.liveSpares().isEmpty()) {
+            endWait();
+        }
+        long notBefore = Math.max(pauseEnd, waitEnd);
+        if (clerk.now < notBefore) {
+            return notBefore;
+        }
+        noteUnfinished();
+        if (choice.hasWayToLead()) {
+            return Long.MAX_VALUE;
+        }
+        Optional<Endpoint> next = choice.next();
+        if (next.isPresent()) {
+            dial(next.get());
+            return waitEnd;
+        } else if (choice.tried.isEmpty()) {
+            return Long.MAX_VALUE;
+        }
+        endRound();
+        return pauseEnd;
     }
 
-    private long timeout() {
-        return route.dialTimeout(route.endpoints().size(), silences) + spread;
+    private void dial(Endpoint endpoint) {
+        // The oldest dial keeps its place in the queue of a member that is only slow.
+        List<Dial> running = pool.dialsOf(endpoint);
+        pool.cancelDials(dial -> running.indexOf(dial) > 0);
+        choice.tried.add(endpoint);
+        awaitedDial = pool.dial(endpoint, MemberSet.ANY, dialTimeout());
+        waitEnd = clerk.now + dialTimeout();
     }
 
-    /** Waits for half of this time or more. Earlier attempts can end meanwhile. */
-    private void pause(long longest) {
-        long end = Clerk.mono() + longest / 2 + ThreadLocalRandom.current().nextLong(longest / 2 + 1);
-        for (Result<Session> result; isOn() && (result = errand.await(() -> end)) != null; ) {
-            onResult(result);
+    private void awaitAnswers() {
+        awaitedDial = null;
+        waitEnd = clerk.now + dialTimeout();
+    }
+
+    private void endWait() {
+        awaitedDial = null;
+        waitEnd = 0;
+    }
+
+    /** Takes every welcome, also that of another cluster. */
+    void noteWelcome(Connection connection) {
+        welcomes.put(connection.endpoint, connection.cluster());
+    }
+
+    void onDialled(Connection connection) {
+        // The greeting gets time of its own, and further dials of this address are of no use for now.
+        awaitAnswers();
+        pool.cancelDials(dial -> dial.endpoint.equals(connection.endpoint));
+        Optional<Spare> existing = pool.of(connection.member()).filter(choice::isLive);
+        if (existing.isPresent()) {
+            connection.close(Route.unused());
+            existing.get().endpoints.add(connection.endpoint);
+        } else {
+            pool.add(connection);
         }
     }
 
-    /** Visits each address once, and follows hints in between. */
-    private void round() {
-        List<Endpoint> endpoints = route.endpointsAfter(start.left);
-        int next = 0;
-        int hints = 0;
-        while (isOn()) {
-            if (hint.isEmpty() && prefersSpare) {
-                // The successor usually needs only more time, and a dial to a third member would cost a handshake.
-                hint = spare(endpoints);
-            }
-            if (hint.isPresent() && hints < HINTS_MAX) {
-                hints++;
-                boolean isSilent = !visit(hint.get());
-                // The client asks on an open connection whether the slow member is still the primary.
-                if (isSilent && hasSpares && ++hintTimeouts % HINT_TIMEOUTS_MAX != 0) {
-                    hint = spare(endpoints);
-                    hints = 0;
-                }
-            } else if (next < endpoints.size()) {
-                hints = 0;
-                prefersSpare = false;
-                visit(endpoints.get(next++));
-            } else {
-                return;
-            }
+    void onDialFailed(Dial dial, IOException failure) {
+        if (dial == awaitedDial) {
+            endWait();
         }
-    }
-
-    private Optional<Endpoint> spare(List<Endpoint> endpoints) {
-        return hasSpares ? pool.firstOpen(endpoints) : Optional.empty();
-    }
-
-    /** Waits for the result at this address, or for a success or hint from another. Returns false after a timeout. */
-    private boolean visit(Endpoint endpoint) {
-        hint = Optional.empty();
-        long timeout = timeout();
-        errand.visit(endpoint, timeout, start.notBefore);
-        // All clients with a spare connection come at once.
-        LongSupplier deadline = errand.deadline(endpoint, timeout, ELECTION_WAIT + (hasSpares ? spread : 0));
-        for (Result<Session> result; (result = errand.await(deadline)) != null; ) {
-            onResult(result);
-            if (found != null || hint.isPresent() || result.endpoint().equals(endpoint)) {
-                boolean isSilent = result.failure() instanceof SocketTimeoutException;
-                silences += isSilent ? 1 : 0;
-                return !isSilent;
-            }
-        }
-        // If the search was cut short, the member's previous answer says more.
-        if (isOn()) {
+        if (failure instanceof SocketTimeoutException) {
             silences++;
-            route.onFailure(endpoint, Route.silence());
         }
-        return false;
-    }
-
-    /** A member has answered in this round even if only its welcome has arrived so far (C4). */
-    private void noteWelcome(Endpoint endpoint) {
-        // A connection that has long been silent says nothing about the host that now has this address.
-        long quietMax = 2 * (route.welcomeTimeout() + timeout() + ELECTION_WAIT);
-        pool.connection(endpoint)
-                .filter(connection -> connection.quietTime() < quietMax)
-                .ifPresent(connection -> welcomes.put(endpoint, connection.cluster()));
-    }
-
-    private void onResult(Result<Session> result) {
-        Connection connection = result.connection();
-        IOException failure = result.failure();
-        if (failure == null) {
-            found = new Found(
-                    Objects.requireNonNull(connection), Objects.requireNonNull(result.answer()), session == null);
-            return;
-        }
-        route.onFailure(result.endpoint(), failure);
-        hint = Route.hintOf(failure).or(() -> hint);
-        if (connection != null) {
-            welcomes.put(result.endpoint(), connection.cluster());
-            if (failure instanceof Refusal refusal) {
-                onRefusal(connection, refusal);
-            }
+        // A member may decline a spare connection, and still accept the session.
+        if (dial.wanted.equals(MemberSet.ANY)) {
+            onFailure(dial.endpoint, failure);
         }
     }
 
-    private void onRefusal(Connection connection, Refusal refusal) {
-        refusedAt.keySet().removeIf(other -> !other.isOpen());
-        long since = refusedAt.computeIfAbsent(connection, unused -> Clerk.mono());
-        // After some time, the address may lead to another host.
-        if (!route.keeps(connection.endpoint, refusal) || Clerk.mono() - since > route.welcomeTimeout()) {
-            pool.close(connection, refusal);
-        }
-        if (refusal.isFinal()) {
-            clerk.step(() -> clerk.refuseWithoutSession(name -> RefusedException.of(name, refusal)));
-        } else if (refusal.kind == Refusal.Kind.SESSION_GONE) {
-            // The client has no other session before this search is over.
-            clerk.step(() -> clerk.endSession("the cluster does not know it any more"));
+    /** Takes the failure of a greeting, or the rejection that has ended the link. */
+    void onRejected(Spare spare, Lead named, IOException failure) {
+        onFailure(spare.connection.endpoint, failure);
+        spare.nextGreeting = clerk.now + pause(++spare.rejections);
+        onLead(named, spare);
+    }
+
+    void onLead(Lead named, @Nullable Spare source) {
+        if (choice.onRejection(named, source)) {
+            endWait();
         }
     }
 
-    private void onFailedRound() {
-        clerk.keeper.warnOfOutage();
+    private void onFailure(Endpoint endpoint, IOException failure) {
+        route.onFailure(endpoint, failure);
         if (route.allFailedInTls()) {
             clerk.refuseWithoutSession(name -> new RefusedException(name, route.failures()));
         }
     }
 
+    /** Records the addresses that have not answered yet, for the errors of calls that give up. */
+    private void noteUnfinished() {
+        pool.dials.forEach(dial -> route.onUnfinished(dial.endpoint));
+        for (Spare spare : pool.spares) {
+            if (!spare.isIdle()) {
+                route.onUnfinished(spare.connection.endpoint);
+            }
+        }
+    }
+
+    private void endRound() {
+        if (!choice.isLeftLive) {
+            clerk.keeper.warnOfOutage();
+            choice.liveSpares().forEach(spare -> noteWelcome(spare.connection));
+            moveIfReplaced();
+        }
+        welcomes.clear();
+        choice.tried.clear();
+        pauseEnd = clerk.now + pause(++rounds);
+    }
+
     /** Follows a majority of the configured addresses to another cluster, if none has named the client's own (C4). */
-    private boolean moveIfReplaced() {
+    private void moveIfReplaced() {
         UUID own = route.cluster;
         if (own.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(own)) {
-            return false;
+            return;
         }
         List<Endpoint> configured = clerk.settings.endpoints();
         List<UUID> named = configured.stream()
@@ -249,11 +209,19 @@ final class Search {
             if (2 * Collections.frequency(named, other) > configured.size()) {
                 clerk.log(Level.WARNING, "the client moves from cluster " + own + " to its replacement " + other, null);
                 route.onMoved(other);
-                pool.clear();
                 clerk.endSession("its cluster was replaced");
-                return true;
+                clerk.keeper.startOver();
+                return;
             }
         }
-        return false;
+    }
+
+    private long dialTimeout() {
+        return clerk.pace.dialTimeout(route.endpoints().size(), silences);
+    }
+
+    /** The pause after this many rejections or rounds. */
+    long pause(int count) {
+        return clerk.pace.retryPause(count, ThreadLocalRandom.current().nextDouble(), clerk.session != null);
     }
 }

@@ -1,7 +1,6 @@
 package org.example.plumeria;
 
 import java.util.concurrent.Executor;
-import java.util.concurrent.ExecutorService;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
@@ -16,9 +15,9 @@ final class Threads {
     static final Executor CALLBACKS = growing(named("callback"));
     /** A logger can block, so it has a thread of its own. */
     static final Executor LOGS = pool(1, named("log"));
-    /** Opens connections, and makes the calls on those that carry no session. */
-    static final ExecutorService DIALS = new ThreadPoolExecutor(
-            0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), work -> new Vital("dial", work));
+    /** Opens connections, reads links, and makes the calls on spare connections. */
+    static final Executor CONNECTIONS = patient(new ThreadPoolExecutor(
+            0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), work -> new Vital("network", work)));
 
     private Threads() {}
 

@@ -5,7 +5,7 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * Runs the periodic work of a client, and sleeps until the next part of it is due. The ticks lie on a grid, so the
- * clients of a JVM wake together. Only the {@link ViewCheck} gets exact times. Safety depends on no tick.
+ * clients of a JVM wake together. Only the {@link Keeper} gets exact times. Safety depends on no tick.
  */
 final class Ticker {
     /** Longest sleep while a lock is in use. Timers stand still while the machine is suspended. */
@@ -57,9 +57,7 @@ final class Ticker {
     private void tickAt(long due) {
         if (!clerk.isStopped) {
             long at = (Math.max(due, clerk.now) / spacing + 1) * spacing;
-            if (clerk.link != null) {
-                at = Math.min(at, Math.max(clerk.link.viewCheck.nextDue(), clerk.now + Clerk.MS));
-            }
+            at = Math.min(at, Math.max(clerk.keeper.nextDue(), clerk.now + Clerk.MS));
             Timer planned = clerk.after(at - clerk.now, this::tick);
             cancel();
             next = planned;
@@ -70,6 +68,7 @@ final class Ticker {
         if (clerk.link != null) {
             clerk.link.onTick();
         }
+        clerk.keeper.onTick();
         clerk.cache.onTick();
         if (clerk.now >= nextDropCheck) {
             nextDropCheck = clerk.now + DROP_CHECK_INTERVAL;

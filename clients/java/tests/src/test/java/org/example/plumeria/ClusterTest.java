@@ -18,10 +18,13 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Random;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Answers.Status;
+import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.Refusal;
@@ -72,42 +75,63 @@ class ClusterTest {
     }
 
     @Test
-    void aSpareConnectionIsReplacedWhenItEndsAndServesAfterAFailover() throws Exception {
+    void aFailoverMovesTheSessionToASpareConnection() throws Exception {
         int primary = Integer.parseInt(primary().get(0));
-        try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(5)).connect()) {
-            Connection first = awaitSpare(client);
-            cluster.stopMember(primary % 3 + 1);
-            cluster.startMember(primary % 3 + 1);
-            primary();
-            Connection spare = awaitSpare(client);
-            assertFalse(first.isOpen());
-            // This spread takes nine renewals to shrink below 500 ms.
-            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 6000));
-            long lastCall = spare.nextId();
+        try (Plumeria client = cluster.builder().connect();
+                Guard held = client.acquire("spare/held")) {
+            List<Connection> before = awaitAllConnections(client);
             cluster.stopMember(primary);
             try {
                 client.acquire("spare", DEADLINE).close();
-                assertTrue(spare.nextId() > lastCall + 1, "the spare connection has carried no call");
+                assertTrue(before.contains(client.clerk.link.connection));
+                assertTrue(held.isValid());
             } finally {
                 cluster.startMember(primary);
             }
         }
     }
 
-    /** Makes the cluster look large, until the client has opened a spare connection. */
-    private static Connection awaitSpare(Plumeria client) throws Exception {
-        Keeper keeper = client.clerk.keeper;
+    @Test
+    void theConnectionToAPrimaryThatHangsBecomesASpareOne() throws Exception {
+        List<String> hanging = primary();
+        try (Plumeria client = cluster.builder().connect()) {
+            List<Connection> before = awaitAllConnections(client);
+            Connection former = client.clerk.link.connection;
+            run("sh", "-c", "kill -STOP " + hanging.get(hanging.size() - 1));
+            try {
+                client.acquire("former", DEADLINE).close();
+            } finally {
+                run("sh", "-c", "kill -CONT " + hanging.get(hanging.size() - 1));
+            }
+            assertEquals(Set.copyOf(before), Set.copyOf(awaitAllConnections(client)));
+
+            Clerk clerk = client.clerk;
+            CompletableFuture<Status> status = new CompletableFuture<>();
+            waitUntil(() -> clerk.get(() -> {
+                Spare spare = clerk.keeper.pool.of(former.member()).orElseThrow();
+                boolean isIdle = spare.isIdle();
+                if (isIdle) {
+                    clerk.keeper.pool.call(spare, () -> former.ask(Call.status()), status::complete);
+                }
+                return isIdle;
+            }));
+            assertEquals(3, get(status).members().size());
+        }
+    }
+
+    /** Waits until the client has a connection to each member. */
+    private static List<Connection> awaitAllConnections(Plumeria client) throws Exception {
+        Clerk clerk = client.clerk;
         List<Connection> found = new ArrayList<>();
-        waitUntil(() -> {
-            // The next renewal takes a quarter off this spread, which must leave 500 ms.
-            client.clerk.step(() -> client.clerk.pace.onRenewed(0, 700));
-            keeper.pool
-                    .firstOpen(keeper.route.endpoints())
-                    .flatMap(keeper.pool::connection)
-                    .ifPresent(found::add);
-            return !found.isEmpty();
-        });
-        return found.get(0);
+        waitUntil(() -> clerk.get(() -> {
+            found.clear();
+            clerk.keeper.pool.spares.forEach(spare -> found.add(spare.connection));
+            if (clerk.link != null) {
+                found.add(clerk.link.connection);
+            }
+            return found.size() == 3;
+        }));
+        return found;
     }
 
     @Test

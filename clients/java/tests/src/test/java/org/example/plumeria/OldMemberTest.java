@@ -1,15 +1,11 @@
 package org.example.plumeria;
 
-import static java.nio.charset.StandardCharsets.US_ASCII;
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.inThread;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
-import java.net.Socket;
 import java.time.Duration;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.AfterEach;
@@ -22,30 +18,24 @@ class OldMemberTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster(1);
 
-    private static final byte[] WELCOME = ("PLUMERIA\1\0\0" + "\1".repeat(24) + "\4\0\11\0\0\0").getBytes(US_ASCII);
-    private static final int HELLO_BYTES = 51;
-
-    private ServerSocket listener;
+    private FakeMember old;
     private String address;
 
     @BeforeEach
     @SuppressWarnings("FutureReturnValueIgnored") // The thread ends with the listener.
     void listen() throws IOException {
-        listener = new ServerSocket(0, 8, InetAddress.getAllByName("127.0.0.1")[0]);
-        address = "127.0.0.1:" + listener.getLocalPort();
+        old = new FakeMember();
+        address = old.address;
         inThread(() -> {
             while (true) {
-                try (Socket socket = listener.accept()) {
-                    socket.getInputStream().readNBytes(HELLO_BYTES);
-                    socket.getOutputStream().write(WELCOME);
-                }
+                old.welcome(1, 9).close();
             }
         });
     }
 
     @AfterEach
     void close() throws IOException {
-        listener.close();
+        old.close();
     }
 
     @Test

@@ -22,20 +22,15 @@ class PaceTest {
             Duration lease = Duration.ofMillis(first.nextLong());
             double lot = first.nextInt() / 100.0;
             Pace pace = new Pace(lease.toNanos());
-            try (Plumeria client = Plumeria.builder()
-                    .endpoints("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")
-                    .lease(lease)
-                    .build()) {
-                for (String row : rows.subList(1, rows.size())) {
-                    Scanner words = new Scanner(row);
-                    long found = replay(pace, client.clerk.keeper.route, lot, words);
-                    assertEquals(words.nextLong(), found, name + ": " + row);
-                }
+            for (String row : rows.subList(1, rows.size())) {
+                Scanner words = new Scanner(row);
+                long found = replay(pace, lot, words);
+                assertEquals(words.nextLong(), found, name + ": " + row);
             }
         }
     }
 
-    private static long replay(Pace pace, Route route, double lot, Scanner words) {
+    private static long replay(Pace pace, double lot, Scanner words) {
         return switch (words.next()) {
             case "renewed" -> {
                 pace.onRenewed(words.nextLong() * Clerk.MS, words.nextLong());
@@ -43,7 +38,7 @@ class PaceTest {
             }
             case "interval" -> pace.renewalInterval(words.nextInt() == 1, words.nextInt() == 1) / Clerk.MS;
             case "timeout" -> pace.silenceTimeout() / Clerk.MS;
-            case "dial" -> (route.dialTimeout(words.nextInt(), words.nextInt()) + pace.spread) / Clerk.MS;
+            case "dial" -> pace.dialTimeout(words.nextInt(), words.nextInt()) / Clerk.MS;
             case "welcome" -> pace.welcomeTimeout() / Clerk.MS;
             case "late" -> pace.renewalDue() / Clerk.MS;
             case "answered" -> {
@@ -54,14 +49,15 @@ class PaceTest {
                 pace.onStatus(words.nextLong() * Clerk.MS);
                 yield pace.suspicionTimeout() / Clerk.MS;
             }
-            case "question" -> pace.questionPause(words.nextInt(), lot) / Clerk.MS;
+            case "delay" -> pace.searchDelay(lot) / Clerk.MS;
+            case "pause" -> pace.retryPause(words.nextInt(), lot, true) / Clerk.MS;
             case "quiet" -> pace.quietTime() / Clerk.MS;
             case "probe" -> pace.probeInterval(words.nextInt() == 1) / Clerk.MS;
             case "slack" -> pace.statusSlack(words.nextInt() == 1) / Clerk.MS;
-            case "stagger" -> pace.stagger(lot) / Clerk.MS;
-            case "overlap" -> Pace.overlapInterval(words.nextLong() * Clerk.MS) / Clerk.MS;
-            case "keeps" -> pace.needsSpare() ? 1 : 0;
-            case "opens" -> pace.opensSpare(words.nextLong() * Clerk.MS, lot, words.nextInt() == 1) ? 1 : 0;
+            case "patience" -> pace.patience() / Clerk.MS;
+            case "upkeep" -> pace.firstUpkeep(words.nextInt() == 1, lot) / Clerk.MS;
+            case "refill" -> Pace.fillPause(words.nextInt()) / Clerk.MS;
+            case "blind" -> Pace.blindDials(words.nextInt());
             default -> throw new IllegalArgumentException("the row has an unknown kind");
         };
     }

@@ -16,7 +16,6 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import org.example.plumeria.Listener.Change;
 import org.example.plumeria.junit.PlumeriaCluster;
-import org.example.plumeria.wire.Endpoint;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
@@ -56,22 +55,25 @@ class SilenceTest {
         return () -> run("sh", "-c", "kill -CONT " + pid);
     }
 
+    private static boolean hasSecondWay(Plumeria client) {
+        Pool pool = client.clerk.keeper.pool;
+        return client.clerk.get(() -> !pool.dials.isEmpty() || !pool.spares.isEmpty());
+    }
+
     @Test
     void aSilentLinkStaysOpenAndCountsAsDisconnectedUntilTheMemberAnswers() throws Exception {
         try (Plumeria client = connect(Duration.ofMinutes(10));
                 Guard held = client.acquire("held")) {
             Link link = client.clerk.link;
-            Pool pool = client.clerk.keeper.pool;
-            Endpoint member = Endpoint.parse(cluster.endpoints());
             Future<Guard> late;
             try (AutoCloseable paused = pause()) {
                 late = client.request("late").acquireAsync();
-                waitUntil(() -> changes.contains(Change.DISCONNECTED) && pool.has(member));
+                waitUntil(() -> changes.contains(Change.DISCONNECTED) && hasSecondWay(client));
                 assertEquals(State.DISCONNECTED, client.state());
                 assertSame(link, client.clerk.link);
             }
             get(late).close();
-            waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !pool.has(member));
+            waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !hasSecondWay(client));
             assertEquals(List.of(Change.CONNECTED, Change.DISCONNECTED, Change.CONNECTED), changes);
             assertEquals("", client.clerk.keeper.route.failures());
             assertTrue(held.isValid());

@@ -4,6 +4,7 @@ import java.net.ProtocolException;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
 /** The answers of a member. A field that a variant lacks is 0, false, empty or null. */
@@ -47,38 +48,30 @@ public final class Answers {
         }
     }
 
-    /**
-     * What a member knows of its view. {@code members} has their addresses by id. {@code successor} is the address of
-     * the backup with the next greater id after the primary, or else the smallest. It is empty without a backup.
-     */
-    public record Status(
-            boolean isServing, long view, long primary, List<Map.Entry<Long, String>> members, String successor) {
+    /** A member of a view. It has no address behind a load balancer, and can be the primary only while it is in sync. */
+    public record Member(@Nullable Endpoint endpoint, boolean isWitness, boolean canBePrimary) {
+        private static final long PRIMARY = 0;
         private static final long BACKUP = 1;
+        private static final long WITNESS = 3;
 
-        private record Member(long id, String address, long role) {}
+        static Member read(Decoder in, boolean isInSync) throws ProtocolException {
+            Endpoint endpoint = Endpoint.parseOrNull(in.text());
+            long role = in.number();
+            return new Member(endpoint, role == WITNESS, isInSync && (role == PRIMARY || role == BACKUP));
+        }
+    }
 
+    /** What a member knows of its view. {@code members} is in the order of their ids. */
+    public record Status(boolean isServing, long view, long primary, Map<Long, Member> members) {
         static Status read(Decoder in) throws ProtocolException {
             in.number();
             in.skipWideNumber();
             in.number();
             boolean isServing = in.flag();
             in.optional(Decoder::text);
-            Status status = new Status(isServing, 0, 0, List.of(), "");
+            Status status = new Status(isServing, 0, 0, Map.of());
             if (in.flag()) {
-                long view = in.number();
-                long primary = in.number();
-                in.list(Decoder::number);
-                List<Member> members = in.list(member -> new Member(member.number(), member.text(), member.number()));
-                String successor = members.stream()
-                        .filter(member -> member.role == BACKUP)
-                        // The differences wrap around.
-                        .min((one, other) -> Long.compareUnsigned(one.id - primary, other.id - primary))
-                        .map(Member::address)
-                        .orElse("");
-                List<Map.Entry<Long, String>> addresses = members.stream()
-                        .map(member -> Map.entry(member.id, member.address))
-                        .toList();
-                status = new Status(isServing, view, primary, addresses, successor);
+                status = new Status(isServing, in.number(), in.number(), readMembers(in));
             }
             for (int op = 0; op < 3; op++) {
                 in.number();
@@ -87,6 +80,17 @@ public final class Answers {
             in.text();
             in.number();
             return status;
+        }
+
+        private static Map<Long, Member> readMembers(Decoder in) throws ProtocolException {
+            List<Long> inSync = in.list(Decoder::number);
+            Decoder.Reader<Map.Entry<Long, Member>> slot = entry -> {
+                long id = entry.number();
+                return Map.entry(id, Member.read(entry, inSync.contains(id)));
+            };
+            Map<Long, Member> members = new TreeMap<>(Long::compareUnsigned);
+            in.list(slot).forEach(entry -> members.put(entry.getKey(), entry.getValue()));
+            return members;
         }
     }
 

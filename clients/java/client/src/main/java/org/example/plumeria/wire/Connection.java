@@ -13,13 +13,13 @@ import java.io.OutputStream;
 import java.net.InetSocketAddress;
 import java.net.ProtocolException;
 import java.net.SocketAddress;
-import java.net.SocketOption;
 import java.net.StandardProtocolFamily;
 import java.net.StandardSocketOptions;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.channels.SocketChannel;
 import java.util.Arrays;
+import java.util.Objects;
 import java.util.UUID;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLSocket;
@@ -35,11 +35,13 @@ public final class Connection {
 
     private static final byte[] START = "PLUMERIA\1\0".getBytes(US_ASCII);
     private static final int HELLO_BYTES = 51;
+    private static final int WANTED_OFFSET = 35;
     private static final int WELCOME_BYTES = 37;
     /** The oldest wire revision that has all calls of this client. */
     private static final int REVISION_MIN = 10;
+    /** The first revision that understands a {@link MemberSet}. */
+    private static final int WANTED_REVISION = 11;
 
-    private static final int PROBE_SECONDS = 15;
     private static final int BODY_MAX_BYTES = 4 << 20;
 
     public final Endpoint endpoint;
@@ -50,7 +52,10 @@ public final class Connection {
     private OutputStream out = OutputStream.nullOutputStream();
     private UUID cluster = NO_CLUSTER;
     private long member;
+    private int revision;
     private long lastId;
+    /** A response that has been read, but not taken. */
+    private volatile @Nullable Decoder arrived;
     /** The value of {@code System.nanoTime} when bytes last arrived. */
     private volatile long lastHeard = System.nanoTime();
 
@@ -72,52 +77,28 @@ public final class Connection {
         return channel.isOpen();
     }
 
-    /** Whether the member has closed a connection that has no call under way. Then this closes it, too. It never blocks. */
-    public boolean hasEnded() {
-        try {
-            channel.configureBlocking(false);
-            // Without a call, a member sends nothing but the end.
-            if (channel.read(ByteBuffer.allocate(1)) != 0) {
-                throw new EOFException();
-            }
-            channel.configureBlocking(true);
-            return false;
-        } catch (IOException e) {
-            close(e);
-            return true;
-        }
-    }
-
     /** Exchanges the hello and the welcome. */
-    public void greet(@Nullable Tls tls) throws IOException {
+    public void greet(@Nullable Tls tls, MemberSet wanted) throws IOException {
         InputStream input = new ChannelInput();
         out = new ChannelOutput();
         if (address instanceof InetSocketAddress) {
             channel.setOption(StandardSocketOptions.TCP_NODELAY, true);
-            probeWhileIdle();
         }
         if (tls != null) {
             if (endpoint.isUnix()) {
                 throw new SSLException("this client has no TLS over Unix sockets");
             }
-            SSLSocket secured = tls.secure(channel.socket(), endpoint.port());
+            SSLSocket secured = tls.secure(channel.socket(), endpoint.port(), wanted);
             input = secured.getInputStream();
             out = secured.getOutputStream();
         }
         in = new DataInputStream(new BufferedInputStream(new TimedInput(input)));
-        write(ByteBuffer.allocate(HELLO_BYTES).put(START).put((byte) 2).array());
+        ByteBuffer hello = ByteBuffer.allocate(HELLO_BYTES).order(ByteOrder.LITTLE_ENDIAN);
+        write(hello.put(START)
+                .put((byte) 2)
+                .putLong(WANTED_OFFSET, wanted.bits())
+                .array());
         readWelcome(tls != null);
-    }
-
-    /** Only probes show that the host behind a spare connection has failed. Their times are options of jdk.net. */
-    @SuppressWarnings("unchecked")
-    private void probeWhileIdle() throws IOException {
-        channel.setOption(StandardSocketOptions.SO_KEEPALIVE, true);
-        for (SocketOption<?> option : channel.supportedOptions()) {
-            if (option.name().equals("TCP_KEEPIDLE") || option.name().equals("TCP_KEEPINTERVAL")) {
-                channel.setOption((SocketOption<Integer>) option, PROBE_SECONDS);
-            }
-        }
     }
 
     private void readWelcome(boolean hasTls) throws IOException {
@@ -137,12 +118,19 @@ public final class Connection {
         if (welcome.get(10) != 0) {
             throw new ProtocolException(new String(rest, UTF_8));
         }
-        boolean hasRevision = rest.length >= Integer.BYTES;
-        if (!hasRevision || ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt() < REVISION_MIN) {
+        if (rest.length >= Integer.BYTES) {
+            revision = ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt();
+        }
+        if (revision < REVISION_MIN) {
             throw new ProtocolException("it runs a version before 0.1.7; upgrade the members before their clients");
         }
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
         member = welcome.getLong(27);
+    }
+
+    /** Whether the member declines a dial that wants others. Otherwise it would forward the dial to the primary. */
+    public boolean declinesUnwantedDials() {
+        return revision >= WANTED_REVISION;
     }
 
     /** Time since the member last sent anything, even a part of a frame, in ns. */
@@ -163,26 +151,42 @@ public final class Connection {
         return ++lastId;
     }
 
-    /** Makes a call while no other one is unanswered. */
+    /** Makes a call, and skips the responses to earlier calls that were cancelled too late. */
     public <T> T ask(Call<T> call) throws IOException {
         long id = nextId();
         write(call.frame(id));
-        Decoder response = read();
-        Decoder.require(response.number() == id, "it belongs to no call");
-        return call.answer(response);
+        while (true) {
+            awaitResponse();
+            Decoder response = takeResponse();
+            if (response.number() == id) {
+                return call.answer(response);
+            }
+        }
     }
 
     public void write(byte[] frames) throws IOException {
         out.write(frames);
     }
 
-    /** Waits for the next response. */
-    public Decoder read() throws IOException {
-        int length = in.readInt();
-        Decoder.require(length >= 0 && length <= BODY_MAX_BYTES, "a frame is too large");
-        byte[] body = new byte[length];
-        in.readFully(body);
-        return new Decoder(body);
+    /**
+     * Waits until a response can be taken. Nothing but a close can stop a read, so the reader of a link that has ended
+     * may still be here. It then leaves the response to the connection's next user.
+     */
+    public synchronized void awaitResponse() throws IOException {
+        if (arrived == null) {
+            int length = in.readInt();
+            Decoder.require(length >= 0 && length <= BODY_MAX_BYTES, "a frame is too large");
+            byte[] body = new byte[length];
+            in.readFully(body);
+            arrived = new Decoder(body);
+        }
+    }
+
+    /** Never blocks. Call it after {@link #awaitResponse}. */
+    public Decoder takeResponse() {
+        Decoder response = Objects.requireNonNull(arrived);
+        arrived = null;
+        return response;
     }
 
     /** Ends all reads and writes, and never blocks. Returns the reason of the first call. */

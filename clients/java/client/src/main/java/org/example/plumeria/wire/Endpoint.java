@@ -2,6 +2,7 @@ package org.example.plumeria.wire;
 
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import org.jspecify.annotations.Nullable;
 
 /** The address of a member. With a port of -1, the host is the path of a Unix socket. */
 public record Endpoint(String host, int port) {
@@ -26,6 +27,15 @@ public record Endpoint(String host, int port) {
                             + " is not an address: write HOST:PORT, [IPV6]:PORT or unix:PATH, and separate several with commas");
         }
         return new Endpoint(parts.group(parts.group(1) == null ? 2 : 1), Integer.parseInt(parts.group(3)));
+    }
+
+    /** Parses an address that a member has sent, which can be empty. */
+    public static @Nullable Endpoint parseOrNull(String text) {
+        try {
+            return parse(text);
+        } catch (IllegalArgumentException e) {
+            return null;
+        }
     }
 
     public boolean isUnix() {

@@ -30,12 +30,13 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
         cluster = IDN.toASCII(cluster);
     }
 
-    SSLSocket secure(Socket socket, int port) throws IOException {
+    SSLSocket secure(Socket socket, int port, MemberSet wanted) throws IOException {
         // A member's certificate names its role, not its host.
         String name = "member." + cluster;
         SSLSocket secured = (SSLSocket) contexts.get().getSocketFactory().createSocket(socket, name, port, true);
         SSLParameters parameters = secured.getSSLParameters();
         parameters.setProtocols(new String[] {"TLSv1.3"});
+        parameters.setApplicationProtocols(wanted.protocols());
         // Members allow an underscore, but the JDK's check of host names does not.
         boolean isHostName = !name.contains("_");
         if (isHostName) {
@@ -46,6 +47,10 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
         try {
             secured.startHandshake();
         } catch (SSLException e) {
+            // The JDK has no types for alerts.
+            if (String.valueOf(e.getMessage()).contains("no_application_protocol")) {
+                throw new IOException("it has declined the spare connection", e);
+            }
             throw Balancer.explain(e);
         }
         if (!isHostName && !hasName((X509Certificate) secured.getSession().getPeerCertificates()[0], name)) {

@@ -148,10 +148,11 @@ class VectorsTest {
         assertRefused("close/invalid", Refusal.Kind.INVALID, "wrong");
         assertRefused("close/denied", Refusal.Kind.DENIED, "no");
         assertRefused("dropped", Refusal.Kind.UNKNOWN, "too many calls");
-        assertEquals(
-                new Status(true, 5, 2, List.of(Map.entry(1L, "10.0.0.1:7101"), Map.entry(2L, "10.0.0.2:7101")), ""),
-                answer("status"));
-        assertEquals(new Status(false, 0, 0, List.of(), ""), answer("status/no_view"));
+        Map<Long, Answers.Member> members = Map.of(
+                1L, new Answers.Member(new Endpoint("10.0.0.1", 7101), true, false),
+                2L, new Answers.Member(new Endpoint("10.0.0.2", 7101), false, true));
+        assertEquals(new Status(true, 5, 2, members), answer("status"));
+        assertEquals(new Status(false, 0, 0, Map.of()), answer("status/no_view"));
 
         List<?> outcomes = (List<?>) answer("submit");
         Outcome granted = new Outcome(Outcome.Kind.GRANTED, TOKEN, true, 0, "", null);
@@ -268,8 +269,9 @@ class VectorsTest {
                 new Thread(member).start();
                 Connection connection = new Connection(new Endpoint("member", 1), server.getLocalSocketAddress());
                 try {
-                    connection.connect().greet(null);
-                    connection.read().number();
+                    connection.connect().greet(null, MemberSet.ANY);
+                    connection.awaitResponse();
+                    connection.takeResponse().number();
                     answered++;
                     connection.close(new IOException("done"));
                 } catch (IOException e) {

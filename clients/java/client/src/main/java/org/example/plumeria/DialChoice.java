@@ -1,0 +1,130 @@
+package org.example.plumeria;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import org.example.plumeria.wire.Answers.Member;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Chooses the addresses that a {@link Search} dials. It dials only if no open connection will do, because a failover
+ * leaves no time for a handshake with every client (L32). spec/search.txt has the cases on which all clients agree.
+ */
+final class DialChoice {
+    /** The session's current or last connection, or null for a new session. */
+    final @Nullable Connection left;
+    /** The addresses that were dialled in this round. */
+    final List<Endpoint> tried = new ArrayList<>();
+    /** Whether {@link #left} is only late, and so still counts as a way to its member. */
+    boolean isLeftLive;
+
+    private final Clerk clerk;
+    private final Route route;
+    private final Pool pool;
+    /** The primary that the latest rejection has named, and the connection of that rejection. */
+    private Lead lead = Lead.NONE;
+
+    private @Nullable Spare leadSource;
+
+    DialChoice(Clerk clerk, @Nullable Connection left) {
+        this.clerk = clerk;
+        this.left = left;
+        route = clerk.keeper.route;
+        pool = clerk.keeper.pool;
+    }
+
+    /** Returns whether the rejection names another primary than the previous one did. */
+    boolean onRejection(Lead named, @Nullable Spare source) {
+        boolean hasName = !named.equals(Lead.NONE);
+        Lead before = lead;
+        if (hasName || source == leadSource) {
+            lead = complete(named);
+            leadSource = source;
+        }
+        return hasName && !lead.equals(before);
+    }
+
+    /** Adds what the last view says about a lead. */
+    private Lead complete(Lead named) {
+        for (Map.Entry<Long, Member> entry : route.members.entrySet()) {
+            long id = entry.getKey();
+            Endpoint reported = entry.getValue().endpoint();
+            if (id == named.member() || (reported != null && reported.equals(named.endpoint()))) {
+                // The client may be unable to reach the address that the members use.
+                return new Lead(id, left != null && id == left.member() && reported != null ? left.endpoint : reported);
+            }
+        }
+        return named;
+    }
+
+    /**
+     * Whether the search still counts on a connection. One that neither accepts nor fails may have been dropped by a
+     * firewall, or its address may lead to another host by now.
+     */
+    boolean isLive(Spare spare) {
+        return spare.awaited > clerk.now - clerk.pace.patience();
+    }
+
+    List<Spare> liveSpares() {
+        return pool.spares.stream().filter(this::isLive).toList();
+    }
+
+    /** Whether a live connection or a dial leads to the member that is said to be the primary. */
+    boolean hasWayToLead() {
+        Endpoint endpoint = lead.endpoint();
+        if (isLeftLive && left != null && (left.member() == lead.member() || left.endpoint.equals(endpoint))) {
+            return true;
+        }
+        for (Spare spare : liveSpares()) {
+            // A member that names its own address means another host.
+            if (spare.member() == lead.member() || (spare != leadSource && spare.endpoints.contains(endpoint))) {
+                return true;
+            }
+        }
+        return endpoint != null && !pool.dialsOf(endpoint).isEmpty();
+    }
+
+    /** Returns the address to dial, unless none is left in this round. */
+    Optional<Endpoint> next() {
+        List<Endpoint> endpoints = route.endpointsAfter(left);
+        if (lead.endpoint() != null) {
+            endpoints.add(0, lead.endpoint());
+        }
+        return endpoints.stream()
+                .filter(endpoint -> !tried.contains(endpoint) && !isCovered(endpoint))
+                .findFirst();
+    }
+
+    /** Whether a dial of this address would add nothing to the connections and dials that exist. */
+    private boolean isCovered(Endpoint endpoint) {
+        // A load balancer may have led the running dial to a member that hangs.
+        if (!pool.dialsOf(endpoint).isEmpty()) {
+            return !route.mayBeShared(endpoint);
+        }
+        // Only a forwarded connection reaches a primary without an address.
+        if (lead.member() != 0 && lead.endpoint() == null) {
+            return false;
+        }
+        if (isLeftLive && left != null && left.endpoint.equals(endpoint)) {
+            return true;
+        }
+        for (Spare spare : liveSpares()) {
+            if (spare.endpoints.contains(endpoint)
+                    && (spare.rejections == 0 || route.isMember(endpoint) || reachesAllSuccessors())) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    /** Whether each member that can replace the one that was left has a live connection. */
+    private boolean reachesAllSuccessors() {
+        List<Long> successors = left == null ? List.of() : route.successorsOf(left.member());
+        return !successors.isEmpty()
+                && successors.stream()
+                        .allMatch(id -> pool.of(id).filter(this::isLive).isPresent());
+    }
+}

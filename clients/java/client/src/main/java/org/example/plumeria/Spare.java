@@ -1,0 +1,41 @@
+package org.example.plumeria;
+
+import java.util.HashSet;
+import java.util.Set;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+
+/** A connection that carries no session. Its times are monotonic. */
+final class Spare {
+    final Connection connection;
+    /** The addresses that have led to its member. */
+    final Set<Endpoint> endpoints = new HashSet<>();
+    /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
+    long asked = Long.MAX_VALUE;
+
+    /** Since when the current search has waited for it, or {@code Long.MAX_VALUE}. */
+    long awaited = Long.MAX_VALUE;
+    /** Number of its rejections in that search. */
+    int rejections;
+
+    long nextGreeting;
+
+    Spare(Connection connection) {
+        this.connection = connection;
+        endpoints.add(connection.endpoint);
+    }
+
+    long member() {
+        return connection.member();
+    }
+
+    boolean isIdle() {
+        return asked == Long.MAX_VALUE;
+    }
+
+    void onSearchBegun() {
+        awaited = asked;
+        rejections = 0;
+        nextGreeting = 0;
+    }
+}

@@ -1,0 +1,168 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+import java.util.ArrayDeque;
+import java.util.List;
+import java.util.Queue;
+import org.example.plumeria.wire.Answers.Member;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.MemberSet;
+
+/**
+ * Keeps a spare connection to each member that can become the primary, so that a failover needs no handshake (L32). It
+ * works only while the link is prompt, and its times are monotonic.
+ *
+ * <p>At regular times it calls status on every connection, which also keeps load balancers and firewalls from dropping
+ * them. With the primary's answer it plans the dials for the missing members.
+ */
+final class Upkeep {
+    private final Clerk clerk;
+    private final Route route;
+    private final Pool pool;
+    /** The addresses that are still to be dialled. */
+    private final Queue<Endpoint> plan = new ArrayDeque<>();
+
+    private long linked;
+    private boolean isReconnect;
+    /** When this link's last upkeep began, or {@code Long.MAX_VALUE}. */
+    private long last;
+
+    private boolean needsPlan;
+
+    private long view;
+    /** Number of plans that have left a member missing in this view. */
+    private int failures;
+
+    private long nextPlan;
+    /** Whether a TLS error was logged in this view. */
+    private boolean hasWarned;
+
+    Upkeep(Clerk clerk, Route route, Pool pool) {
+        this.clerk = clerk;
+        this.route = route;
+        this.pool = pool;
+    }
+
+    void onLinked(boolean isReconnect) {
+        this.isReconnect = isReconnect;
+        linked = clerk.now;
+        last = Long.MAX_VALUE;
+        needsPlan = false;
+        dropPlan();
+    }
+
+    void dropPlan() {
+        plan.clear();
+    }
+
+    /** An idle connection's end shows only in the answer to its status call, which can come after the primary's. */
+    void onSpareFailed() {
+        needsPlan = last != Long.MAX_VALUE;
+    }
+
+    /** Does what is due, and returns when to call it again unless something happens. */
+    long advance(Link link) {
+        if (clerk.now >= nextDue(link)) {
+            last = clerk.now;
+            needsPlan = true;
+            link.lateness.askForView();
+            checkSpares();
+        }
+        if (needsPlan && !link.lateness.needsView) {
+            needsPlan = false;
+            onView(link.connection, link.lateness.view);
+        }
+        dialNext(link.connection);
+        return nextDue(link);
+    }
+
+    private long nextDue(Link link) {
+        return last == Long.MAX_VALUE
+                ? linked + clerk.pace.firstUpkeep(isReconnect, link.lateness.lot)
+                : last + Pace.UPKEEP_INTERVAL;
+    }
+
+    /** Gives up the connections that have not answered since the last upkeep, and calls status on the others. */
+    private void checkSpares() {
+        pool.close(spare -> spare.asked < clerk.now - Pace.UPKEEP_INTERVAL / 2);
+        for (Spare spare : pool.spares) {
+            if (spare.isIdle()) {
+                pool.call(spare, () -> spare.connection.ask(Call.status()), status -> {});
+            }
+        }
+    }
+
+    private void onView(Connection current, long number) {
+        pool.close(spare -> {
+            Member member = route.members.get(spare.member());
+            return member == null || member.isWitness();
+        });
+        if (number != view) {
+            view = number;
+            hasWarned = false;
+            forgetFailures();
+        }
+        if (plan.isEmpty() && clerk.now >= nextPlan) {
+            makePlan(current);
+        }
+    }
+
+    private void makePlan(Connection current) {
+        List<Long> missing = missing(current);
+        missing.forEach(id -> route.addressOf(id).ifPresent(plan::add));
+        // If this client does not use the members' own addresses, any of its addresses may lead to a missing member.
+        // Other members decline such a dial before the handshake.
+        if (!route.usesReportedAddress(current) && current.declinesUnwantedDials()) {
+            List<Endpoint> configured = clerk.settings.endpoints();
+            for (int i = 0; i < Pace.blindDials(failures) * missing.size(); i++) {
+                plan.add(configured.get((failures + i) % configured.size()));
+            }
+        }
+        // The plan counts as failed until no member is missing. The pause ends in time for an upkeep.
+        failures++;
+        nextPlan = last + Pace.fillPause(failures);
+    }
+
+    /** Follows the plan, one dial at a time. */
+    private void dialNext(Connection current) {
+        List<Long> missing = missing(current);
+        if (missing.isEmpty()) {
+            dropPlan();
+            forgetFailures();
+        } else if (!plan.isEmpty() && pool.dials.isEmpty()) {
+            long timeout = clerk.pace.dialTimeout(route.endpoints().size(), 0);
+            pool.dial(plan.remove(), MemberSet.of(missing), timeout);
+        }
+    }
+
+    private void forgetFailures() {
+        failures = 0;
+        nextPlan = 0;
+    }
+
+    void onDialled(Link link, Connection connection) {
+        if (connection.member() == link.connection.member()) {
+            connection.close(Route.unused());
+        } else {
+            pool.add(connection);
+        }
+    }
+
+    void onDialFailed(IOException failure) {
+        // No call would show this fault before it matters.
+        if (Route.isOfTls(failure) && !hasWarned) {
+            hasWarned = true;
+            clerk.log(Level.WARNING, "TLS fails on a spare connection, and so would a failover", failure);
+        }
+    }
+
+    /** The members that can become the primary and have no connection. */
+    private List<Long> missing(Connection current) {
+        return route.successorsOf(current.member()).stream()
+                .filter(id -> pool.of(id).isEmpty())
+                .toList();
+    }
+}

@@ -1,0 +1,137 @@
+package org.example.plumeria;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.DataInputStream;
+import java.io.IOException;
+import java.net.Socket;
+import java.time.Duration;
+import java.util.HexFormat;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.Future;
+import javax.net.ssl.SSLContext;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.MemberSet;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+
+/** Dials and spare connections, with members that the tests play. */
+class PoolTest {
+    private static final MemberSet SECOND_AND_THIRD = MemberSet.of(List.of(2L, 67L));
+
+    private final FakeMember first = new FakeMember();
+    private final FakeMember second = new FakeMember();
+    private final Builder builder =
+            Plumeria.builder().endpoints(first.address, second.address).lease(Duration.ofHours(1));
+
+    PoolTest() throws IOException {}
+
+    @AfterEach
+    void close() throws IOException {
+        first.close();
+        second.close();
+    }
+
+    private static void beginSearch(Plumeria client) {
+        client.clerk.step(() -> client.clerk.start(""));
+    }
+
+    private void dialSpare(Plumeria client) {
+        Pool pool = client.clerk.keeper.pool;
+        client.clerk.step(() -> pool.dial(Endpoint.parse(first.address), SECOND_AND_THIRD, DEADLINE.toNanos()));
+    }
+
+    @Test
+    void aSlowMemberCanStillAnswerWhileTheClientTriesAnother() throws Exception {
+        try (Plumeria client = builder.build()) {
+            beginSearch(client);
+            second.accept();
+            assertEquals(0, first.welcome(1, 11).getInputStream().read(), "a frame begins");
+        }
+    }
+
+    @Test
+    void aDialWithoutAWelcomeEnds() throws Exception {
+        try (Plumeria client = builder.lease(Duration.ofSeconds(2)).build()) {
+            beginSearch(client);
+            assertEquals(FakeMember.HELLO_BYTES, first.accept().getInputStream().readAllBytes().length);
+        }
+    }
+
+    @Test
+    void aMemberOfAnotherClusterGetsNoCall() throws Exception {
+        try (Plumeria client = builder.build()) {
+            Route route = client.clerk.keeper.route;
+            route.cluster = new UUID(2, 2);
+            beginSearch(client);
+            assertEquals(-1, first.welcome(1, 11).getInputStream().read());
+            waitUntil(() -> route.failures().contains("it belongs to cluster "));
+        }
+    }
+
+    @Test
+    void closingTheClientEndsItsDialsAndConnections() throws Exception {
+        Socket dialling;
+        Socket asked;
+        try (Plumeria client = builder.build()) {
+            beginSearch(client);
+            dialling = first.accept();
+            dialling.getInputStream().readNBytes(FakeMember.HELLO_BYTES);
+            asked = second.welcome(2, 11);
+            DataInputStream calls = new DataInputStream(asked.getInputStream());
+            calls.readNBytes(calls.readInt());
+        }
+        assertEquals(-1, dialling.getInputStream().read());
+        assertEquals(-1, asked.getInputStream().read());
+    }
+
+    @Test
+    void theHelloOfASpareNamesTheWantedMembers() throws Exception {
+        try (Plumeria client = builder.build()) {
+            dialSpare(client);
+            byte[] hello = first.accept().getInputStream().readNBytes(FakeMember.HELLO_BYTES);
+            assertEquals(
+                    "00".repeat(24) + "0c" + "00".repeat(15), HexFormat.of().formatHex(hello, 11, hello.length));
+        }
+    }
+
+    @Test
+    void aTlsHelloNamesThemTooAndACancelledDialSendsNoAlert() throws Exception {
+        try (Plumeria client = builder.tls(SSLContext.getDefault()).build()) {
+            dialSpare(client);
+            DataInputStream received = new DataInputStream(first.accept().getInputStream());
+            // The type and version of the first record precede its length.
+            received.readNBytes(3);
+            String hello = new String(received.readNBytes(received.readUnsignedShort()), ISO_8859_1);
+            assertTrue(hello.contains("plumeria-wants-000000000000000c"));
+            client.clerk.step(client.clerk.keeper.pool::clear);
+            assertEquals(-1, received.read());
+        }
+    }
+
+    @Test
+    void aCallGetsItsAnswerPastTheReaderAndTheResponsesOfAFormerLink() throws Exception {
+        Connection connection = first.connection(1, Endpoint.parse(first.address));
+        long cancelled = connection.nextId();
+        Future<Boolean> formerReader = inThread(() -> {
+            connection.awaitResponse();
+            return true;
+        });
+        Future<Boolean> answer = inThread(() -> connection.ask(Call.close(7)));
+        // A rejection of the cancelled call, the success of the new one, and a frame that releases a late reader.
+        String frames = "00000005%02x00030101".formatted(cancelled) + "00000004%02x000300".formatted(cancelled + 1);
+        first.latest().getOutputStream().write(HexFormat.of().parseHex(frames + "0000000100"));
+        assertTrue(get(answer));
+        assertTrue(get(formerReader));
+        connection.close(Route.unused());
+    }
+}
