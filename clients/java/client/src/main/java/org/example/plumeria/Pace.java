@@ -19,7 +19,7 @@ final class Pace {
     /** Bounds of the time for which a search counts on a spare connection. */
     private static final long PATIENCE_MIN = Clerk.SECOND;
 
-    private static final long PATIENCE_MAX = 5 * Clerk.SECOND;
+    private static final long PATIENCE_MAX = 6 * Clerk.SECOND;
     /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
@@ -30,6 +30,8 @@ final class Pace {
     private static final long SUSPICION_TIMEOUT_MIN = 100 * Clerk.MS;
     /** Each answer has a weight of one divided by this number in the usual answer time. */
     private static final int AVERAGED_ANSWERS = 8;
+    /** A longer wait counts only as this long. Otherwise one stall would delay the next failover by seconds. */
+    private static final long USUAL_ANSWER_MAX = Clerk.SECOND;
     /** Longest further wait for that answer before a search begins, apart from the spread. */
     private static final long SEARCH_DELAY_MAX = 100 * Clerk.MS;
     /** Pause before a search tries again. It doubles each time, up to a second. */
@@ -91,11 +93,15 @@ final class Pace {
     }
 
     void onAnswered(long took) {
-        usualAnswer = (usualAnswer * (AVERAGED_ANSWERS - 1) + took) / AVERAGED_ANSWERS;
+        usualAnswer = averaged(usualAnswer, took);
     }
 
     void onStatus(long took) {
-        usualStatus = (usualStatus * (AVERAGED_ANSWERS - 1) + took) / AVERAGED_ANSWERS;
+        usualStatus = averaged(usualStatus, took);
+    }
+
+    private static long averaged(long usual, long took) {
+        return (usual * (AVERAGED_ANSWERS - 1) + Math.min(took, USUAL_ANSWER_MAX)) / AVERAGED_ANSWERS;
     }
 
     long suspicionTimeout() {
@@ -151,9 +157,9 @@ final class Pace {
         return Math.min(lease / 2, WELCOME_MAX);
     }
 
-    /** Time for which a search counts on a spare connection. */
+    /** Time for which a search counts on a spare connection. With less, clients dial a primary that is only slow. */
     long patience() {
-        return Math.min(Math.max(lease / 3, PATIENCE_MIN), PATIENCE_MAX) + spread;
+        return Math.min(Math.max(lease / 5 * 2, PATIENCE_MIN), PATIENCE_MAX) + spread;
     }
 
     /** Age of a link at which the client opens its spare connections. A short job has ended by then. */
