@@ -84,9 +84,9 @@ final class Link {
     void begin() {
         clerk.pace.onConnected();
         fetchNotices();
-        onTick();
         Threads.CONNECTIONS.execute(() -> clerk.runOrClose(this::read));
-        clerk.ticker.plan();
+        // The timed calls get a step of their own. In a new JVM, this one can take so long that they would seem late.
+        clerk.keeper.wake();
     }
 
     boolean isCurrent() {
