@@ -47,6 +47,14 @@ final class DialChoice {
         return hasName && !lead.equals(before);
     }
 
+    /** A member that has gone cannot correct its lead. */
+    void forgetLeadOfClosedSource() {
+        if (leadSource != null && !leadSource.connection.isOpen()) {
+            lead = Lead.NONE;
+            leadSource = null;
+        }
+    }
+
     /** Adds what the last view says about a lead. */
     private Lead complete(Lead named) {
         for (Map.Entry<Long, Member> entry : route.members.entrySet()) {

@@ -158,9 +158,8 @@ final class Keeper {
         Search running = beginSearch(link);
         running.choice.isLeftLive = false;
         Optional<Spare> former = keepAsSpare(link);
-        if (why instanceof Refusal refusal) {
-            Lead named = Lead.of(link.connection, refusal);
-            former.ifPresentOrElse(spare -> running.onRejected(spare, named, why), () -> running.onLead(named, null));
+        if (former.isPresent() && why instanceof Refusal refusal) {
+            running.onRejected(former.get(), Lead.of(link.connection, refusal), why);
         }
         onDisconnected(link.connection.endpoint, why);
         // All clients of the member notice its end at once. A client whose link was late has waited already.

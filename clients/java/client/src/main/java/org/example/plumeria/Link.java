@@ -181,11 +181,15 @@ final class Link {
 
     /** Ends the link and its connection. */
     void end(IOException why) {
-        leave(connection.close(why));
+        onEnded(connection.close(why));
     }
 
-    /** Ends the link, and makes the keeper search for the primary. */
-    void leave(IOException why) {
+    /** Ends the link, but keeps its connection unless the rejection may be about that, such as its certificate. */
+    void leave(Refusal refusal) {
+        onEnded(refusal.isFinal() ? connection.close(refusal) : refusal);
+    }
+
+    private void onEnded(IOException why) {
         if (isCurrent()) {
             detach();
             clerk.keeper.onLinkEnded(this, why);

@@ -89,6 +89,7 @@ final class Search {
             return notBefore;
         }
         noteUnfinished();
+        choice.forgetLeadOfClosedSource();
         if (choice.hasWayToLead()) {
             return Long.MAX_VALUE;
         }
@@ -157,11 +158,7 @@ final class Search {
     void onRejected(Spare spare, Lead named, IOException failure) {
         onFailure(spare.connection.endpoint, failure);
         spare.nextGreeting = clerk.now + pause(++spare.rejections);
-        onLead(named, spare);
-    }
-
-    void onLead(Lead named, @Nullable Spare source) {
-        if (choice.onRejection(named, source)) {
+        if (choice.onRejection(named, spare)) {
             endWait();
         }
     }
