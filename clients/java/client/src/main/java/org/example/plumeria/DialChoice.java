@@ -14,6 +14,9 @@ import org.jspecify.annotations.Nullable;
  * leaves no time for a handshake with every client (L32). spec/search.txt has the cases on which all clients agree.
  */
 final class DialChoice {
+    /** A search no longer counts on a connection after this many rejections. They take 20 s and 16 spreads. */
+    static final int REJECTIONS_MAX = 32;
+
     /** The session's current or last connection, or null for a new session. */
     final @Nullable Connection left;
     /** The addresses that were dialled in this round. */
@@ -69,11 +72,12 @@ final class DialChoice {
     }
 
     /**
-     * Whether the search still counts on a connection. One that neither accepts nor fails may have been dropped by a
-     * firewall, or its address may lead to another host by now.
+     * Whether the search still counts on a connection. One that does not answer may have been dropped by a firewall, and
+     * the address of one that keeps rejecting may lead to another host by now.
      */
     boolean isLive(Spare spare) {
-        return spare.awaited > clerk.now - clerk.pace.patience();
+        boolean isOverdue = spare.asked <= clerk.now - clerk.pace.patience();
+        return !isOverdue && spare.rejections < REJECTIONS_MAX;
     }
 
     List<Spare> liveSpares() {

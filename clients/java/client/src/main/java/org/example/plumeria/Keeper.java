@@ -229,19 +229,20 @@ final class Keeper {
         }
     }
 
-    /** An accepted greeting counts even after its search, because the session's notices now go to that connection. */
+    /** An answer counts only during a search, because a deposed primary that resumes answers from its stale state. */
     void onAnswer(Spare spare, Greeting.Answer answer) {
+        if (search == null) {
+            return;
+        }
         if (answer instanceof Greeting.Accepted accepted) {
             moveTo(spare, accepted.session());
         } else if (answer instanceof Greeting.Rejected rejected) {
-            onRejected(spare, rejected.refusal(), rejected.lead());
+            search.onRejected(spare, rejected.lead(), rejected.refusal());
+            onRefusal(spare, rejected.refusal());
         }
     }
 
-    private void onRejected(Spare spare, Refusal refusal, Lead named) {
-        if (search != null) {
-            search.onRejected(spare, named, refusal);
-        }
+    private void onRefusal(Spare spare, Refusal refusal) {
         if (refusal.kind == Refusal.Kind.SESSION_GONE) {
             clerk.endSession("the cluster does not know it any more");
         } else if (refusal.isFinal() && clerk.session == null) {

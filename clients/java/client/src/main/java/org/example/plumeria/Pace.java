@@ -16,7 +16,7 @@ final class Pace {
     private static final long FILL_PAUSE_MAX = 3600 * Clerk.SECOND;
     /** Dials for each missing member in the first attempt, if the addresses may lead to any member. */
     private static final int BLIND_DIALS_MAX = 8;
-    /** Bounds of the time for which a search counts on a spare connection. */
+    /** Bounds of the time for which a search waits for a call on a spare connection. */
     private static final long PATIENCE_MIN = Clerk.SECOND;
 
     private static final long PATIENCE_MAX = 6 * Clerk.SECOND;
@@ -157,7 +157,7 @@ final class Pace {
         return Math.min(lease / 2, WELCOME_MAX);
     }
 
-    /** Time for which a search counts on a spare connection. With less, clients dial a primary that is only slow. */
+    /** Longest wait of a search for a call on a spare connection. With less, clients dial a primary that is only slow. */
     long patience() {
         return Math.min(Math.max(lease / 5 * 2, PATIENCE_MIN), PATIENCE_MAX) + spread;
     }

@@ -67,14 +67,13 @@ final class Search {
             if (choice.isLeftLive && choice.left != null && spare.member() == choice.left.member()) {
                 continue;
             }
-            spare.awaited = Math.min(spare.awaited, clerk.now);
-            if (choice.isLive(spare)) {
-                due = Math.min(due, spare.awaited + clerk.pace.patience());
-            }
             if (clerk.now < spare.nextGreeting) {
                 due = Math.min(due, spare.nextGreeting);
             } else if (spare.isIdle()) {
                 pool.call(spare, () -> greeting.make(spare.connection), answer -> clerk.keeper.onAnswer(spare, answer));
+            }
+            if (!spare.isIdle() && choice.isLive(spare)) {
+                due = Math.min(due, spare.asked + clerk.pace.patience());
             }
         }
         return due;

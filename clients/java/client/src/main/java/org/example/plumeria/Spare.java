@@ -13,9 +13,7 @@ final class Spare {
     /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
     long asked = Long.MAX_VALUE;
 
-    /** Since when the current search has waited for it, or {@code Long.MAX_VALUE}. */
-    long awaited = Long.MAX_VALUE;
-    /** Number of its rejections in that search. */
+    /** Number of its rejections in the current search. */
     int rejections;
 
     long nextGreeting;
@@ -34,7 +32,6 @@ final class Spare {
     }
 
     void onSearchBegun() {
-        awaited = asked;
         rejections = 0;
         nextGreeting = 0;
     }

@@ -45,16 +45,22 @@ class DialChoiceTest {
                     choice = new DialChoice(clerk, connection(fake, words));
                     choice.isLeftLive = words[3].equals("late");
                 }
-                case "spare" -> {
-                    Spare spare = pool.add(connection(fake, words));
-                    spare.rejections = words[3].equals("rejected") ? 1 : 0;
-                    spare.awaited = words[3].equals("expired") ? Long.MIN_VALUE : clerk.now;
-                }
+                case "spare" -> setState(pool.add(connection(fake, words)), words[3], clerk.now);
                 case "running" -> pool.dials.add(new Dial(endpoint(words[1]), MemberSet.ANY));
                 case "lead" -> choice.onRejection(new Lead(id(words[1]), endpoint(words[2])), null);
                 case "dials" -> assertEquals(row, round(choice), name);
                 default -> throw new IllegalArgumentException("the row has an unknown kind: " + row);
             }
+        }
+    }
+
+    private static void setState(Spare spare, String state, long now) {
+        switch (state) {
+            case "waiting" -> spare.asked = now;
+            case "expired" -> spare.asked = Long.MIN_VALUE;
+            case "rejected" -> spare.rejections = 1;
+            case "exhausted" -> spare.rejections = DialChoice.REJECTIONS_MAX;
+            default -> throw new IllegalArgumentException("a spare has no state " + state);
         }
     }
 
