@@ -68,8 +68,10 @@ final class Link {
     private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
+
+    private boolean fetchesNotices;
     // Monotonic times.
-    private long lastKeepAlive = Long.MIN_VALUE;
+    private long lastKeepAlive;
     private long busyUntil;
     private long noticeDue = Long.MAX_VALUE;
 
@@ -79,13 +81,14 @@ final class Link {
         this.connection = connection;
         waits = new WaitCheck(clerk, this, session.id);
         lateness = new Lateness(clerk, this, isReconnect);
+        // A new primary is busy, so it gets a renewal only when one is due.
+        lastKeepAlive = isReconnect && clerk.isLive ? session.lease.startMono() : Long.MIN_VALUE;
     }
 
     void begin() {
         clerk.pace.onConnected();
-        fetchNotices();
         Threads.CONNECTIONS.execute(() -> clerk.runOrClose(this::read));
-        // The timed calls get a step of their own. In a new JVM, this one can take so long that they would seem late.
+        // The first calls get a step of their own. In a new JVM, this one can take so long that they would seem late.
         clerk.keeper.wake();
     }
 
@@ -381,6 +384,10 @@ final class Link {
 
     /** Sends what is due. */
     void onTick() {
+        if (!fetchesNotices) {
+            fetchesNotices = true;
+            fetchNotices();
+        }
         if (clerk.now >= nextKeepAlive()) {
             if (keepAlives.size() == KEEP_ALIVES_MAX) {
                 end(Route.silence());
