@@ -1,19 +1,20 @@
 //! The parts of the client that a library, a simulator or a load generator needs. **Not the API of programs**: it may
 //! change with any version.
 //!
-//! [`Opening`] and [`Route`] open a session. [`SimulatedClient`] then runs the client on one
+//! [`Opening`] opens a session. [`SimulatedClient`] then runs the client on one
 //! thread, with a clock that its owner sets.
 
 pub use crate::api::hold::Hold;
+pub use crate::core::addresses::{Addresses, Peer};
 pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
-pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Pause};
+pub use crate::core::clerk::{ClerkEffect, ClerkEvent};
 pub use crate::core::clock::Clocks;
 pub use crate::core::early_calls::{period_of_call, wait_before_run};
 pub use crate::core::grace::Grace;
 pub use crate::core::opening::{OpenStep, Opening};
 pub use crate::core::outbox::BatchId;
-pub use crate::core::pool::{PoolEffect, PoolEvent};
+pub use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
@@ -26,7 +27,6 @@ pub use crate::shell::locks::receipt::Receipt;
 pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use lock_protocol::{Condition, phrases};
-pub use wire::route::Route;
 
 use std::pin::pin;
 use std::time::Duration;

@@ -201,6 +201,16 @@ fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() 
 }
 
 #[test]
+fn l32_clients_open_spare_connections_and_survive_late_answers_on_them() {
+    let options = Options { workload: Some(Workload::Locks), ..Options::default() };
+    let runs: Vec<_> =
+        (1..=short_or_long(4, 30)).map(|seed| expect_whole_with(seed, options.clone()).counters).collect();
+    for name in ["dials for spare connections", "moves to the primary of an earlier view"] {
+        assert!(runs.iter().any(|counters| counters.get(name) > 0), "no {name}");
+    }
+}
+
+#[test]
 fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
     let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;

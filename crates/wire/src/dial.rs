@@ -4,11 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::balancer::{NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
-use crate::greetings::{Greeting, Greetings, Progress, RoundTrip};
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake};
@@ -90,22 +90,22 @@ pub async fn dial(
     hello: &Hello,
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    dial_resuming(tls, endpoint, hello, timeout, None).await
+    Dial { tls, hello, timeout, patience: None }.endpoint(look_up::of_this_process(), endpoint).await
 }
 
-/// Does the same as [`dial`], but continues an earlier dial from `greetings`, and stores an unfinished one
-/// there. All these dials must have the same `tls` and `hello`.
+/// Like [`dial`], but once it has connected, it waits up to `limit` for the welcome. So it keeps its place in the queue
+/// of a slow member. If the host has several addresses, the next one is dialled after `timeout`, beside the earlier ones.
 ///
 /// # Errors
 /// See [`DialError`].
-pub async fn dial_resuming(
+pub async fn dial_patiently(
     tls: Option<(&Tls, Expected)>,
     endpoint: &Endpoint,
     hello: &Hello,
     timeout: Duration,
-    greetings: Option<&Greetings>,
+    limit: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, timeout, greetings }.endpoint(look_up::of_this_process(), endpoint).await
+    Dial { tls, hello, timeout, patience: Some(limit) }.endpoint(look_up::of_this_process(), endpoint).await
 }
 
 /// Connects to the first address of the endpoint that accepts, and sends nothing.
@@ -126,14 +126,15 @@ pub(crate) async fn dial_plain(endpoint: &Endpoint, timeout: Duration) -> Result
 }
 
 /// A connection, with the listener's cluster and member id.
-pub(crate) type Dialled = (Connection, u128, u64);
+type Dialled = (Connection, u128, u64);
 
 /// The arguments of a dial, except its target.
 struct Dial<'a> {
     tls: Option<(&'a Tls, Expected)>,
     hello: &'a Hello,
     timeout: Duration,
-    greetings: Option<&'a Greetings>,
+    /// Longest time from the connect to the welcome. Without it, each of these round trips has `timeout`.
+    patience: Option<Duration>,
 }
 
 impl Dial<'_> {
@@ -142,7 +143,7 @@ impl Dial<'_> {
             Endpoint::Tcp(name) => self.host(hosts, name).await,
             Endpoint::Unix(path) => {
                 let socket = Socket::Unix(self.step(UnixStream::connect(path)).await??);
-                Greeting::new(self.greet(socket), None).finish(self.timeout).await
+                self.greet(socket).await
             }
         }
     }
@@ -153,8 +154,23 @@ impl Dial<'_> {
         // The name may stand for all members, and a client may be searching for the primary.
         hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
         let mut failures = Vec::new();
-        for address in addresses {
-            match self.address(address).await {
+        let (mut waiting, mut running) = (addresses.into_iter(), FuturesUnordered::new());
+        loop {
+            let newest = waiting.next();
+            running.extend(newest.map(|address| async move { (address, self.address(address).await) }));
+            let ended = match newest {
+                // A member that hangs must not hide the other addresses.
+                Some(newest) if self.patience.is_some() && waiting.len() > 0 => {
+                    let Ok(ended) = self.step(running.next()).await else {
+                        hosts.on_failure(name, newest);
+                        continue;
+                    };
+                    ended
+                }
+                _ => running.next().await,
+            };
+            let Some((address, result)) = ended else { break };
+            match result {
                 // A refusal comes from a member, so its address is right.
                 answer @ (Ok(_) | Err(DialError::Refused(_))) => {
                     hosts.on_answer(name, address);
@@ -171,25 +187,22 @@ impl Dial<'_> {
     }
 
     async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
-        if let Some(earlier) = self.greetings.and_then(|greetings| greetings.resume(address)) {
-            // Any other failure may be old, so it says nothing about the member's present state.
-            if let result @ (Ok(_) | Err(DialError::Timeout(_))) = earlier.finish(self.timeout).await {
-                return result;
-            }
-        }
-        let socket = Socket::tcp(self.step(connect(address)).await??)?;
-        Greeting::new(self.greet(socket), self.greetings.zip(Some(address))).finish(self.timeout).await
+        self.greet(Socket::tcp(self.step(connect(address)).await??)?).await
     }
 
     /// Makes the TLS handshake and exchanges the first frames.
-    fn greet(&self, socket: Socket) -> RoundTrip {
-        let hello = *self.hello;
-        let Some((tls, expected)) = self.tls else { return Box::pin(exchange(Connection::plain(socket), hello)) };
-        let tls = tls.clone();
-        Box::pin(async move {
-            let secured = handshake::connect(&tls, expected, hello.wanted(), socket).await?;
-            Ok(Progress::Next(Box::pin(exchange(Connection::secure(secured), hello))))
-        })
+    async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
+        let Some(limit) = self.patience else {
+            let connection = self.step(self.secure(socket)).await??;
+            return self.step(exchange(connection, *self.hello)).await?;
+        };
+        let both = async { exchange(self.secure(socket).await?, *self.hello).await };
+        tokio::time::timeout(limit, Box::pin(both)).await.map_err(|_| DialError::Timeout(limit))?
+    }
+
+    async fn secure(&self, socket: Socket) -> Result<Connection, DialError> {
+        let Some((tls, expected)) = self.tls else { return Ok(Connection::plain(socket)) };
+        Ok(Connection::secure(Box::pin(handshake::connect(tls, expected, self.hello.wanted(), socket)).await?))
     }
 
     /// Limits the time for one round trip.
@@ -198,7 +211,7 @@ impl Dial<'_> {
     }
 }
 
-async fn exchange(mut connection: Connection, hello: Hello) -> Result<Progress, DialError> {
+async fn exchange(mut connection: Connection, hello: Hello) -> Result<Dialled, DialError> {
     let is_client_with_tls = connection.has_tls() && hello.role != Role::Peer;
     let frames = async {
         hello.write(&mut connection).await?;
@@ -210,7 +223,7 @@ async fn exchange(mut connection: Connection, hello: Hello) -> Result<Progress, 
         }
         (Welcome::Accepted { cluster, member }, revision) => {
             connection.set_revision(revision);
-            Ok(Progress::Done(Box::new((connection, cluster, member))))
+            Ok((connection, cluster, member))
         }
         (Welcome::Refused(reason), _) => Err(DialError::Refused(reason)),
     }
@@ -326,7 +339,7 @@ mod tests {
     /// Returns the id of the member that answers at a name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
-        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT, greetings: None }.host(hosts, NAME).await;
+        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT, patience: None }.host(hosts, NAME).await;
         dialled.map(|(_, _, member)| member)
     }
 
@@ -357,6 +370,23 @@ mod tests {
         }
         listener.set_nonblocking(true).expect("an option");
         assert_eq!(listener.incoming().take_while(Result::is_ok).count(), 1, "dials of the stopped member");
+    }
+
+    #[tokio::test]
+    async fn a_patient_dial_waits_for_a_slow_member_while_it_tries_the_next_address() {
+        let bind = async || Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
+        let (slow, mute) = (bind().await, bind().await);
+        let hosts = resolving_to(&[&slow, &mute].map(|listener| listener.address().expect("it has one")));
+        let hello = Hello::wanting(0, []);
+        let dial = Dial { tls: None, hello: &hello, timeout: TIMEOUT, patience: Some(100 * TIMEOUT) };
+        let members = async {
+            let _unanswered = mute.accept().await.expect("the second dial");
+            welcome_all(slow, 1).await;
+        };
+        tokio::select! {
+            dialled = dial.host(&hosts, NAME) => assert_eq!(dialled.expect("welcomed").2, 1),
+            () = members => panic!("the members have stopped"),
+        }
     }
 
     #[tokio::test]

@@ -1,16 +1,9 @@
-//! The search for the primary: which server to try next, after which pause, and how long to wait
-//! for it.
-//!
-//! **Servers.** The client tries the configured endpoints and then the members that the last
-//! primary reported. So it finds the cluster even if all configured servers have been replaced.
+//! The search for the primary of a client that has one connection at a time: which server to try next, after which
+//! pause, and how long to wait for it. The lock client shares only the timeouts and the [`Failures`].
 //!
 //! **Hints.** A server that is not primary names the one that it believes to be. The client follows
 //! at most three hints in a row. Otherwise two servers that name each other would hide the
 //! third.
-//!
-//! **A server that hangs** accepts connections and never answers. When the client leaves it, the
-//! new primary may not serve yet, and other servers may still name the old one. So the client skips
-//! the old server for four rounds, or until another dial times out.
 //!
 //! **Pauses.** The first round over all servers has no pauses. Each further round starts with a
 //! pause, which doubles each time up to 1 s. So clients do not overload a service that comes back.
@@ -18,8 +11,7 @@
 //! **Timeouts.** A dead host does not answer a dial. The client waits for it at most a fraction of
 //! the lease, so that it reaches the next server in time. After each round of such timeouts, one
 //! server gets a longer one, which doubles each time. So a client succeeds on a slow network, and
-//! still finds the primary within its lease if a minority stays silent after a long outage. After a
-//! success, timeouts are as long as the last dial needed, if the caller has reported that time.
+//! still finds the primary within its lease if a minority stays silent after a long outage.
 //!
 //! Servers that answer without being primary do not count as silent. During an election they answer
 //! many times in a short time. If they counted, the timeouts would soon reach the lease, and one dead
@@ -32,8 +24,6 @@ use crate::{DialError, Endpoint};
 
 /// Hints that are followed in a row, before the next server of the list.
 const HINTS_MAX: u32 = 3;
-/// Rounds over all servers in which a server that hangs is skipped.
-const AVOIDED_ROUNDS: usize = 4;
 /// Pause after the first round. It doubles with each further round.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 /// Longest pause, and so the longest time until a client finds a new primary.
@@ -48,8 +38,6 @@ const GROWN_DIALS_IN_LEASE: u32 = 3;
 /// Dials that fit into one lease. With more servers than this, each dial gets a smaller part of the
 /// lease.
 const DIALS_IN_LEASE: usize = 5;
-/// Most members that are stored in addition to the configured endpoints. A cluster has fewer.
-const MEMBERS_MAX: usize = 16;
 /// Most servers whose last answers are stored for an error message.
 const TRIED_MAX: usize = 16;
 /// Rounds in which every server must be outdated before the search is hopeless. One round is not enough, because an
@@ -104,60 +92,82 @@ impl fmt::Display for Tried {
     }
 }
 
+/// The last failure of each server, for an error message.
+#[derive(Debug, Default)]
+pub struct Failures {
+    latest: Vec<Tried>,
+    /// Number of the latest failures that all had the cause [`Cause::Outdated`].
+    outdated_in_a_row: usize,
+}
+
+impl Failures {
+    /// Stores a failure in place of its server's previous one.
+    pub fn add(&mut self, tried: Tried) {
+        self.outdated_in_a_row = if tried.cause == Cause::Outdated { self.outdated_in_a_row + 1 } else { 0 };
+        self.latest.retain(|earlier| earlier.endpoint != tried.endpoint);
+        if self.latest.len() >= TRIED_MAX {
+            self.latest.remove(0);
+        }
+        self.latest.push(tried);
+    }
+
+    /// The failures, the oldest first.
+    pub fn latest(&self) -> &[Tried] {
+        &self.latest
+    }
+
+    /// Whether only outdated members have answered for several rounds over this many servers, so that a longer search
+    /// would not help.
+    pub fn are_all_outdated(&self, servers: usize) -> bool {
+        self.outdated_in_a_row >= OUTDATED_ROUNDS * servers
+    }
+}
+
+/// Returns the timeout of a dial for a session with this lease, after `silences` dials of its `servers` have timed out.
+/// `least` is the time that a dial needs on this link.
+pub fn dial_timeout(lease: Duration, servers: usize, silences: usize, least: Duration) -> Duration {
+    // With n servers, every (n + 1)th silent dial has a long timeout. So each server gets it in turn.
+    let is_long = (silences + 1).is_multiple_of(servers + 1);
+    let silent_rounds = if is_long { silences / servers.max(1) } else { 0 };
+    let dials = u32::try_from(DIALS_IN_LEASE.max(servers + 2)).unwrap_or(u32::MAX);
+    let first = (lease / dials).min(DIAL_TIMEOUT_MAX).max(least);
+    let longest = (lease / GROWN_DIALS_IN_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
+    first.saturating_mul(1 << silent_rounds.min(10)).min(longest)
+}
+
 /// The search for the primary.
 #[derive(Debug)]
 pub struct Route {
-    /// The configured endpoints, then the reported members.
     endpoints: Vec<Endpoint>,
-    /// Number of configured endpoints.
-    configured: usize,
-    /// The addresses that the last primary reported, including the configured ones.
-    members: Vec<Endpoint>,
     next: usize,
     hint: Option<Endpoint>,
     hints_followed: u32,
-    /// A server that hangs.
-    avoided: Option<Endpoint>,
     /// Number of servers that were tried since the last success, except those that a hint named.
     since_success: usize,
     /// Dials since the last success that timed out.
     silences: usize,
-    /// Duration of the last successful dial.
-    last_dial: Duration,
-    tried: Vec<Tried>,
-    /// Number of the latest failures that all had the cause [`Cause::Outdated`].
-    outdated_in_a_row: usize,
+    failures: Failures,
 }
 
 impl Route {
     /// Returns `None` if the list is empty.
     pub fn new(endpoints: Vec<Endpoint>) -> Option<Self> {
         (!endpoints.is_empty()).then_some(Route {
-            configured: endpoints.len(),
             endpoints,
-            members: Vec::new(),
             next: 0,
             hint: None,
             hints_followed: 0,
-            avoided: None,
             since_success: 0,
             silences: 0,
-            last_dial: Duration::ZERO,
-            tried: Vec::new(),
-            outdated_in_a_row: 0,
+            failures: Failures::default(),
         })
     }
 
     /// Returns the server to try and the pause before it, which the caller shortens at random.
     pub fn next_server(&mut self) -> (Endpoint, Duration) {
-        if self.since_success >= AVOIDED_ROUNDS * self.endpoints.len() {
-            self.avoided = None;
-        }
-
         // The hint is used up even if the client does not follow it.
         let hint = self.hint.take();
         if let Some(hint) = hint
-            && self.avoided.as_ref() != Some(&hint)
             && self.hints_followed < HINTS_MAX
         {
             self.hints_followed += 1;
@@ -176,78 +186,18 @@ impl Route {
         } else {
             Duration::ZERO
         };
-
-        // Skips the server that hangs. If it starts a round, the pause of that round applies to the next server.
-        if self.avoided.as_ref() == Some(&endpoint) && self.endpoints.len() > 1 {
-            let (endpoint, next_pause) = self.next_server();
-            return (endpoint, pause.max(next_pause));
-        }
         (endpoint, pause)
     }
 
     /// Returns the timeout for a dial to the server that [`Route::next_server`] returned last, for
     /// a session with this lease.
     pub fn dial_timeout(&self, lease: Duration) -> Duration {
-        // With n servers, every (n + 1)th silent dial has a long timeout. So each server gets it in turn.
-        let is_long = (self.silences + 1).is_multiple_of(self.endpoints.len() + 1);
-        let silent_rounds = if is_long { self.silences / self.endpoints.len() } else { 0 };
-        let dials = u32::try_from(DIALS_IN_LEASE.max(self.endpoints.len() + 2)).unwrap_or(u32::MAX);
-        let first = (lease / dials).min(DIAL_TIMEOUT_MAX).max(self.last_dial);
-        let longest = (lease / GROWN_DIALS_IN_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
-        first.saturating_mul(1 << silent_rounds.min(10)).min(longest)
-    }
-
-    /// A dial succeeded after this time. Later dials get as much for each of their round trips.
-    pub fn on_dialled(&mut self, took: Duration) {
-        self.last_dial = took;
-    }
-
-    /// Returns a server other than `current`. `own_address` is the address that the current server
-    /// has in its own view, and is excluded too. The next `attempt` gets the next server.
-    pub fn other_server(&self, current: &Endpoint, own_address: Option<&str>, attempt: u32) -> Option<Endpoint> {
-        let others = self.other_servers(current, own_address);
-        let index = (attempt as usize).checked_rem(others.len())?;
-        Some(others[index].clone())
-    }
-
-    /// All servers among which [`Route::other_server`] chooses, in its order.
-    pub fn other_servers(&self, current: &Endpoint, own_address: Option<&str>) -> Vec<&Endpoint> {
-        let own: Option<Endpoint> = own_address.and_then(|address| address.parse().ok());
-        // The reported members come first. A configured endpoint can be another name of `current`.
-        self.endpoints.iter().rev().filter(|endpoint| *endpoint != current && Some(*endpoint) != own.as_ref()).collect()
-    }
-
-    /// Whether this address is known to lead to the same member each time. A primary has reported it, or its server
-    /// has named another configured endpoint as the primary, in `hint`.
-    pub fn is_one_member(&self, endpoint: &Endpoint, hint: Option<&str>) -> bool {
-        let hint: Option<Endpoint> = hint.and_then(|hint| hint.parse().ok());
-        let configured = &self.endpoints[..self.configured];
-        self.members.contains(endpoint) || hint.is_some_and(|hint| hint != *endpoint && configured.contains(&hint))
-    }
-
-    /// The primary reported the addresses of the members. They replace the ones reported before.
-    pub fn on_members<'a>(&mut self, addresses: impl IntoIterator<Item = &'a str>) {
-        self.endpoints.truncate(self.configured);
-        // The text comes from a peer, so it may be no endpoint.
-        self.members = addresses.into_iter().take(MEMBERS_MAX).filter_map(|address| address.parse().ok()).collect();
-        for member in &self.members {
-            if !self.endpoints.contains(member) {
-                self.endpoints.push(member.clone());
-            }
-        }
-    }
-
-    /// The client leaves a server that hangs. The search skips it for some rounds. `address` is the
-    /// address that the server has in its own view.
-    pub fn avoid(&mut self, address: &str) {
-        // The text comes from a peer, so it may be no endpoint.
-        self.avoided = address.parse().ok();
+        dial_timeout(lease, self.endpoints.len(), self.silences, Duration::ZERO)
     }
 
     /// A dial timed out. If the client leaves the server, it also calls [`Route::on_failure`].
     pub fn on_silence(&mut self) {
         self.silences += 1;
-        self.avoided = None;
     }
 
     /// A server could not be reached, or answered without being primary.
@@ -259,41 +209,23 @@ impl Route {
     pub fn on_tried(&mut self, tried: Tried, hint: Option<&str>) {
         // The text comes from a peer, so it may be no endpoint.
         self.hint = hint.and_then(|hint| hint.parse().ok()).filter(|hint| *hint != tried.endpoint);
-        self.outdated_in_a_row = if tried.cause == Cause::Outdated { self.outdated_in_a_row + 1 } else { 0 };
-        self.tried.retain(|earlier| earlier.endpoint != tried.endpoint);
-        if self.tried.len() >= TRIED_MAX {
-            self.tried.remove(0);
-        }
-        self.tried.push(tried);
+        self.failures.add(tried);
     }
 
     /// Whether only outdated members have answered for several rounds, so that a longer search would not help.
     pub fn finds_only_outdated(&self) -> bool {
-        self.outdated_in_a_row >= OUTDATED_ROUNDS * self.endpoints.len()
-    }
-
-    /// A server is primary, but the request was too old. The client tries the same server again.
-    pub fn on_stale(&mut self, endpoint: &Endpoint, answer: String) {
-        self.on_failure(endpoint, answer, None);
-        self.hint = Some(endpoint.clone());
-    }
-
-    /// The client asks this server next, however many hints it has followed. The caller limits how often it does so.
-    pub fn ask_again(&mut self, endpoint: Endpoint) {
-        (self.hint, self.hints_followed) = (Some(endpoint), 0);
+        self.failures.are_all_outdated(self.endpoints.len())
     }
 
     /// A primary served a request.
     pub fn on_success(&mut self) {
-        (self.since_success, self.silences, self.outdated_in_a_row) = (0, 0, 0);
-        self.hints_followed = 0;
-        self.avoided = None;
-        self.tried.clear();
+        (self.since_success, self.silences, self.hints_followed) = (0, 0, 0);
+        self.failures = Failures::default();
     }
 
     /// Last answer of each server since the last success.
     pub fn tried(&self) -> &[Tried] {
-        &self.tried
+        self.failures.latest()
     }
 }
 
@@ -353,12 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn the_timeout_that_a_slow_link_needs_outlasts_a_success() {
-        let (mut route, lease) = (route(&[1, 2]), Duration::from_secs(15));
-        for (took_ms, timeout_ms) in [(2_400, 2_400), (60_000, 5_000), (3, 1_000)] {
-            route.on_dialled(Duration::from_millis(took_ms));
-            route.on_success();
-            assert_eq!(route.dial_timeout(lease).as_millis(), timeout_ms);
+    fn a_slow_link_gets_the_time_that_it_needs_up_to_a_third_of_the_lease() {
+        for (least_ms, timeout_ms) in [(2_400, 2_400), (60_000, 5_000), (3, 1_000)] {
+            let timeout = dial_timeout(Duration::from_secs(15), 2, 0, Duration::from_millis(least_ms));
+            assert_eq!(timeout.as_millis(), timeout_ms);
         }
     }
 
@@ -393,68 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_hangs_is_skipped_for_some_rounds() {
-        let mut route = route(&[1, 2, 3]);
-        route.avoid("h:1");
-        route.on_failure(&"h:2".parse().expect("an address"), "not the primary".into(), Some("h:1"));
-        assert_eq!(names(&mut route, 4), ["h:2", "h:3", "h:2", "h:3"]);
-        assert!(names(&mut route, 3 * AVOIDED_ROUNDS).contains(&"h:1".to_owned()), "it is tried again later");
-        route.avoid("h:1");
-        route.on_silence();
-        assert!(names(&mut route, 3).contains(&"h:1".to_owned()), "it may be the only one that is left");
-        let mut alone = self::route(&[1]);
-        alone.avoid("h:1");
-        assert_eq!(names(&mut alone, 1), ["h:1"]);
-    }
-
-    #[test]
-    fn a_primary_that_was_asked_too_late_is_tried_next_despite_other_hints() {
-        let mut route = route(&[1, 2, 3]);
-        let (first, _) = route.next_server();
-        route.on_failure(&first, "not the primary".into(), Some("h:9"));
-        assert_eq!(names(&mut route, 2), ["h:9", "h:2"]);
-        route.on_stale(&"h:2".parse().expect("an address"), "too late".into());
-        assert_eq!(names(&mut route, 2), ["h:2", "h:3"]);
-    }
-
-    #[test]
-    fn the_client_finds_members_that_replaced_every_configured_server() {
-        let mut route = route(&[1, 2]);
-        route.on_members(["h:3", "h:2"]);
-        route.on_success();
-        assert_eq!(names(&mut route, 4), ["h:1", "h:2", "h:3", "h:1"]);
-        route.on_members(["h:3", "h:4", "h:3", "nonsense"]);
-        route.on_success();
-        let mut seen = names(&mut route, 4);
-        seen.sort();
-        assert_eq!(seen, ["h:1", "h:2", "h:3", "h:4"], "each once a round");
-        route.on_members((0..100).map(|_| "h:5"));
-        assert_eq!(route.endpoints.len(), 3, "members that left are removed");
-        let many: Vec<String> = (10..1000).map(|port| format!("h:{port}")).collect();
-        route.on_members(many.iter().map(String::as_str));
-        assert_eq!(route.endpoints.len(), 2 + MEMBERS_MAX);
-    }
-
-    #[test]
-    fn another_server_is_not_the_current_one_under_its_other_name() {
-        let mut route = route(&[1, 2]);
-        route.on_members(["m:1", "m:2"]);
-        let endpoint = |text: &str| text.parse::<Endpoint>().expect("an address");
-        let others = |current: &str, own| -> Vec<String> {
-            let other =
-                |attempt| route.other_server(&endpoint(current), own, attempt).expect("there is one").to_string();
-            (0..4).map(other).collect()
-        };
-        assert_eq!(others("h:1", Some("m:1")), ["m:2", "h:2", "m:2", "h:2"]);
-        assert_eq!(others("m:1", Some("m:1")), ["m:2", "h:2", "h:1", "m:2"]);
-        let alone = Route::new(vec![endpoint("h:1")]).expect("it has a server");
-        assert_eq!(alone.other_server(&endpoint("h:1"), Some("h:1"), 0), None);
-    }
-
-    #[test]
     fn every_server_of_a_long_list_is_asked_before_the_lease_ends() {
-        let mut route = route(&[1, 2, 3]);
-        route.on_members(["h:4", "h:5", "h:6"]);
+        let mut route = route(&[1, 2, 3, 4, 5, 6]);
         let lease = Duration::from_secs(1);
         let all_dead: Duration = (0..6).map(|_| (route.next_server(), route.dial_timeout(lease)).1).sum();
         assert!(all_dead < lease, "{all_dead:?}");

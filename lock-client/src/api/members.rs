@@ -25,7 +25,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// See [`ConnectionFault`].
 pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), ConnectionFault> {
     let endpoint = endpoint.trim().parse().map_err(|error: EndpointError| ConnectionFault::Other(error.to_string()))?;
-    match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await {
+    match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await {
         Ok(_) => Ok(()),
         Err(error) if error.wants_tls() => Err(ConnectionFault::CertificateMissing),
         Err(DialError::Tls(reason)) => Err(ConnectionFault::Tls(reason)),
@@ -154,7 +154,7 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
 
 pub(super) async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<Connected, QueryError> {
     let endpoint: Endpoint = endpoint.parse().map_err(|error: EndpointError| QueryError::Refused(error.to_string()))?;
-    let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await;
+    let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await;
     dialled.map_err(|error| QueryError::Refused(format!("{endpoint}: {error}")))
 }
 

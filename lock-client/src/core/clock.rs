@@ -1,5 +1,9 @@
 //! The two clocks with which a lease is measured.
 
+use std::time::Duration;
+
+use crate::core::session::nanoseconds;
+
 /// Both clocks at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clocks {
@@ -21,4 +25,9 @@ impl Clocks {
     pub(crate) fn step_ns(&self, lead_ns: i64) -> u64 {
         u64::try_from(self.lead_ns().saturating_sub(lead_ns)).unwrap_or(0)
     }
+}
+
+/// The time that is `delay` later than `time_ns`, ns.
+pub(crate) fn after(time_ns: u64, delay: Duration) -> u64 {
+    time_ns.saturating_add(nanoseconds(delay))
 }

@@ -12,12 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary};
+use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId};
 
+use crate::core::clock::after;
+use crate::core::lateness::Lateness;
 use crate::core::outbox::BatchId;
+use crate::core::pace::Pace;
 use crate::core::session::{SILENCE_MAX, nanoseconds};
-use crate::core::storm::StormPacing;
-use crate::core::view_check::{ViewCheck, ViewQuestion, quiet_time};
 
 /// Most submissions, lists of waits, reports and requests to end a session that are under way.
 const CALLS_MAX: usize = 32;
@@ -27,9 +28,6 @@ const CALLS_BUSY: usize = 2;
 /// Most messages with keep-alives that are under way. Further keep-alives wait for the next answer,
 /// which comes with the server's next tick, and then share one message.
 const RENEWALS_MAX: usize = 16;
-/// Interval at which the server is asked for the members. The first question on a connection comes
-/// at once, or after the quiet time and the stagger if the client knows the server from an earlier view.
-const ASK_MEMBERS: Duration = Duration::from_secs(60);
 /// Sessions of one connection do their periodic work up to this part of its interval early, so that
 /// they do it together.
 const EARLY_PART: u64 = 4;
@@ -50,6 +48,23 @@ pub(crate) enum Priority {
     Normal,
     /// The session frees something.
     Urgent,
+}
+
+/// How a connection became the current one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It has opened the first session.
+    Open,
+    Reconnect,
+}
+
+/// How well the server answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    Prompt,
+    /// An answer is [late](crate::core::lateness). The client searches for another primary, but does not dial this one.
+    Late,
+    Silent,
 }
 
 /// The request of [`ClerkEffect::Attach`](crate::core::clerk::ClerkEffect::Attach) that is under way.
@@ -82,7 +97,8 @@ pub(crate) struct Connection {
     unsent: VecDeque<(KeepAlive, u64)>,
     /// Boot time at which each message with keep-alives was sent, and from which its answer is late, ns.
     renewals: VecDeque<(u64, u64)>,
-    ask_members_ns: u64,
+    /// Whether to ask the server for the members.
+    pub(crate) needs_view: bool,
     /// Boot time of the question for the members that the server has not answered, and of its due answer, ns.
     members_ns: Option<(u64, u64)>,
     /// Sessions that wait for a lock or cache one.
@@ -95,27 +111,18 @@ pub(crate) struct Connection {
     pub(crate) heard_ns: u64,
     pub(crate) silence_timeout: Duration,
     /// Boot time at which the connection was opened, ns.
-    opened_ns: u64,
+    pub(crate) opened_ns: u64,
+    pub(crate) origin: Origin,
     pub(crate) is_shared: bool,
-    pub(crate) view_check: ViewCheck,
+    lateness: Lateness,
 }
 
 impl Connection {
-    /// A connection that was opened at this boot time, ns. `known` is the server's member id and an
-    /// earlier view, if the client has reconnected to a member of that view.
-    pub(crate) fn new(
-        now_ns: u64,
-        sessions: BTreeSet<SessionId>,
-        known: Option<(u64, ViewSummary)>,
-        pacing: &StormPacing,
-        spread: Duration,
-    ) -> Self {
-        let mut view_check = ViewCheck::default();
-        let mut ask_members_ns = now_ns;
-        if let Some((member, view)) = known {
-            view_check.on_own_view(member, view);
-            view_check.quiet_until_ns = now_ns.saturating_add(nanoseconds(quiet_time(spread)));
-            ask_members_ns = view_check.quiet_until_ns.saturating_add(nanoseconds(pacing.stagger(spread)));
+    /// A connection that has become the current one at this boot time, ns.
+    pub(crate) fn new(now_ns: u64, sessions: BTreeSet<SessionId>, origin: Origin, pace: &Pace) -> Self {
+        let mut lateness = Lateness::default();
+        if origin == Origin::Reconnect {
+            lateness.quiet_until_ns = after(now_ns, pace.quiet_time());
         }
         Connection {
             is_shared: sessions.len() > 1,
@@ -129,7 +136,7 @@ impl Connection {
             last_turn: Priority::Normal,
             unsent: VecDeque::new(),
             renewals: VecDeque::new(),
-            ask_members_ns,
+            needs_view: origin == Origin::Open,
             members_ns: None,
             alert: BTreeSet::new(),
             probe_interval: None,
@@ -137,7 +144,8 @@ impl Connection {
             heard_ns: now_ns,
             silence_timeout: SILENCE_MAX,
             opened_ns: now_ns,
-            view_check,
+            origin,
+            lateness,
         }
     }
 
@@ -214,7 +222,7 @@ impl Connection {
     pub(crate) fn on_answered(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
         self.answered_ns = now_ns;
         if let (Some(sent_ns), CallKey::Submission(_)) = (self.calls.remove(&(session, call)), call) {
-            self.view_check.on_answered(now_ns.saturating_sub(sent_ns));
+            self.lateness.on_answered(now_ns.saturating_sub(sent_ns));
         }
     }
 
@@ -297,37 +305,29 @@ impl Connection {
         if !self.is_primary {
             return None;
         }
-        if !self.alert.is_empty()
-            && let Some(interval) = self.probe_interval
-        {
-            let probe_ns = self.answered_ns.saturating_add(nanoseconds(interval));
-            return Some(self.ask_members_ns.min(probe_ns));
+        if self.needs_view {
+            return Some(0);
         }
-        Some(self.ask_members_ns)
+        if self.alert.is_empty() {
+            return None;
+        }
+        Some(after(self.answered_ns, self.probe_interval?))
     }
 
     /// Whether to ask the server for the members now.
-    pub(crate) fn asks_members(&mut self, now_ns: u64, pacing: &StormPacing, spread: Duration) -> bool {
+    pub(crate) fn asks_members(&mut self, now_ns: u64, pace: &Pace) -> bool {
         let is_due = self.next_members_ns().is_some_and(|next_ns| now_ns >= next_ns);
         if is_due {
-            self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS + pacing.stagger(spread)));
-            self.members_ns = Some((now_ns, now_ns.saturating_add(nanoseconds(pacing.status_slack()))));
+            self.members_ns = Some((now_ns, after(now_ns, pace.status_slack())));
         }
         is_due
     }
 
-    /// The server has answered the question for the members. Returns the time since the question,
-    /// which is a round trip, because the answer needs no commit.
-    pub(crate) fn on_members(&mut self, now_ns: u64) -> Option<Duration> {
-        let took_ns = now_ns.saturating_sub(self.members_ns.take()?.0);
-        self.answered_ns = now_ns;
-        self.view_check.on_status(took_ns);
-        Some(Duration::from_nanos(took_ns))
-    }
-
-    /// Whether to ask another member for its view, or to stop that.
-    pub(crate) fn view_question(&mut self, now_ns: u64) -> Option<ViewQuestion> {
-        self.view_check.due(now_ns, self.waiting_since_ns())
+    /// The server has answered the question for the members.
+    pub(crate) fn on_members(&mut self, now_ns: u64) {
+        let Some((sent_ns, _)) = self.members_ns.take() else { return };
+        (self.answered_ns, self.needs_view) = (now_ns, false);
+        self.lateness.on_status(now_ns.saturating_sub(sent_ns));
     }
 
     /// Next boot time at which the connection has something to send, ns. It may be in the past.
@@ -335,9 +335,14 @@ impl Connection {
         self.attach_again_ns.into_iter().chain(self.next_members_ns()).min()
     }
 
-    /// Next boot time at which the lack of an answer leads to a question or to a search, ns. It may be in the past.
-    pub(crate) fn next_doubt_ns(&self) -> Option<u64> {
-        self.view_check.next_ns(self.waiting_since_ns()).into_iter().chain(self.silent_ns()).min()
+    pub(crate) fn health(&self, now_ns: u64, pace: &Pace) -> Health {
+        if self.silent_ns().is_some_and(|silent_ns| now_ns >= silent_ns) {
+            Health::Silent
+        } else if self.late_ns(pace).is_some_and(|late_ns| now_ns >= late_ns) {
+            Health::Late
+        } else {
+            Health::Prompt
+        }
     }
 
     /// Boot time from which the connection is silent if nothing arrives, ns.
@@ -356,10 +361,11 @@ impl Connection {
         Some(oldest_ns.max(self.heard_ns))
     }
 
-    /// Boot time since which the oldest call is unanswered, ns. Keep-alives count when their tick is
-    /// late.
-    fn waiting_since_ns(&self) -> Option<u64> {
+    /// Boot time from which the connection is late if no answer arrives, ns.
+    pub(crate) fn late_ns(&self, pace: &Pace) -> Option<u64> {
+        let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
         let others = self.renewals.iter().chain(&self.members_ns).map(|(_, due_ns)| *due_ns);
-        self.calls.values().copied().chain(others).min()
+        let due_ns = self.calls.values().copied().chain(others).chain(attach_ns).min()?;
+        Some(self.lateness.late_ns(due_ns, pace))
     }
 }

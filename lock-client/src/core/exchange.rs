@@ -18,10 +18,11 @@ use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::outbox::{Batch, BatchId, Outbox, SUBMISSIONS_IN_FLIGHT};
+use crate::core::pace::renewal_due;
+use crate::core::search::Rejection;
 use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
-use crate::core::view_check::renewal_due;
 use crate::core::wait_check::WaitCheck;
 use crate::mutant::{self, Mutant};
 
@@ -38,26 +39,31 @@ const SWEEP_FULL: Duration = Duration::from_millis(500);
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Departure {
-    /// The answer of this server, for logs and error messages.
-    pub(crate) answer: String,
-    /// The address of the primary, as this server knows it.
-    pub(crate) hint: Option<String>,
+pub(crate) enum Departure {
+    /// The server has rejected a call. Its connection stays open.
+    Rejected(Rejection),
+    /// The connection is of no further use, for this reason.
+    Failed(String),
 }
 
 impl Departure {
-    /// The client leaves a server that has not named another primary.
-    pub(crate) fn elsewhere(answer: impl Into<String>) -> Self {
-        Departure { answer: answer.into(), hint: None }
+    pub(crate) fn failed(reason: &str) -> Self {
+        Departure::Failed(reason.to_owned())
+    }
+
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            Departure::Rejected(Rejection { answer, .. }) | Departure::Failed(answer) => answer,
+        }
     }
 }
 
 impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
-        let answer = refusal.to_string();
         match refusal {
-            Refusal::NotPrimary { hint } => Departure { answer, hint },
-            _ => Departure::elsewhere(answer),
+            // The member would accept an attach on this connection, and then refuse the call again.
+            Refusal::Denied(_) | Refusal::Invalid(_) => Departure::Failed(refusal.to_string()),
+            _ => Departure::Rejected(refusal.into()),
         }
     }
 }
@@ -129,7 +135,7 @@ impl Exchange {
             let floor = locks.outbox().floor();
             let mut session = locks.session();
             if session.unanswered() >= UNANSWERED_MAX {
-                return Err(Departure::elsewhere("it does not answer keep-alives"));
+                return Err(Departure::failed("it does not answer keep-alives"));
             }
             let late_ns = now_ns.saturating_add(nanoseconds(renewal_due(&session, spread)));
             connection.renew(session.keep_alive(now, floor), late_ns);
@@ -242,7 +248,7 @@ impl Exchange {
                 session_events::on_outcomes(locks, requests, outcomes);
                 Ok(())
             }
-            Ok(_) => Err(Departure::elsewhere("it answered another number of requests than it was asked")),
+            Ok(_) => Err(Departure::failed("it answered another number of requests than it was asked")),
             Err(refusal) => {
                 locks.outbox().on_unanswered(batch);
                 self.on_refusal(locks, now_ns, refusal)

@@ -1,5 +1,6 @@
 //! The parts of the client that decide, without I/O, clocks or threads.
 
+pub(crate) mod addresses;
 pub(crate) mod cache;
 pub(crate) mod clerk;
 pub(crate) mod clock;
@@ -10,8 +11,10 @@ pub(crate) mod exchange;
 pub(crate) mod follower;
 pub(crate) mod grace;
 pub(crate) mod heat;
+pub(crate) mod lateness;
 pub(crate) mod opening;
 pub(crate) mod outbox;
+pub(crate) mod pace;
 pub(crate) mod permit_watch;
 pub(crate) mod permits;
 pub(crate) mod pool;
@@ -21,9 +24,8 @@ pub(crate) mod search;
 pub(crate) mod session;
 pub(crate) mod session_events;
 pub(crate) mod shared_session;
-pub(crate) mod storm;
 pub(crate) mod tickets;
-pub(crate) mod view_check;
+pub(crate) mod upkeep;
 pub(crate) mod wait_check;
 pub(crate) mod wait_graph;
 pub(crate) mod watch;

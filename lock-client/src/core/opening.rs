@@ -37,13 +37,8 @@ pub struct Opening {
 pub enum OpenStep {
     /// The session and its nonce, which proves its owner on later connections.
     Opened(Session, u128),
-    /// Try the next server.
-    Again {
-        /// Answer of this server, for error messages.
-        answer: String,
-        /// Address of the primary, as this server believes.
-        hint: Option<String>,
-    },
+    /// This server cannot open the session now.
+    Again(Refusal),
     /// Ask the same server again, with a new nonce. It is the primary, but the session of the old
     /// nonce cannot be used.
     Anew {
@@ -101,9 +96,7 @@ impl Opening {
             }
             Err(refusal) => {
                 self.is_busy = matches!(refusal, Refusal::Busy(_));
-                let answer = refusal.to_string();
-                let hint = if let Refusal::NotPrimary { hint } = refusal { hint } else { None };
-                OpenStep::Again { answer, hint }
+                OpenStep::Again(refusal)
             }
         }
     }
@@ -147,7 +140,7 @@ mod tests {
     fn l3_a_retried_open_has_the_same_nonce_and_a_lease_from_the_first_transmission() {
         let mut opening = opening();
         let first = opening.transmit(at(100), 2);
-        assert!(matches!(opening.on_answer(Err(Refusal::ViewChanging), at(200)), OpenStep::Again { .. }));
+        assert!(matches!(opening.on_answer(Err(Refusal::ViewChanging), at(200)), OpenStep::Again(_)));
         assert_eq!(opening.transmit(at(600), 2), first);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
         let OpenStep::Opened(session, nonce) = opening.on_answer(Ok(opened), at(700)) else { panic!() };
@@ -159,9 +152,9 @@ mod tests {
         let busy = || Err(Refusal::Busy("restored".to_owned()));
         let mut opening = opening();
         let first = opening.transmit(at(100), 2);
-        assert!(matches!(opening.on_answer(busy(), at(110)), OpenStep::Again { .. }));
+        assert!(matches!(opening.on_answer(busy(), at(110)), OpenStep::Again(_)));
         assert_eq!(opening.transmit(at(350), 2), first, "a quarter of the lease has not passed");
-        assert!(matches!(opening.on_answer(busy(), at(352)), OpenStep::Again { .. }));
+        assert!(matches!(opening.on_answer(busy(), at(352)), OpenStep::Again(_)));
         assert_eq!(opening.transmit(at(800), 2).nonce, 2);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
         let OpenStep::Opened(session, nonce) = opening.on_answer(Ok(opened), at(900)) else { panic!() };

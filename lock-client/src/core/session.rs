@@ -187,11 +187,6 @@ impl Session {
         self.answer_time_ns = time_ns.max(self.answer_time_ns / 4 * 3);
     }
 
-    /// Whether a recent answer has taken longer than a tick of the primary and this time.
-    pub(crate) fn is_slow(&self, slack: Duration) -> bool {
-        self.answer_time_ns > nanoseconds(tick_interval(self.lease()) + slack)
-    }
-
     /// Timeout of a request that needs a commit. It is `least`, unless slow disks or links have made
     /// recent answers take more than half of that. They raise it to at most one lease.
     pub fn timeout(&self, least: Duration) -> Duration {

@@ -17,7 +17,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use lock_protocol::SessionId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
-use wire::route::Route;
 
 use crate::core::clerk::{Clerk, ClerkEvent};
 use crate::core::clock::Clocks;
@@ -137,9 +136,8 @@ impl Link {
 
     /// Starts a thread for this session. It also serves the requests of `later`.
     fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
-        let route = self.cluster.route().ok_or(ConnectError::NoEndpoint)?;
         let link = Arc::clone(self);
-        let work = move |runtime| run(route, link, runtime, first, later);
+        let work = move |runtime| run(link, runtime, first, later);
         match &self.thread {
             Some(ClerkThread(runtime)) => drop(runtime.runtime().spawn(work(Arc::clone(runtime)))),
             None => drop(spawn(work)?),
@@ -150,7 +148,6 @@ impl Link {
 
 /// Serves sessions until the last one has ended.
 async fn run(
-    route: Route,
     link: Arc<Link>,
     runtime: Arc<Background>,
     Join { search, start }: Join,
@@ -158,15 +155,15 @@ async fn run(
 ) -> Vec<InUse> {
     mark_clerk();
     // Boxed, so that a connection does not keep the memory of the search.
-    let (opened, found, route) = match Box::pin(search.run(route, &link.cluster)).await {
+    let (opened, found, addresses) = match Box::pin(search.run(&link.cluster)).await {
         Ok(found) => found,
         Err(error) => {
             link.refuse(joins);
             return start(Err(error)).map(|served| served.in_use).into_iter().collect();
         }
     };
-    let mut core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
-    (core.pacing.lot, core.pacing.has_tls) = (rand::random(), link.cluster.tls.is_some());
+    let mut core = Clerk::new(Clocks::now(), found.peer.clone(), addresses);
+    (core.pool.pace.lot, core.pool.pace.has_tls) = (rand::random(), link.cluster.tls.is_some());
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
@@ -251,7 +248,6 @@ impl ClerkTask {
         context.inbox.take(|session| core.on_work(session));
 
         let now = Clocks::now();
-        let was_disconnected = context.calls.is_disconnected();
         let mut ended = Vec::new();
         // The core calls this for each session that was due.
         let visited = |SessionParts { shared, recoverer, .. }: &SessionParts| {
@@ -269,13 +265,14 @@ impl ClerkTask {
             }
         };
         for effect in core.act(now, visited) {
+            let was_disconnected = context.calls.is_disconnected();
             connection.carry_out(effect);
-        }
-
-        // Finding or losing the primary also changes the state of the sessions that were not due.
-        if context.calls.is_disconnected() != was_disconnected {
-            for served in served.values_mut() {
-                served.report(connection);
+            // Finding or losing the primary also changes the state of the sessions that were not due. One turn can
+            // do both.
+            if context.calls.is_disconnected() != was_disconnected {
+                for served in served.values_mut() {
+                    served.report(connection);
+                }
             }
         }
 

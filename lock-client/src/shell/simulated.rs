@@ -14,8 +14,8 @@ use lock_protocol::{
 };
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
-use wire::Endpoint;
 
+use crate::core::addresses::{Addresses, Peer};
 use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::core::clerk::{Clerk, ClerkEffect, ClerkEvent};
@@ -36,7 +36,6 @@ use crate::shell::locks::{sets, transfer};
 use crate::shell::parts::SessionParts;
 use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::shared::{ClerkContext, Shared};
-use wire::route::Route;
 
 thread_local! {
     /// No thread drives it, so none of its timers ever fires.
@@ -146,13 +145,13 @@ impl HookCall {
 }
 
 impl SimulatedClient {
-    /// The client of a session that `endpoint` opened, on a connection that is still open.
+    /// The client of a session that `peer` opened, on a connection that is still open.
     /// `flushes` says whether it has a revoke hook.
     pub fn new(
         now: Clocks,
         (session, nonce): (Session, u128),
-        endpoint: Endpoint,
-        route: Route,
+        peer: Peer,
+        addresses: Addresses,
         limits: CacheLimits,
         flushes: bool,
         group: Option<RecoveryGroup>,
@@ -168,7 +167,7 @@ impl SimulatedClient {
             // The owner runs the hook, see `ClientEffect::Flush`.
             parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| async { Ok(()) }.boxed()));
         }
-        let mut clerk = Clerk::new(now, endpoint, route);
+        let mut clerk = Clerk::new(now, peer, addresses);
         clerk.add(Arc::clone(&parts), nonce);
         let jobs = work.into_queue();
         SimulatedClient { parts, context, clerk, jobs, cache_mode: CacheMode::Explicit, has_event: false }
@@ -206,7 +205,7 @@ impl SimulatedClient {
 
     /// Sets the random number, from 0 to 1, that orders this client among the others. The default is 0.
     pub fn set_lot(&mut self, lot: f64) {
-        self.clerk.pacing.lot = lot;
+        self.clerk.pool.pace.lot = lot;
     }
 
     /// The hook for a dead session has ended.

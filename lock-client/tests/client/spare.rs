@@ -1,4 +1,4 @@
-//! The spare connection of a client in a large cluster (L32).
+//! The spare connections of a client (L32).
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -9,24 +9,20 @@ use test_cluster::fake::Cluster;
 use test_cluster::wait::{soon, until};
 
 #[tokio::test]
-async fn l32_a_spare_connection_is_replaced_when_it_ends_and_saves_the_dial_of_a_failover() {
+async fn l32_spare_connections_save_the_dials_of_failovers() {
     let cluster = Cluster::start(3);
     let control = &cluster.control;
-    control.spread_ms.store(500, SeqCst);
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
     let client = soon("a session", builder.connect()).await.expect("the cluster runs");
-    until("the spare connection", || control.hellos.load(SeqCst) >= 2).await;
-    control.kill(1);
-    let hellos = control.hellos.load(SeqCst);
-    cluster.restart(1).await;
-    until("the next spare connection", || control.hellos.load(SeqCst) > hellos).await;
+    until("the spare connections", || control.hellos.load(SeqCst) >= 3).await;
     drop(soon("a lock", client.acquire("before", Exclusive)).await.expect("the lock"));
 
-    // Without the third member, no further spare connection can raise the count.
-    control.kill(2);
-    let hellos = control.hellos.load(SeqCst);
-    control.set_primary(1);
+    for (primary, name) in [(1, "second"), (0, "first again")] {
+        control.set_primary(primary);
+        drop(soon("a lock", client.acquire(name, Exclusive)).await.expect("the lock"));
+    }
+    control.set_primary(2);
     control.kill(0);
-    drop(soon("a lock", client.acquire("after", Exclusive)).await.expect("the lock"));
-    assert_eq!(control.hellos.load(SeqCst), hellos);
+    drop(soon("a lock", client.acquire("third", Exclusive)).await.expect("the lock"));
+    assert_eq!(control.hellos.load(SeqCst), 3);
 }

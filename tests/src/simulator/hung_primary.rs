@@ -1,7 +1,7 @@
 //! A run with up to a thousand lock clients, whose only fault is a primary that hangs.
 //!
 //! The hang is shorter than all time limits of a client. So clients find the next primary during
-//! the hang only if they ask another member for its view.
+//! the hang only if a late answer makes them search for it.
 
 use rsm::Timing;
 

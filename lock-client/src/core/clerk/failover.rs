@@ -1,161 +1,108 @@
 //! Moves the sessions from one connection to the next. The clerk makes before it breaks (L32).
 //!
-//! If an answer is late, it asks other members who the primary is, see [`view_check`](crate::core::view_check). If the
-//! connection is silent, it [searches](crate::core::search) for the primary, but keeps using that connection until the
+//! While the current connection is prompt, the [upkeep](crate::core::upkeep) keeps a spare connection to each other
+//! member. Otherwise the clerk [searches](crate::core::search) for the primary, but keeps using its connection until the
 //! sessions are attached elsewhere. `docs/internals/client-protocol.md` lists the rules under "Connection rules".
+//!
+//! # Invariants
+//!
+//! - **Without a current connection, a search is running.**
+//! - **The sessions follow every accepted attach**, also if its search is over, because their notices go there (L16).
+//! - **A connection that the sessions leave has no calls.** So it brings no answer of an earlier view when it carries
+//!   them again.
 
-use std::time::Duration;
-
-use lock_protocol::{Refusal, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary};
-use wire::Endpoint;
+use lock_protocol::{Refusal, SESSIONS_IN_CALL_MAX, SessionId};
 use wire::route::Tried;
 
 use super::schedule::Entry;
-use super::{Clerk, ClerkEffect, Pause};
-use crate::core::clock::Clocks;
-use crate::core::connection::Connection;
+use super::{Clerk, ClerkEffect};
+use crate::core::clock::{Clocks, after};
+use crate::core::connection::{Connection, Health, Origin};
 use crate::core::exchange::Departure;
-use crate::core::pool::{PoolEvent, Timeouts};
-use crate::core::session::nanoseconds;
+use crate::core::pool::{PoolEvent, SocketId};
+use crate::core::search::Search;
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
-use crate::core::view_check::ViewQuestion;
+use crate::core::upkeep;
 use crate::mutant::{self, Mutant};
 
 impl<L: SharedSession> Clerk<L> {
-    /// Does what is due on the connections that carry no session.
+    /// Does what is due on the spare connections.
     pub(super) fn act_on_other_members(&mut self, now_ns: u64) {
-        let silent_ns = self.connection.as_ref().and_then(Connection::silent_ns);
-        if self.search.is_running() {
-            self.search.on_time(now_ns);
-        } else if silent_ns.is_some_and(|silent_ns| now_ns >= silent_ns) {
-            self.on_silence(now_ns);
-        } else {
-            self.check_view(now_ns);
+        if let Some(connection) = &self.connection {
+            self.follow_health(now_ns, connection.health(now_ns, &self.pool.pace));
         }
 
-        let calls = self.search.pool.calls(now_ns);
+        let mut greetings = Vec::new();
+        if let Some(search) = &mut self.search {
+            greetings = search.act(&mut self.pool, now_ns);
+        } else if let Some(connection) = &mut self.connection {
+            self.upkeep.act(&mut self.pool, now_ns, &self.peer, connection);
+        }
         self.pass_on_pool_effects();
-        for endpoint in calls {
-            let call = if self.search.is_running() { self.offer(endpoint) } else { ClerkEffect::AskOther(endpoint) };
-            self.effects.push(call);
+        for socket in greetings {
+            self.offer(socket);
         }
     }
 
     /// Boot time at which [`Clerk::act_on_other_members`] has something to do, ns.
     pub(super) fn next_failover_ns(&self) -> Option<u64> {
-        let visit_ns = self.search.pool.next_ns();
-        if self.search.is_running() {
-            return visit_ns;
-        }
-        visit_ns.into_iter().chain(self.connection.as_ref().and_then(Connection::next_doubt_ns)).min()
+        let Some(connection) = &self.connection else { return self.search.as_ref()?.next_ns };
+        let times_ns = match &self.search {
+            None => {
+                let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
+                [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silent_ns()]
+            }
+            Some(search) if search.is_left_live => [search.next_ns, None, connection.silent_ns()],
+            Some(search) => [search.next_ns, None, None],
+        };
+        times_ns.into_iter().flatten().min()
     }
 
     fn pass_on_pool_effects(&mut self) {
         // Only attached sessions sweep by the clock, so a search does it at each of its steps.
-        if self.connection.is_none() && !self.search.pool.effects.is_empty() {
+        if self.connection.is_none() && !self.pool.effects.is_empty() {
             self.sweep_full_caches();
         }
-        self.effects.extend(self.search.pool.effects.drain(..).map(ClerkEffect::Pool));
+        self.effects.extend(self.pool.effects.drain(..).map(ClerkEffect::Pool));
     }
 
-    pub(super) fn on_pool_event(&mut self, now_ns: u64, endpoint: &Endpoint, event: PoolEvent) {
-        if self.search.is_running() {
-            return self.search.on_event(now_ns, endpoint, event);
-        }
-        let pool = &mut self.search.pool;
-        let has_question_failed = pool.on_event(now_ns, endpoint, event).is_some() && pool.visited() == Some(endpoint);
-        if has_question_failed && let Some(connection) = &mut self.connection {
-            pool.end_visit();
-            connection.view_check.on_failure();
+    pub(super) fn on_pool_event(&mut self, now_ns: u64, socket: SocketId, event: PoolEvent) {
+        match &mut self.search {
+            Some(search) => search.on_event(&mut self.pool, now_ns, socket, event),
+            None => upkeep::on_event(&mut self.pool, now_ns, &self.peer, socket, &event),
         }
     }
 
-    // ----- questions
+    // ----- the start and the end of a search
 
-    /// Plans the next question to another member while an answer of the server is late.
-    fn check_view(&mut self, now_ns: u64) {
-        let Some(connection) = &mut self.connection else { return };
-        if self.search.pool.take_overdue(now_ns).is_some() {
-            connection.view_check.on_failure();
+    fn follow_health(&mut self, now_ns: u64, health: Health) {
+        if health == Health::Prompt {
+            return self.end_search();
         }
-        match connection.view_question(now_ns) {
-            Some(ViewQuestion::Ask(pause)) => {
-                let Some(endpoint) = self.member_to_ask() else { return };
-                let pause = Pause::new(pause, self.spread()).at(self.pacing.lot);
-                // A question is less urgent than an attach, so its connection is raced later.
-                let usual = self.search.timeouts();
-                let timeouts = Timeouts { extra: Duration::ZERO, silence: usual.welcome, ..usual };
-                self.search.pool.plan_visit(endpoint, now_ns.saturating_add(nanoseconds(pause)), timeouts);
-            }
-            Some(ViewQuestion::Stop) => self.search.pool.end_errand(),
-            None => {}
+        let mut search = self.take_search(now_ns);
+        search.is_left_live = health == Health::Late;
+        self.search = Some(search);
+        if health == Health::Silent {
+            self.report_disconnected("it does not answer");
         }
     }
 
-    /// The member to ask for its view, or `None` if the client knows no other member.
-    fn member_to_ask(&self) -> Option<Endpoint> {
-        let check = &self.connection.as_ref()?.view_check;
-        let mut others = self.search.route.other_servers(&self.endpoint, check.own_address());
-        // The successor comes first, because the client can use that connection after a failover.
-        if let Some(successor) = self.successor() {
-            others.sort_by_key(|other| **other != successor);
+    /// The running search, or a new one.
+    fn take_search(&mut self, now_ns: u64) -> Search {
+        self.upkeep.drop_plan();
+        self.search.take().unwrap_or_else(|| Search::begin(&mut self.pool, now_ns, Some(self.peer.clone())))
+    }
+
+    /// The current connection is prompt. Dials of other members go on, because they yield spare connections.
+    fn end_search(&mut self) {
+        if self.search.take().is_none() {
+            return;
         }
-        Some(others[check.turn().checked_rem(others.len())?].clone())
-    }
-
-    /// The successor, unless the client may be unable to reach its address.
-    fn successor(&self) -> Option<Endpoint> {
-        let check = &self.connection.as_ref()?.view_check;
-        let successor: Endpoint = check.successor()?.parse().ok()?;
-        let is_reachable = self.search.pool.is_open(&successor) || check.is_own_address(&self.endpoint);
-        is_reachable.then_some(successor)
-    }
-
-    /// If the server was replaced, it may hang, so the search for the primary skips it. The dial needs
-    /// no pause, because the question had one.
-    pub(super) fn on_other_view(&mut self, now_ns: u64, from: &Endpoint, view: Option<ViewSummary>, is_serving: bool) {
-        let is_awaited = self.search.pool.on_answer(now_ns, from);
-        let (true, Some(Connection { view_check, .. })) = (is_awaited, &mut self.connection) else { return };
-        self.search.pool.end_visit();
-        let Some(primary) = view_check.on_other_view(view, is_serving) else { return };
-        if let Some(own) = view_check.own_address() {
-            self.search.route.avoid(own);
-        }
-        let answer = "it does not answer, and another member has become the primary";
-        self.depart(now_ns, Departure { hint: Some(primary), ..Departure::elsewhere(answer) }, Duration::ZERO);
-    }
-
-    /// Dials the successor if the client needs a spare connection to it, and its random delay is over. `is_slow` says
-    /// whether recent renewals were slow.
-    pub(super) fn open_spare_if_due(&mut self, now_ns: u64, is_slow: bool) {
-        let address = self.connection.as_ref().and_then(|connection| connection.view_check.successor());
-        let missing = address.and_then(|address| address.parse().ok()).filter(|it| !self.search.pool.has(it));
-        if self.pacing.opens_spare(now_ns, missing.is_none(), is_slow)
-            && let Some(successor) = missing
-        {
-            self.search.pool.dial(now_ns, &successor, self.search.timeouts());
-        }
-    }
-
-    // ----- the search
-
-    /// Begins a search while the connection stays open. Its dials need no pause, because the clients notice a
-    /// silence at different times, depending on their last renewal.
-    fn on_silence(&mut self, now_ns: u64) {
-        self.search.begin(now_ns, Duration::ZERO);
-        self.search.pool.race(now_ns, &self.endpoint, self.search.timeouts());
-        self.search_beyond_server(now_ns, Departure::elsewhere("it does not answer"));
-    }
-
-    /// Something has arrived on the connection. If that was silent, the search ends.
-    pub(super) fn on_heard(&mut self, now_ns: u64) {
-        let Some(connection) = &mut self.connection else { return };
-        connection.heard_ns = now_ns;
-        if self.search.is_running() {
-            self.end_search();
-            self.search.route.on_success();
-            self.search.pool.close(&self.endpoint);
+        self.pool.cancel_dials(|dial| dial.endpoint == self.peer.endpoint);
+        self.pool.close_member(self.peer.member);
+        if self.is_disconnected {
+            self.is_disconnected = false;
             self.attach_again();
         }
     }
@@ -171,118 +118,126 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Leaves the server, and searches for the primary. The dials of a new search wait for a part of `spread`.
-    pub(super) fn depart(&mut self, now_ns: u64, departure: Departure, spread: Duration) {
-        self.update_pace();
-        self.search.begin(now_ns, spread);
-        self.search_beyond_server(now_ns, departure);
-        self.disconnect();
-    }
-
-    fn search_beyond_server(&mut self, now_ns: u64, Departure { answer, hint }: Departure) {
-        // If the server has named no primary, its successor is the best guess.
-        let hint = hint.or_else(|| self.successor().as_ref().map(Endpoint::to_string));
-        self.search.on_failure(now_ns, Tried::new(self.endpoint.clone(), answer), hint.as_deref());
-        if let Some(connection) = &mut self.connection {
-            connection.view_check.stop();
+    fn report_disconnected(&mut self, answer: &str) {
+        if !self.is_disconnected {
+            self.is_disconnected = true;
+            self.effects.push(ClerkEffect::Searching(Tried::new(self.peer.endpoint.clone(), answer.to_owned())));
         }
     }
 
-    fn end_search(&mut self) {
-        self.search.end();
-        self.offered.clear();
+    /// Leaves the current connection, and searches for the primary.
+    pub(super) fn depart(&mut self, now_ns: u64, departure: Departure) {
+        if self.connection.is_some() {
+            self.report_disconnected(departure.reason());
+        }
+        let Some(socket) = self.leave() else { return };
+        let is_sudden = self.search.is_none();
+        let mut search = self.take_search(now_ns);
+        search.is_left_live = false;
+        match departure {
+            // The member may serve again, or name its successor.
+            Departure::Rejected(rejection) => {
+                self.pool.add(socket, self.peer.clone());
+                search.on_rejection(&mut self.pool, now_ns, socket, rejection);
+            }
+            Departure::Failed(_) => self.pool.close(socket),
+        }
+
+        // All clients of the member notice its end at once. A client whose connection was late has waited already.
+        if is_sudden {
+            search.delay_dials(after(now_ns, self.pool.pace.own_delay()));
+        }
+        // Members may accept the sessions and then fail at once.
+        if self.fruitless_moves > 1 {
+            let until_ns = after(now_ns, self.pool.pace.retry_pause(self.fruitless_moves));
+            search.delay_all(&mut self.pool, until_ns);
+        }
+        self.search = Some(search);
     }
 
-    /// Closes the connection and ends the exchanges of all sessions. The next connection sends their unanswered
-    /// requests again.
-    fn disconnect(&mut self) {
-        if self.connection.take().is_none() {
-            return;
-        }
-        self.pacing.on_departure();
-        self.effects.push(ClerkEffect::Disconnect);
+    /// Ends the exchanges of all sessions. The next connection sends their unanswered requests again. The caller must
+    /// add the returned connection to the pool, or close it.
+    fn leave(&mut self) -> Option<SocketId> {
+        self.connection.take()?;
+        let socket = self.pool.new_socket();
+        self.effects.push(ClerkEffect::Leave(socket));
         for Entry { locks, exchange, .. } in self.sessions.all() {
             if exchange.take().is_some() {
                 locks.outbox().on_disconnected();
             }
         }
+        Some(socket)
     }
 
-    /// The call of the search, which attaches as many sessions as fit into one request.
-    fn offer(&mut self, endpoint: Endpoint) -> ClerkEffect {
+    // ----- the move
+
+    /// Sends the greeting, which attaches as many sessions as fit into one request.
+    fn offer(&mut self, socket: SocketId) {
         let proofs = self.sessions.proofs(self.sessions_to_attach().take(SESSIONS_IN_CALL_MAX));
-        self.offered.retain(|(earlier, _)| *earlier != endpoint);
-        self.offered.push((endpoint.clone(), proofs.iter().map(|proof| proof.session).collect()));
-        ClerkEffect::AttachAt(endpoint, proofs)
+        self.offered.retain(|earlier, _| self.pool.spare(*earlier).is_some());
+        self.offered.insert(socket, proofs.iter().map(|proof| proof.session).collect());
+        self.effects.push(ClerkEffect::AttachAt(socket, proofs));
     }
 
     fn sessions_to_attach(&self) -> impl Iterator<Item = SessionId> {
         self.sessions.ids().take(if mutant::is(Mutant::AttachesOne) { 1 } else { usize::MAX })
     }
 
-    /// Takes in the answer to an offer. If the server has accepted it, the sessions move to that connection.
+    /// Takes in the answer to an offer. If the member has accepted it, the sessions move to that connection.
     pub(super) fn on_attached_at(
         &mut self,
         now: Clocks,
-        endpoint: Endpoint,
+        socket: SocketId,
         answer: Result<Vec<bool>, Refusal>,
     ) -> Result<(), Departure> {
-        let now_ns = now.boot_ns;
-        if !self.search.pool.on_answer(now_ns, &endpoint) {
-            // This is the offer of an earlier search. If it has succeeded, it has taken the notices with it.
-            if answer.is_ok() && !self.search.is_running() {
-                self.search.pool.close(&endpoint);
-                self.attach_again();
-            }
+        let (Some(offered), Some(_)) = (self.offered.remove(&socket), self.pool.on_answer(socket)) else {
             return Ok(());
-        }
+        };
         match answer {
             Ok(live) => {
-                self.adopt(now_ns, endpoint);
-                return self.on_attached(now, live);
+                self.adopt(now.boot_ns, socket, offered);
+                self.on_attached(now, live)
             }
-            Err(busy @ Refusal::Busy(_)) => self.search.on_postponed(now_ns, &endpoint, busy.to_string()),
             Err(refusal) => {
-                let Departure { answer, hint } = refusal.into();
-                self.search.on_refusal(now_ns, &endpoint, answer, hint.as_deref());
+                if let Some(search) = &mut self.search {
+                    search.on_rejection(&mut self.pool, now.boot_ns, socket, refusal.into());
+                }
+                Ok(())
             }
         }
-        Ok(())
     }
 
-    /// Makes this connection of the pool that of the sessions. Those that were not offered are attached next (L30).
-    fn adopt(&mut self, now_ns: u64, endpoint: Endpoint) {
-        let offered = self.offered.extract_if(.., |(to, _)| *to == endpoint).flat_map(|(_, ids)| ids).collect();
-        self.disconnect();
-        self.end_search();
-        self.search.pool.take(&endpoint);
+    /// Makes this spare connection the current one. Sessions that were not offered are attached next (L30).
+    fn adopt(&mut self, now_ns: u64, socket: SocketId, offered: Vec<SessionId>) {
+        let peer = self.pool.take(socket).expect("a connection that has answered is in the pool").peer;
+        self.report_disconnected("it does not answer, and another member has become the primary");
+        if let Some(former) = self.leave() {
+            self.pool.add(former, self.peer.clone());
+        }
+        self.pool.close_member(peer.member);
+        self.pool.cancel_dials(|_| true);
         self.pass_on_pool_effects();
-        self.effects.push(ClerkEffect::Adopt(endpoint.clone()));
+        self.effects.push(ClerkEffect::Adopt(socket));
 
-        self.endpoint = endpoint;
+        (self.peer, self.search, self.is_disconnected) = (peer, None, false);
+        self.fruitless_moves += 1;
+        self.upkeep.restart();
         let sessions = self.sessions_to_attach().collect();
-        let mut connection = Connection::new(now_ns, sessions, self.known_server(), &self.pacing, self.spread());
+        let mut connection = Connection::new(now_ns, sessions, Origin::Reconnect, &self.pool.pace);
         connection.on_attach_sent(offered, now_ns);
         self.connection = Some(connection);
     }
 
-    /// The server's member id and the last view, if that view lists the server's address.
-    fn known_server(&self) -> Option<(u64, ViewSummary)> {
-        let view = self.view.as_ref()?;
-        let listed = view.members.iter().find(|listed| listed.address.parse().ok().as_ref() == Some(&self.endpoint))?;
-        Some((listed.id, view.clone()))
-    }
-
-    /// A connection to another cluster is open. The sessions and the view of the former cluster mean nothing there.
-    pub(super) fn on_cluster_replaced(&mut self, now_ns: u64, endpoint: &Endpoint) {
+    /// A dial has reached another cluster. The sessions and the members of the former one mean nothing there.
+    pub(super) fn on_cluster_replaced(&mut self, now_ns: u64, socket: SocketId, welcome: PoolEvent) {
         for entry in self.sessions.all() {
             entry.locks.end(Stage::Lost);
         }
-        self.view = None;
-        if self.connection.is_some() {
-            self.depart(now_ns, Departure::elsewhere("another cluster has replaced its own"), Duration::ZERO);
-        }
-        self.search.on_event(now_ns, endpoint, PoolEvent::Welcomed);
+        self.depart(now_ns, Departure::failed("another cluster has replaced its own"));
+        self.pool.close_spares(|_| true);
+        self.pool.addresses.members.clear();
+        self.search = Some(Search::begin(&mut self.pool, now_ns, None));
+        self.on_pool_event(now_ns, socket, welcome);
     }
 
     /// While the client has no server, each new lock name that a user wants adds an entry to the cache.

@@ -1,49 +1,25 @@
 //! What the shell reports to the clerk, and what the clerk asks the shell to do.
 
-use std::time::Duration;
-
 use lock_protocol::{
     KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber, SessionEnd, SessionId,
     SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
 };
-use wire::Endpoint;
+use wire::route::Tried;
 
 use crate::core::outbox::BatchId;
-use crate::core::pool::{PoolEffect, PoolEvent};
+use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 
-/// A time that each client chooses at random, so that clients do not act together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pause {
-    /// Shortest time.
-    pub least: Duration,
-    /// Longest time.
-    pub most: Duration,
-}
-
-impl Pause {
-    /// Between a half and the whole of `pause`, and up to `spread` in addition.
-    pub fn new(pause: Duration, spread: Duration) -> Self {
-        Pause { least: pause / 2, most: pause + spread }
-    }
-
-    /// The time for a client whose random number, from 0 to 1, is `lot`.
-    pub(crate) fn at(self, lot: f64) -> Duration {
-        self.least + self.most.saturating_sub(self.least).mul_f64(lot)
-    }
-}
-
-/// What the shell reports. After [`ClerkEffect::Disconnect`] it reports nothing about the
-/// connection before it.
+/// What the shell reports. After [`ClerkEffect::Leave`] it reports nothing about the calls before it.
 #[derive(Debug)]
 pub enum ClerkEvent {
-    /// Something has happened to the pool's dial or connection with this address.
-    Pool(Endpoint, PoolEvent),
-    /// Like [`PoolEvent::Welcomed`], but the server belongs to a cluster that has replaced that of the sessions.
-    Replaced(Endpoint),
+    /// Something has happened to a dial or a spare connection.
+    Pool(SocketId, PoolEvent),
+    /// Like `Pool`, for the welcome of a cluster that has replaced that of the sessions.
+    Replaced(SocketId, PoolEvent),
     /// The answer to [`ClerkEffect::AttachAt`].
     AttachedAt {
-        /// The server.
-        endpoint: Endpoint,
+        /// The spare connection.
+        socket: SocketId,
         /// Whether each of the sessions may still exist.
         answer: Result<Vec<bool>, Refusal>,
     },
@@ -77,39 +53,31 @@ pub enum ClerkEvent {
     },
     /// The answer to [`ClerkEffect::Close`].
     Closed(SessionId, Result<(), Refusal>),
-    /// The answer to [`ClerkEffect::AskMembers`]: the server's member id and its view, if it knows
-    /// one.
-    Members(Option<(u64, ViewSummary)>),
-    /// The answer to [`ClerkEffect::AskOther`].
-    OtherView {
-        /// The member.
-        endpoint: Endpoint,
-        /// Its view, if it knows one.
-        view: Option<ViewSummary>,
-        /// Whether it is a primary that serves, or a backup that hears from one.
-        is_serving: bool,
-    },
+    /// The answer to [`ClerkEffect::AskMembers`]: the server's view, if it knows one.
+    Members(Option<ViewSummary>),
 }
 
 impl ClerkEvent {
     /// Whether this has arrived on the connection of the sessions.
     pub(super) fn is_from_server(&self) -> bool {
-        use ClerkEvent::{AttachedAt, Disconnected, OtherView, Pool, Replaced, Written};
-        !matches!(self, Pool(..) | Replaced(_) | AttachedAt { .. } | OtherView { .. } | Written(_) | Disconnected(_))
+        use ClerkEvent::{AttachedAt, Disconnected, Pool, Replaced, Written};
+        !matches!(self, Pool(..) | Replaced(..) | AttachedAt { .. } | Written(_) | Disconnected(_))
     }
 }
 
 /// What the shell has to do, in this order.
 #[derive(Debug)]
 pub enum ClerkEffect {
-    /// Close the connection of the sessions, and drop every request under way on it.
-    Disconnect,
-    /// Dial or close another connection.
+    /// Report that the sessions have no primary, and what the last one has done. This lasts until `Serve`.
+    Searching(Tried),
+    /// Cancel every call on the connection of the sessions, and make it a spare connection with this id.
+    Leave(SocketId),
+    /// Do something with the spare connections.
     Pool(PoolEffect),
-    /// Like `Attach`, on the pool's connection to this address.
-    AttachAt(Endpoint, Vec<SessionProof>),
-    /// Take the connection to this address out of the pool. It carries the sessions from now on.
-    Adopt(Endpoint),
+    /// Like `Attach`, on a spare connection.
+    AttachAt(SocketId, Vec<SessionProof>),
+    /// This spare connection carries the sessions from now on.
+    Adopt(SocketId),
     /// Ask the server to send the notices of these sessions on this connection. One such request is
     /// under way at a time.
     Attach(Vec<SessionProof>),
@@ -143,6 +111,4 @@ pub enum ClerkEffect {
     Close(SessionId, Option<SessionEnd>),
     /// Ask the server who the members are. The answer also shows that it does not hang.
     AskMembers,
-    /// Ask another member for its view, on the pool's connection to this address.
-    AskOther(Endpoint),
 }

@@ -9,9 +9,8 @@
 //!   server knows the owner of each request, and where to send the notices that follow from it.
 //! - **An answer changes only the session that it names (L31).** Sessions share the connection, the
 //!   search for the primary and the messages with keep-alives. They share no lease.
-//! - **The clients of a failed primary do not dial at once (L32).** Each waits for a random part of
-//!   the time that the primary has announced, unless it has already waited for a whole timeout.
-//!   It gives its next server that much longer to answer.
+//! - **The clients of a failed primary do not dial at once (L32).** They have spare connections, and otherwise each
+//!   waits for a random part of the spread.
 //! - **A late answer never closes a connection (L32).** The clerk leaves its server only after an error, a redirect, a
 //!   successful attach elsewhere, or eight unanswered keep-alives.
 //!
@@ -21,74 +20,72 @@
 //!
 //! - A session *attaches* by proving its nonce on a connection. Its [`Exchange`] is its state on that connection.
 //! - The *spread* is the announced time over which the clients of a failed primary spread their dials.
-//! - The *successor* is the backup that tries first to replace the primary. The *spare connection* leads to it.
+//! - The *current* connection carries the sessions. All others are *spare connections*.
 //! - A [`Departure`] is the reason to leave a server. As an error, it makes the clerk search for the primary.
 
 mod failover;
 mod messages;
 mod schedule;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
     Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, Submission, ViewSummary,
 };
-use wire::Endpoint;
-use wire::route::Route;
 
+use crate::core::addresses::{Addresses, Peer};
 use crate::core::clock::Clocks;
-use crate::core::connection::{CallKey, Connection, Priority};
+use crate::core::connection::{CallKey, Connection, Origin, Priority};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange};
 use crate::core::outbox::BatchId;
-use crate::core::search::{Pace, Search};
+use crate::core::pool::{Pool, SocketId};
+use crate::core::search::Search;
 use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
-use crate::core::storm::StormPacing;
-use crate::core::view_check::SUSPICION_TIMEOUT_MIN;
+use crate::core::upkeep::Upkeep;
 use crate::mutant::{self, Mutant};
-pub use messages::{ClerkEffect, ClerkEvent, Pause};
+pub use messages::{ClerkEffect, ClerkEvent};
 use schedule::{Entry, Schedule};
 
 /// The clerk of one connection.
 #[derive(Debug)]
 pub(crate) struct Clerk<L> {
-    search: Search,
-    /// The server of the current or last connection.
-    endpoint: Endpoint,
-    /// The last view that a server has reported.
-    view: Option<ViewSummary>,
-    pub(crate) pacing: StormPacing,
-    /// The sessions of the last [`ClerkEffect::AttachAt`] to each address, during a search.
-    offered: Vec<(Endpoint, Vec<SessionId>)>,
+    pub(crate) pool: Pool,
+    upkeep: Upkeep,
+    /// Exists unless the current connection is prompt.
+    search: Option<Search>,
+    /// The sessions of each unanswered [`ClerkEffect::AttachAt`].
+    offered: BTreeMap<SocketId, Vec<SessionId>>,
     sessions: Schedule<L>,
-    /// Exists while the connection of the sessions is open. It is silent if the search runs, too.
     connection: Option<Connection>,
+    /// The other end of the current or last connection.
+    peer: Peer,
+    /// Whether this search has sent [`ClerkEffect::Searching`].
+    is_disconnected: bool,
+    /// Number of moves to another connection since a primary last executed a request or renewed a lease.
+    fruitless_moves: u32,
     /// Empty between calls. It keeps its memory.
     due: Vec<SessionId>,
     effects: Vec<ClerkEffect>,
 }
 
 impl<L: SharedSession> Clerk<L> {
-    /// A clerk without sessions, whose connection to `endpoint` is open.
-    pub(crate) fn new(now: Clocks, endpoint: Endpoint, route: Route) -> Self {
-        let pace = Pace {
-            lease: DEFAULT_LEASE,
-            spread: Duration::ZERO,
-            is_large_cluster: false,
-            silence: SILENCE_MAX,
-            has_session: true,
-            lot: 0.0,
-        };
+    /// A clerk without sessions, whose connection to `peer` is open.
+    pub(crate) fn new(now: Clocks, peer: Peer, addresses: Addresses) -> Self {
+        let pool = Pool::new(addresses);
         Clerk {
-            search: Search::new(route, pace),
-            endpoint,
-            view: None,
-            pacing: StormPacing::default(),
-            offered: Vec::new(),
+            connection: Some(Connection::new(now.boot_ns, [].into(), Origin::Open, &pool.pace)),
+            pool,
+            upkeep: Upkeep::default(),
+            search: None,
+            offered: BTreeMap::new(),
             sessions: Schedule::new(now),
-            connection: Some(Connection::new(now.boot_ns, [].into(), None, &StormPacing::default(), Duration::ZERO)),
+            peer,
+            is_disconnected: false,
+            fruitless_moves: 0,
             due: Vec::new(),
             effects: Vec::new(),
         }
@@ -97,6 +94,7 @@ impl<L: SharedSession> Clerk<L> {
     /// Serves a session, which was opened with this nonce, until it is over.
     pub(crate) fn add(&mut self, locks: Arc<L>, nonce: u128) {
         let session = self.sessions.add(locks, nonce);
+        self.update_pace();
         if let Some(connection) = &mut self.connection {
             connection.attach(session);
             connection.is_shared |= self.sessions.len() > 1;
@@ -135,11 +133,13 @@ impl<L: SharedSession> Clerk<L> {
 
     /// Takes in what happened. Call [`Clerk::act`] afterwards.
     pub(crate) fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
-        let is_heard = event.is_from_server();
-        match self.dispatch(now, event) {
-            Ok(()) if is_heard => self.on_heard(now.boot_ns),
-            Ok(()) => {}
-            Err(departure) => self.depart(now.boot_ns, departure, self.spread()),
+        if event.is_from_server()
+            && let Some(connection) = &mut self.connection
+        {
+            connection.heard_ns = now.boot_ns;
+        }
+        if let Err(departure) = self.dispatch(now, event) {
+            self.depart(now.boot_ns, departure);
         }
     }
 
@@ -148,11 +148,11 @@ impl<L: SharedSession> Clerk<L> {
     fn dispatch(&mut self, now: Clocks, event: ClerkEvent) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         match event {
-            ClerkEvent::Pool(endpoint, event) => self.on_pool_event(now_ns, &endpoint, event),
-            ClerkEvent::Replaced(endpoint) => self.on_cluster_replaced(now_ns, &endpoint),
-            ClerkEvent::AttachedAt { endpoint, answer } => self.on_attached_at(now, endpoint, answer)?,
+            ClerkEvent::Pool(socket, event) => self.on_pool_event(now_ns, socket, event),
+            ClerkEvent::Replaced(socket, welcome) => self.on_cluster_replaced(now_ns, socket, welcome),
+            ClerkEvent::AttachedAt { socket, answer } => self.on_attached_at(now, socket, answer)?,
             ClerkEvent::Written(releases) => self.on_written(releases),
-            ClerkEvent::Disconnected(reason) => return Err(Departure::elsewhere(reason)),
+            ClerkEvent::Disconnected(reason) => return Err(Departure::Failed(reason)),
             // A busy server is no reason to leave. The client attaches again after a pause.
             ClerkEvent::Attached(Err(Refusal::Busy(_))) => {
                 if let Some(connection) = &mut self.connection {
@@ -170,9 +170,8 @@ impl<L: SharedSession> Clerk<L> {
                 }
             }
             ClerkEvent::Submitted { session, batch, answer } => {
-                // Only a primary executes requests, so the search for it has succeeded.
                 if answer.is_ok() {
-                    self.search.route.on_success();
+                    self.fruitless_moves = 0;
                 }
                 if let Some((exchange, locks)) = self.end_call(now_ns, session, CallKey::Submission(batch)) {
                     exchange.on_submitted(locks, now_ns, batch, answer)?;
@@ -192,10 +191,7 @@ impl<L: SharedSession> Clerk<L> {
                     exchange.on_closed(locks, now_ns, answer)?;
                 }
             }
-            ClerkEvent::Members(answer) => self.on_members(now, answer),
-            ClerkEvent::OtherView { endpoint, view, is_serving } => {
-                self.on_other_view(now_ns, &endpoint, view, is_serving)
-            }
+            ClerkEvent::Members(view) => self.on_members(now_ns, view.as_ref()),
         }
         Ok(())
     }
@@ -214,8 +210,8 @@ impl<L: SharedSession> Clerk<L> {
         }
         self.due = due;
         self.update_pace();
-        self.act_on_connection(now.boot_ns);
         self.act_on_other_members(now.boot_ns);
+        self.act_on_connection(now.boot_ns);
         std::mem::take(&mut self.effects)
     }
 
@@ -229,7 +225,7 @@ impl<L: SharedSession> Clerk<L> {
     /// Does what is due for one session, and plans its next visit. A session that has ended is removed instead.
     /// `turn` is set if the session has waited for room on the connection, and is next.
     fn visit(&mut self, now: Clocks, session: SessionId, turn: Option<Priority>, visited: &mut impl FnMut(&L)) {
-        let spread = self.spread();
+        let spread = self.pool.pace.spread();
         let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
         let locks = &**locks;
         let is_over = locks.stage().is_over();
@@ -264,7 +260,7 @@ impl<L: SharedSession> Clerk<L> {
         let next_ns = Self::next_visit_ns(locks, now, exchange_ns);
         self.sessions.plan(session, next_ns);
         if let Err(departure) = result {
-            self.depart(now.boot_ns, departure, spread);
+            self.depart(now.boot_ns, departure);
         }
     }
 
@@ -280,7 +276,6 @@ impl<L: SharedSession> Clerk<L> {
     /// Sends the due calls that all sessions share: an attach, the keep-alives that the visits have planned, and the
     /// status call.
     fn act_on_connection(&mut self, now_ns: u64) {
-        let spread = self.spread();
         let Some(connection) = &mut self.connection else { return };
         connection.expire_attach_pause(now_ns);
         if connection.is_attach_due() {
@@ -291,24 +286,20 @@ impl<L: SharedSession> Clerk<L> {
         while let Some(keep_alives) = connection.next_renewal(now_ns) {
             self.effects.push(ClerkEffect::Renew(keep_alives));
         }
-        if connection.asks_members(now_ns, &self.pacing, spread) {
+        if connection.asks_members(now_ns, &self.pool.pace) {
             self.effects.push(ClerkEffect::AskMembers);
         }
     }
 
     /// Passes on the times that follow from the sessions and from the last renewals.
     fn update_pace(&mut self) {
-        let (lease, spread) = (self.lease(), self.spread());
-        let silence = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + spread;
-        let is_large_cluster = self.pacing.needs_spare();
-        self.search.pace = Pace { lease, spread, is_large_cluster, silence, has_session: true, lot: self.pacing.lot };
-        if let Some(connection) = &mut self.connection {
-            connection.silence_timeout = silence;
-        }
-    }
-
-    fn spread(&self) -> Duration {
-        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.pacing.spread(self.lease()) }
+        self.pool.pace.lease = self.lease();
+        let Pool { pace, spares, addresses, .. } = &self.pool;
+        let Some(connection) = &mut self.connection else { return };
+        connection.silence_timeout = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + pace.spread();
+        // A probe is useful only if the client can turn to another member when the probe gets no answer.
+        let has_others = !spares.is_empty() || addresses.has_other_than(&self.peer);
+        connection.probe_interval = has_others.then(|| pace.probe_interval());
     }
 
     /// Reports to each session that its release was written to the socket. A user may wait for that (C2).
@@ -326,7 +317,7 @@ impl<L: SharedSession> Clerk<L> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         let (sessions, begins_to_serve) = connection.on_attached();
         if sessions.len() != live.len() {
-            return Err(Departure::elsewhere("it answered for another number of sessions than it was asked"));
+            return Err(Departure::failed("it answered for another number of sessions than it was asked"));
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
@@ -382,14 +373,12 @@ impl<L: SharedSession> Clerk<L> {
         }
 
         let mut result = Ok(());
-        let mut is_slow = false;
         for (index, (session, answer)) in answers.into_iter().enumerate() {
             let Some(Entry { locks, exchange: Some(exchange), .. }) = self.sessions.wake(session) else { continue };
             match answer {
                 Ok(renewed) => {
-                    self.search.route.on_success();
+                    self.fruitless_moves = 0;
                     exchange.on_renewed(&**locks, now, renewed);
-                    is_slow |= locks.session().is_slow(SUSPICION_TIMEOUT_MIN);
                     // A new version of the session's waits makes the client check for a lost notice of a grant (L11).
                     if let Some(&Some(version)) = versions.get(index) {
                         exchange.wait_check.on_version(version, &locks.outbox().queued);
@@ -406,11 +395,7 @@ impl<L: SharedSession> Clerk<L> {
             }
         }
 
-        self.pacing.on_renewed(Duration::from_millis(load.spread_ms.into()));
-        if let Some(Connection { probe_interval: Some(interval), .. }) = &mut self.connection {
-            *interval = self.pacing.probe_interval();
-        }
-        self.open_spare_if_due(now.boot_ns, is_slow);
+        self.pool.pace.on_renewed(Duration::from_millis(load.spread_ms.into()));
         result
     }
 
@@ -446,19 +431,11 @@ impl<L: SharedSession> Clerk<L> {
         Some((exchange.as_mut()?, &**locks))
     }
 
-    fn on_members(&mut self, now: Clocks, answer: Option<(u64, ViewSummary)>) {
+    fn on_members(&mut self, now_ns: u64, view: Option<&ViewSummary>) {
         let Some(connection) = &mut self.connection else { return };
-        let round_trip = connection.on_members(now.boot_ns);
-        let Some((member, view)) = answer else { return };
-        if let Some(round_trip) = round_trip {
-            // A dial takes at least two round trips.
-            self.search.route.on_dialled(2 * round_trip);
+        connection.on_members(now_ns);
+        if let Some(view) = view {
+            self.pool.addresses.on_view(view);
         }
-        self.search.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
-        connection.view_check.on_own_view(member, view.clone());
-        // A probe is useful only if the client can ask another member when the probe gets no answer.
-        let other = self.search.route.other_server(&self.endpoint, connection.view_check.own_address(), 0);
-        connection.probe_interval = other.map(|_| self.pacing.probe_interval());
-        self.view = Some(view);
     }
 }

@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use lock_protocol::{SessionId, ViewSummary};
-use wire::route::{Cause, Route, Tried};
-use wire::{DialError, Endpoint, Greetings, Tls};
+use wire::route::{Cause, Tried};
+use wire::{DialError, Endpoint, Expected, Hello, Tls};
 
+use crate::core::addresses::Addresses;
 use crate::core::cluster::{Fingerprint, replacement};
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
-/// Most addresses of members that are stored. A cluster has fewer.
-const MEMBERS_MAX: usize = 16;
 /// Attempts to lock a mutex of [`Known`]. Another thread holds it only to copy its value.
 const LOCK_ATTEMPTS: usize = 1000;
 
@@ -32,8 +31,8 @@ struct Known {
     lease_end_ns: AtomicU64,
     /// Greatest token or session id so far, also of earlier clusters. Both come from one counter.
     greatest: AtomicU64,
-    /// The members that a primary has reported.
-    members: Mutex<Vec<String>>,
+    /// The last view that a primary has reported.
+    view: Mutex<Option<ViewSummary>>,
     /// See [`ClusterIdentity::last_refusal`].
     refusal: Mutex<Option<String>>,
 }
@@ -80,12 +79,14 @@ impl ClusterIdentity {
         platform::boot_ns() < self.0.lease_end_ns.load(Ordering::SeqCst)
     }
 
-    fn members(&self) -> Option<MutexGuard<'_, Vec<String>>> {
-        lock_unless_forked(&self.0.members)
+    fn view(&self) -> Option<ViewSummary> {
+        lock_unless_forked(&self.0.view)?.clone()
     }
 
-    fn addresses(&self) -> Vec<String> {
-        self.members().map(|members| members.clone()).unwrap_or_default()
+    fn set_view(&self, view: Option<ViewSummary>) {
+        if let Some(mut last) = lock_unless_forked(&self.0.view) {
+            *last = view;
+        }
     }
 }
 
@@ -116,22 +117,26 @@ impl Cluster {
         Cluster::new(self.endpoints.clone(), self.tls.clone(), self.identity.clone())
     }
 
-    /// A search among all known addresses. `None` if no endpoint is configured.
-    pub(crate) fn route(&self) -> Option<Route> {
-        let mut route = Route::new(self.endpoints.clone())?;
-        route.on_members(self.identity.addresses().iter().map(String::as_str));
-        Some(route)
+    /// All known addresses. `None` if no endpoint is configured.
+    pub(crate) fn addresses(&self) -> Option<Addresses> {
+        let mut addresses = Addresses::new(self.endpoints.clone())?;
+        if let Some(view) = self.identity.view() {
+            addresses.on_view(&view);
+        }
+        Some(addresses)
     }
 
-    /// Like [`dial_service`], but fails if the server belongs to no cluster or to another one. If that
-    /// cluster has replaced the client's, the client moves to it.
+    /// Carries out a [`PoolEffect::Dial`](crate::core::pool::PoolEffect::Dial). It fails if the server belongs to no
+    /// cluster or to another one. If that cluster has replaced the client's, the client moves to it.
     pub(crate) async fn dial(
         &self,
         endpoint: &Endpoint,
+        wanted: Vec<u64>,
         timeout: Duration,
-        greetings: Option<&Greetings>,
+        limit: Duration,
     ) -> Result<Connected, DialError> {
-        let dialled = dial_service(endpoint, self.tls.as_ref(), timeout, greetings).await;
+        let tls = self.tls.as_ref().map(|tls| (tls, Expected::AnyMember));
+        let dialled = wire::dial_patiently(tls, endpoint, &Hello::wanting(0, wanted), timeout, limit).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch
@@ -139,7 +144,7 @@ impl Cluster {
             let limit = "no grace helps if all members refuse this client";
             self.identity.set_refusal(Some(format!("{limit}; the last refusal: {endpoint}: {error}")));
         }
-        let connected = dialled?;
+        let connected = Connected::new(endpoint, dialled?);
 
         self.move_if_replaced(endpoint, connected.cluster).await;
         self.check(connected.cluster).map_err(DialError::Refused)?;
@@ -166,9 +171,7 @@ impl Cluster {
         if !has_moved {
             return;
         }
-        if let Some(mut members) = self.identity.members() {
-            members.clear();
-        }
+        self.identity.set_view(None);
         let moved = format!("the client has moved to cluster {cluster:032x}, which has replaced its former one");
         tracing::warn!(%endpoint, "{moved}");
         *unpoisoned(self.moved.lock()) = Some(moved);
@@ -186,16 +189,6 @@ impl Cluster {
             }
             Some(_) => {}
         }
-    }
-
-    /// Whether the address may lead to another member each time, like that of a load balancer.
-    pub(super) fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
-        self.endpoints == std::slice::from_ref(endpoint) && !self.is_member(endpoint)
-    }
-
-    /// Whether a primary has named this address.
-    fn is_member(&self, endpoint: &Endpoint) -> bool {
-        self.identity.addresses().contains(&endpoint.to_string())
     }
 
     /// Returns an error if the client must not believe a server with this cluster id.
@@ -246,10 +239,7 @@ impl Cluster {
 
     /// The primary has reported its view.
     pub(crate) fn on_view(&self, view: &ViewSummary) {
-        let addresses = view.members.iter().take(MEMBERS_MAX).map(|member| member.address.clone()).collect();
-        if let Some(mut members) = self.identity.members() {
-            *members = addresses;
-        }
+        self.identity.set_view(Some(view.clone()));
     }
 
     /// Describes the last move to another cluster. A second call returns `None`.
@@ -265,7 +255,7 @@ impl Cluster {
                 configured.push(endpoint);
             }
         }
-        let mut members: Vec<Endpoint> = self.identity.addresses().iter().flat_map(|text| text.parse()).collect();
+        let mut members = self.addresses()?.all();
         members.retain(|member| !configured.contains(&member));
         let (configured, members) = join(self.ids(configured), self.ids(members.iter().collect())).await;
         replacement(own, &configured, &members)
@@ -274,7 +264,7 @@ impl Cluster {
     async fn ids(&self, endpoints: Vec<&Endpoint>) -> Vec<Option<Fingerprint>> {
         let mut dials = Vec::new();
         for endpoint in endpoints {
-            dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT, None));
+            dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT));
         }
         join_all(dials).await.into_iter().map(|dialled| Fingerprint::of(dialled.ok()?.cluster)).collect()
     }

@@ -8,8 +8,9 @@ use futures::FutureExt;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::task::JoinHandle;
-use wire::{Endpoint, Expected, Greetings, Hello, Role, Tls};
+use wire::{Endpoint, Expected, Hello, Role, Tls};
 
+use crate::core::addresses::Peer;
 use crate::shell::connection::line::{CALL_DEADLINE, Line, Service};
 
 /// Timeout for each round trip of a dial that no other server can replace, or that delays no other
@@ -36,24 +37,35 @@ impl Drop for Task {
 #[derive(Debug)]
 pub(crate) struct Connected {
     pub(crate) server: Server,
+    pub(crate) peer: Peer,
     /// Id of the server's cluster, or 0 if it has none yet.
     pub(crate) cluster: u128,
     pub(super) line: Line,
     /// Reads the line, unless the owner does that.
     pub(super) reader: Option<Task>,
-    /// Duration of the last part of the dial, without the earlier waits for a slow member's welcome.
-    pub(super) dial_time: Duration,
 }
 
 impl Connected {
-    /// Starts a task that reads the line.
-    fn read_in_task(&mut self) {
-        let line = self.line.clone();
-        // Without submissions, the only event is the end.
-        self.reader = Some(Task::spawn(poll_fn(move |context| line.poll_event(context).map(drop))));
+    /// Takes the result of a dial of this address.
+    pub(super) fn new(endpoint: &Endpoint, (connection, cluster, member): (wire::Connection, u128, u64)) -> Self {
+        let peer = Peer { endpoint: endpoint.clone(), member, revision: connection.revision() };
+        Connected::with_reader(peer, cluster, Line::new(connection))
     }
 
-    /// Waits until that task has seen the end of the connection.
+    /// The same connection after [`Line::cancel_all`].
+    pub(super) fn without_calls(self) -> Self {
+        Connected::with_reader(self.peer.clone(), self.cluster, self.line.cancel_all())
+    }
+
+    fn with_reader(peer: Peer, cluster: u128, line: Line) -> Self {
+        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into() };
+        let read = line.clone();
+        // Without submissions, the only event is the end.
+        let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
+        Connected { server, peer, cluster, line, reader: Some(reader) }
+    }
+
+    /// Waits until the reader has seen the end of the connection.
     pub(super) fn poll_end(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
         self.reader.as_mut().map_or(Poll::Pending, |reader| reader.0.poll_unpin(context).map(drop))
     }
@@ -83,20 +95,13 @@ pub(crate) fn broke(error: RpcError) -> String {
     format!("the connection broke: {error}")
 }
 
-/// Opens a connection, or continues an earlier dial from `greetings`. `timeout` applies to each round trip.
+/// Opens a connection. `timeout` applies to each round trip.
 pub(crate) async fn dial_service(
     endpoint: &Endpoint,
     tls: Option<&Tls>,
     timeout: Duration,
-    greetings: Option<&Greetings>,
 ) -> Result<Connected, wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    let began = Instant::now();
-    let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
-    let line = Line::new(connection);
-    let server = Server { endpoint: endpoint.clone(), service: line.clone().into() };
-    let mut connected = Connected { server, cluster, line, reader: None, dial_time: began.elapsed() };
-    connected.read_in_task();
-    Ok(connected)
+    Ok(Connected::new(endpoint, wire::dial(tls, endpoint, &hello, timeout).await?))
 }

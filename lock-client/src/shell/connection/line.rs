@@ -170,6 +170,27 @@ impl Line {
         Poll::Pending
     }
 
+    /// Cancels all calls, and moves the socket to a new line. To the clones of this one, it looks closed. So a caller
+    /// that still has one turns to the next primary.
+    pub(super) fn cancel_all(&self) -> Line {
+        let mut open = unpoisoned(self.0.lock()).take();
+        if let Some(open) = &mut open {
+            // The next connection sends these releases again, and reports them.
+            open.unwritten.clear();
+            for id in std::mem::take(&mut open.calls).into_keys() {
+                open.cancel(id);
+            }
+        }
+        Line(Arc::new(Mutex::new(open)))
+    }
+
+    /// See [`wire::Connection::limit_unacknowledged`].
+    pub(super) fn limit_unacknowledged(&self, limit: Duration) {
+        if let Some(Err(error)) = self.with_open(|open| open.transport.get_ref().limit_unacknowledged(limit)) {
+            tracing::debug!(%error, "the system keeps its own timeout for unacknowledged data");
+        }
+    }
+
     /// Closes the socket. All calls fail.
     pub(super) fn close(&self) {
         let open = unpoisoned(self.0.lock()).take();
@@ -188,6 +209,10 @@ impl Open {
         self.transport.start_send_unpin(ClientMessage::Request(Request { context, id, message }))?;
         self.calls.insert(id, caller);
         Ok(id)
+    }
+
+    fn cancel(&mut self, request_id: u64) {
+        drop(self.transport.start_send_unpin(ClientMessage::Cancel { trace_context: Default::default(), request_id }));
     }
 
     /// Returns whether the buffer is empty. If not, the socket wakes the reader when it has room.
@@ -234,8 +259,7 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         let _caller = self.line.with_open(|open| {
             open.calls.remove(&self.id).inspect(|_| {
-                let cancel = ClientMessage::Cancel { trace_context: Default::default(), request_id: self.id };
-                drop(open.transport.start_send_unpin(cancel));
+                open.cancel(self.id);
                 open.reader.wake_by_ref();
             })
         });
@@ -254,10 +278,44 @@ mod tests {
 
     use lock_protocol::{FencingToken, LockName};
     use test_cluster::wait::soon;
-    use tokio::net::UnixStream;
+    use tokio::net::{TcpStream, UnixStream};
 
     use super::*;
     use crate::core::outbox::Outbox;
+
+    #[tokio::test]
+    async fn l32_a_kept_connection_drops_the_answers_to_its_cancelled_calls() {
+        let listener = wire::Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
+        let address = listener.address().expect("it has one");
+        let pair = async || tokio::try_join!(TcpStream::connect(address), listener.accept()).expect("a connection");
+        let ((mut from_line, line), (mut to_server, server)) = (pair().await, pair().await);
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from_line, &mut to_server).await });
+        let mut server: wire::Transport<ClientMessage<AnyRequest>, Response<AnyResponse>> = wire::transport(server);
+
+        let (old, mut outbox) = (Line::new(line), Outbox::new());
+        let name = LockName::new("l").expect("a name");
+        outbox.send(Command::Release { name, token: FencingToken(1), requeue: None });
+        let batch = outbox.take().expect("a request");
+        old.submit(batch.id, Submission { session: SessionId(1), floor: batch.floor, requests: batch.requests });
+        let kept = old.cancel_all();
+        assert!(Service::from(old).attach(CallContext::current(), Vec::new()).await.is_err());
+
+        let answers = [LockServiceResponse::Submit(Ok(Vec::new())), LockServiceResponse::Attach(Ok(Vec::new()))];
+        let answer_all = async {
+            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Request(_)))));
+            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Cancel { request_id: 0, .. }))));
+            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Request(_)))));
+            for (request_id, answer) in (0..).zip(answers) {
+                server.send(Response { request_id, message: Ok(Extended::Base(answer)) }).await.expect("written");
+            }
+        };
+        let service = Service::from(kept.clone());
+        let attach = async { tokio::join!(service.attach(CallContext::current(), Vec::new()), answer_all).0 };
+        tokio::select! {
+            event = poll_fn(|context| kept.poll_event(context)) => panic!("{event:?}"),
+            answer = soon("the answer", attach) => assert_eq!(answer.expect("an answer"), Ok(Vec::new())),
+        }
+    }
 
     #[tokio::test]
     async fn c2_the_reader_completes_the_partial_write_of_a_user_before_it_reports_the_releases() {

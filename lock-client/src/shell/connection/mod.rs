@@ -6,7 +6,6 @@ pub(crate) mod cluster;
 pub(crate) mod dial;
 pub(crate) mod finder;
 pub(crate) mod line;
-mod overlap;
 mod pool;
 pub(crate) mod search;
 pub(crate) mod sessionless;
@@ -22,10 +21,10 @@ use tarpc::client::RpcError;
 use wire::Endpoint;
 
 use crate::core::clerk::{ClerkEffect, ClerkEvent};
-use crate::core::pool::{PoolEffect, PoolEvent};
+use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, Server, broke, context};
+use crate::shell::connection::dial::{Connected, broke, context};
 use crate::shell::connection::line::{Line, Service};
 use crate::shell::connection::pool::{Happened, Sockets};
 
@@ -42,8 +41,7 @@ pub(crate) struct Connection {
     calls: FuturesUnordered<BoxFuture<'static, ClerkEvent>>,
     /// Whether the client has begun to fetch notices from the server.
     is_fetching: bool,
-    /// The connections that carry no session.
-    others: Sockets<ClerkEvent>,
+    spares: Sockets<ClerkEvent>,
 }
 
 impl Connection {
@@ -51,7 +49,7 @@ impl Connection {
     pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, program: Arc<Calls>) -> Self {
         let mut connection = Connection {
             endpoint: connected.server.endpoint.clone(),
-            others: Sockets::new(Arc::clone(&cluster)),
+            spares: Sockets::new(Arc::clone(&cluster)),
             cluster,
             cluster_id: connected.cluster,
             departure: String::new(),
@@ -73,29 +71,29 @@ impl Connection {
             biased;
             Some(event) = self.calls.next() => event,
             event = line => return event,
-            (endpoint, happened) = poll_fn(|context| self.others.poll(context, warns)) => {
-                return self.on_other(endpoint, happened);
+            (socket, happened) = poll_fn(|context| self.spares.poll(context, warns)) => {
+                return self.on_spare(socket, happened);
             }
         };
         match &event {
             // The server sends notices only as an answer, so the next fetch follows at once.
             ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
-            ClerkEvent::Members(Some((_, view))) => self.cluster.on_view(view),
+            ClerkEvent::Members(Some(view)) => self.cluster.on_view(view),
             _ => {}
         }
         event
     }
 
-    /// The event for what has happened on a connection that carries no session.
-    fn on_other(&mut self, endpoint: Endpoint, happened: Happened<ClerkEvent>) -> ClerkEvent {
-        let cluster = self.others.get(&endpoint).map_or(self.cluster_id, |connected| connected.cluster);
+    /// The event for what has happened to a dial or a spare connection.
+    fn on_spare(&mut self, socket: SocketId, happened: Happened<ClerkEvent>) -> ClerkEvent {
+        let cluster = self.spares.get(socket).map_or(self.cluster_id, |connected| connected.cluster);
         match happened {
             // A dial accepts another cluster only if that one has replaced the client's (C4).
-            Happened::Event(PoolEvent::Welcomed) if cluster != self.cluster_id => {
+            Happened::Event(welcome @ PoolEvent::Welcomed { .. }) if cluster != self.cluster_id => {
                 self.cluster_id = cluster;
-                ClerkEvent::Replaced(endpoint)
+                ClerkEvent::Replaced(socket, welcome)
             }
-            Happened::Event(event) => ClerkEvent::Pool(endpoint, event),
+            Happened::Event(event) => ClerkEvent::Pool(socket, event),
             Happened::Answer(event) => event,
         }
     }
@@ -118,17 +116,21 @@ impl Connection {
     /// server, a call is dropped.
     pub(crate) fn carry_out(&mut self, effect: ClerkEffect) {
         match effect {
-            ClerkEffect::Disconnect => self.disconnect(),
+            ClerkEffect::Searching(tried) => {
+                tracing::debug!(endpoint = %tried.endpoint, answer = %tried.answer, "looking for the primary");
+                self.departure = tried.to_string();
+                self.program.set_server(None);
+            }
+            ClerkEffect::Leave(socket) => self.leave(socket),
             ClerkEffect::Pool(effect) => {
                 if let PoolEffect::Report(tried) = &effect {
                     self.departure = tried.to_string();
-                    self.program.set_server(None);
                 }
-                self.others.carry_out(effect);
+                self.spares.carry_out(effect);
             }
-            ClerkEffect::AttachAt(endpoint, proofs) => self.attach_at(&endpoint, proofs),
-            ClerkEffect::Adopt(endpoint) => {
-                let connected = self.others.take(&endpoint).expect("the clerk adopts a connection that has answered");
+            ClerkEffect::AttachAt(socket, proofs) => self.attach_at(socket, proofs),
+            ClerkEffect::Adopt(socket) => {
+                let connected = self.spares.take(socket).expect("the clerk adopts a connection that has answered");
                 self.adopt(connected);
             }
             ClerkEffect::Attach(proofs) => {
@@ -160,22 +162,18 @@ impl Connection {
                 };
                 Ok(ClerkEvent::Closed(session, answer))
             }),
-            ClerkEffect::AskMembers => self.call(async |service| {
-                let status = service.status(context()).await?;
-                Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
-            }),
-            ClerkEffect::AskOther(endpoint) => self.others.call(&endpoint, async |Server { endpoint, service }| {
-                let status = service.status(context()).await.map_err(broke)?;
-                Ok(ClerkEvent::OtherView { endpoint, view: status.view, is_serving: status.serving })
-            }),
+            ClerkEffect::AskMembers => {
+                self.call(async |service| Ok(ClerkEvent::Members(service.status(context()).await?.view)));
+            }
         }
     }
 
-    /// Leaves the server and drops the calls under way.
-    fn disconnect(&mut self) {
-        self.program.set_server(None);
-        self.calls = FuturesUnordered::new();
-        (self.server, self.is_fetching) = (None, false);
+    /// Cancels the calls under way, and keeps the connection as a spare one.
+    fn leave(&mut self, socket: SocketId) {
+        (self.calls, self.is_fetching) = (FuturesUnordered::new(), false);
+        if let Some(connected) = self.server.take() {
+            self.spares.add(socket, connected.without_calls());
+        }
     }
 
     /// The server is the primary. Lets the program use the connection, and asks for notices.
@@ -195,10 +193,10 @@ impl Connection {
         self.server = Some(connected);
     }
 
-    fn attach_at(&mut self, endpoint: &Endpoint, proofs: Vec<SessionProof>) {
-        self.others.call(endpoint, async move |Server { endpoint, service }| {
+    fn attach_at(&mut self, socket: SocketId, proofs: Vec<SessionProof>) {
+        self.spares.greet(socket, async move |service| {
             let answer = service.attach(context(), proofs).await.map_err(broke)?;
-            Ok(ClerkEvent::AttachedAt { endpoint, answer })
+            Ok(ClerkEvent::AttachedAt { socket, answer })
         });
     }
 

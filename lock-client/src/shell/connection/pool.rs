@@ -1,120 +1,149 @@
 //! The sockets of the [pool](crate::core::pool). It carries out the pool's effects, and reports what happens.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, FutureExt};
 use wire::{DialError, Endpoint};
 
-use crate::core::pool::{PoolEffect, PoolEvent};
+use crate::core::pace::PATH_TIMEOUT;
+use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, Server};
-use crate::shell::connection::overlap::dial_patiently;
+use crate::shell::connection::dial::{Connected, broke, context};
+use crate::shell::connection::line::Service;
 
-/// The dials and connections that carry no session. `T` is the answer to a call. A drop closes them all.
+/// The dials and the spare connections. `T` is the answer to a greeting. A drop closes them all.
 pub(crate) struct Sockets<T> {
     cluster: Arc<Cluster>,
-    dials: Vec<(Endpoint, BoxFuture<'static, Result<Connected, DialError>>)>,
-    open: Vec<Open<T>>,
+    dials: BTreeMap<SocketId, (Endpoint, BoxFuture<'static, Result<Connected, DialError>>)>,
+    open: BTreeMap<SocketId, Open<T>>,
 }
 
 struct Open<T> {
     connected: Connected,
     /// An error is the reason why the connection has ended.
-    call: Option<BoxFuture<'static, Result<T, String>>>,
+    call: Option<BoxFuture<'static, Result<Happened<T>, String>>>,
 }
 
-/// What has happened at one address.
+/// What has happened to one socket.
 pub(crate) enum Happened<T> {
     Event(PoolEvent),
     Answer(T),
 }
 
-impl<T> Sockets<T> {
+impl<T: 'static> Sockets<T> {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Sockets { cluster, dials: Vec::new(), open: Vec::new() }
+        Sockets { cluster, dials: BTreeMap::new(), open: BTreeMap::new() }
     }
 
     pub(crate) fn carry_out(&mut self, effect: PoolEffect) {
         match effect {
-            PoolEffect::Dial { endpoint, timeout, limit } => {
-                let dial = dial_patiently(Arc::clone(&self.cluster), endpoint.clone(), timeout, limit);
-                self.dials.push((endpoint, dial.boxed()));
+            PoolEffect::Dial { socket, endpoint, wanted, timeout, limit } => {
+                let (cluster, to) = (Arc::clone(&self.cluster), endpoint.clone());
+                let dial = async move { cluster.dial(&to, wanted, timeout, limit).await };
+                self.dials.insert(socket, (endpoint, dial.boxed()));
             }
-            PoolEffect::StopDial(endpoint) => self.dials.retain(|(dialled, _)| *dialled != endpoint),
-            PoolEffect::Close(endpoint) => drop(self.take(&endpoint)),
+            PoolEffect::Close(socket) => {
+                self.dials.remove(&socket);
+                self.open.remove(&socket);
+            }
+            PoolEffect::AskStatus(socket) => self.call(socket, async |service| {
+                let status = service.status(context()).await.map_err(broke)?;
+                let primary = if status.serving { status.view.map(|view| view.primary) } else { None };
+                Ok(Happened::Event(PoolEvent::Status { primary }))
+            }),
             PoolEffect::Report(tried) => {
                 tracing::debug!(endpoint = %tried.endpoint, answer = %tried.answer, "looking for the primary");
             }
         }
     }
 
-    /// Starts a call on the connection to this address.
-    pub(crate) fn call<Fut>(&mut self, endpoint: &Endpoint, call: impl FnOnce(Server) -> Fut)
+    /// Starts a greeting.
+    pub(crate) fn greet<Fut>(&mut self, socket: SocketId, greeting: impl FnOnce(Service) -> Fut)
     where
         Fut: Future<Output = Result<T, String>> + Send + 'static,
     {
-        if let Some(open) = self.open.iter_mut().find(|open| open.connected.server.endpoint == *endpoint) {
-            open.call = Some(call(open.connected.server.clone()).boxed());
+        self.call(socket, |service| greeting(service).map(|answer| answer.map(Happened::Answer)));
+    }
+
+    /// A firewall may have dropped an idle connection. TCP can tell that from a slow member, whose kernel still
+    /// acknowledges the bytes, so the connection fails if they go unacknowledged for the path timeout.
+    fn call<Fut>(&mut self, socket: SocketId, call: impl FnOnce(Service) -> Fut)
+    where
+        Fut: Future<Output = Result<Happened<T>, String>> + Send + 'static,
+    {
+        if let Some(open) = self.open.get_mut(&socket) {
+            open.connected.line.limit_unacknowledged(PATH_TIMEOUT);
+            open.call = Some(call(open.connected.server.service.clone()).boxed());
         }
     }
 
-    pub(crate) fn get(&self, endpoint: &Endpoint) -> Option<&Connected> {
-        self.open.iter().map(|open| &open.connected).find(|connected| connected.server.endpoint == *endpoint)
+    pub(crate) fn add(&mut self, socket: SocketId, connected: Connected) {
+        self.open.insert(socket, Open { connected, call: None });
     }
 
-    /// Removes the connection to this address, and drops its call.
-    pub(crate) fn take(&mut self, endpoint: &Endpoint) -> Option<Connected> {
-        let index = self.open.iter().position(|open| open.connected.server.endpoint == *endpoint)?;
-        Some(self.open.remove(index).connected)
+    pub(crate) fn get(&self, socket: SocketId) -> Option<&Connected> {
+        self.open.get(&socket).map(|open| &open.connected)
     }
 
-    /// Drives the calls and dials. Answers come first, so an old connection wins a race that is a tie. With `warns`, a
-    /// failure of TLS is logged.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(Endpoint, Happened<T>)> {
-        for index in 0..self.open.len() {
-            let Poll::Ready(result) = self.open[index].poll(context) else { continue };
-            let Connected { server, cluster, .. } = &self.open[index].connected;
-            let endpoint = server.endpoint.clone();
+    pub(crate) fn take(&mut self, socket: SocketId) -> Option<Connected> {
+        self.open.remove(&socket).map(|open| open.connected)
+    }
+
+    /// Drives the calls and dials. Answers come first, so that an old connection wins a tie with its replacement. With
+    /// `warns`, a failure of TLS is logged.
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(SocketId, Happened<T>)> {
+        for (&socket, open) in &mut self.open {
+            let Poll::Ready(result) = open.poll(context) else { continue };
             // The client may have moved to another cluster since the dial (C4).
-            let happened = match self.cluster.check(*cluster).and(result) {
-                Ok(answer) => Happened::Answer(answer),
-                Err(reason) => {
-                    self.open.remove(index);
-                    Happened::Event(PoolEvent::Ended(reason))
-                }
-            };
-            return Poll::Ready((endpoint, happened));
+            let happened = self
+                .cluster
+                .check(open.connected.cluster)
+                .and(result)
+                .unwrap_or_else(|reason| Happened::Event(PoolEvent::Ended(reason)));
+            if matches!(happened, Happened::Event(PoolEvent::Ended(_))) {
+                self.open.remove(&socket);
+            }
+            return Poll::Ready((socket, happened));
         }
 
-        for index in 0..self.dials.len() {
-            let Poll::Ready(dialled) = self.dials[index].1.poll_unpin(context) else { continue };
-            let (endpoint, _) = self.dials.remove(index);
+        for (&socket, (endpoint, dial)) in &mut self.dials {
+            let Poll::Ready(dialled) = dial.poll_unpin(context) else { continue };
             if warns {
-                self.cluster.warn_of_tls(&endpoint, dialled.as_ref().err());
+                self.cluster.warn_of_tls(endpoint, dialled.as_ref().err());
             }
-            let event = match dialled {
-                Ok(connected) => {
-                    self.take(&endpoint);
-                    self.open.push(Open { connected, call: None });
-                    PoolEvent::Welcomed
-                }
-                Err(error) => PoolEvent::DialFailed(error.to_string(), (&error).into()),
-            };
-            return Poll::Ready((endpoint, Happened::Event(event)));
+            return Poll::Ready((socket, Happened::Event(self.on_dialled(socket, dialled))));
         }
         Poll::Pending
+    }
+
+    fn on_dialled(&mut self, socket: SocketId, dialled: Result<Connected, DialError>) -> PoolEvent {
+        self.dials.remove(&socket);
+        match dialled {
+            Ok(connected) => {
+                let event = PoolEvent::Welcomed { member: connected.peer.member, revision: connected.peer.revision };
+                self.add(socket, connected);
+                event
+            }
+            Err(error) => PoolEvent::DialFailed {
+                answer: error.to_string(),
+                cause: (&error).into(),
+                is_timeout: matches!(error, DialError::Timeout(_)),
+            },
+        }
     }
 }
 
 impl<T> Open<T> {
     /// Waits for the answer, or for the end of an idle connection. A call fails when its connection ends.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, String>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Happened<T>, String>> {
         let Some(call) = &mut self.call else {
             return self.connected.poll_end(context).map(|()| Err("the connection broke".to_owned()));
         };
         let result = std::task::ready!(call.poll_unpin(context));
         self.call = None;
+        self.connected.line.limit_unacknowledged(wire::UNACKNOWLEDGED_MAX);
         Poll::Ready(result)
     }
 }

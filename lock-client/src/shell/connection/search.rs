@@ -1,6 +1,6 @@
 //! The search for the server that opens a session.
 //!
-//! [`Opening`] decides what each answer means, and a [`Finder`] visits the servers.
+//! [`Opening`] decides what each answer means, and a [`Finder`] whom to ask.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use lock_protocol::{OpenWith, Opened, Refusal, SessionOptions};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use wire::route::{Route, Tried};
+use wire::route::Tried;
 
+use crate::core::addresses::Addresses;
 use crate::core::clock::Clocks;
 use crate::core::opening::{OpenStep, Opening};
+use crate::core::search::{Named, Rejection};
 use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
@@ -43,31 +45,32 @@ pub(crate) type OpenedSession = (Session, u128);
 type Answered = (u128, Result<Opened, Refusal>);
 
 impl Search {
-    /// Returns the session, the connection on which it was opened, and the route. All other connections close.
+    /// Returns the session, the connection on which it was opened, and the addresses. All other connections close.
     pub(crate) async fn run(
         mut self,
-        route: Route,
         cluster: &Arc<Cluster>,
-    ) -> Result<(OpenedSession, Connected, Route), ConnectError> {
-        let mut finder = Finder::new(route, cluster, (self.started, self.limit), UNANSWERED);
+    ) -> Result<(OpenedSession, Connected, Addresses), ConnectError> {
+        let mut finder = Finder::new(cluster, None, (self.started, self.limit), UNANSWERED)?;
         finder.answers = self.answers.take();
         loop {
-            let (endpoint, answered) = finder.next_answer(|server| self.open(server.service)).await?;
-            match self.on_answer(answered) {
-                OpenStep::Opened(session, nonce) => {
-                    // Another session of this client may have found another cluster first.
-                    match cluster.on_opened(finder.cluster_at(&endpoint), session.deadline_ns()) {
-                        Ok(()) => {
-                            let (connected, route) = finder.finish(&endpoint);
-                            return Ok(((session, nonce), connected, route));
-                        }
-                        Err(answer) => finder.on_refusal(&endpoint, answer, None),
+            let (socket, answered) = finder.next_answer(|service| self.open(service)).await?;
+            let connected = finder.connected(socket);
+            let rejection = match self.on_answer(answered) {
+                // Another session of this client may have found another cluster first.
+                OpenStep::Opened(session, nonce) => match cluster.on_opened(connected.cluster, session.deadline_ns()) {
+                    Ok(()) => {
+                        let (connected, addresses) = finder.finish(socket);
+                        return Ok(((session, nonce), connected, addresses));
                     }
+                    Err(answer) => Rejection { answer, primary: Named::Nobody },
+                },
+                OpenStep::Refused(answer) => {
+                    return Err(ConnectError::Refused(Tried::new(connected.peer.endpoint.clone(), answer)));
                 }
-                OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried::new(endpoint, answer))),
-                OpenStep::Again { answer, hint } => finder.on_refusal(&endpoint, answer, hint.as_deref()),
-                OpenStep::Anew { answer } => finder.on_postponed(&endpoint, answer),
-            }
+                OpenStep::Again(refusal) => refusal.into(),
+                OpenStep::Anew { answer } => Rejection { answer, primary: Named::Itself },
+            };
+            finder.on_rejection(socket, rejection);
         }
     }
 
@@ -81,17 +84,14 @@ impl Search {
                 let Server { endpoint, service } = server.expect("`calls` keeps the channel open");
                 last.get_or_insert_with(|| Tried::new(endpoint.clone(), UNANSWERED.to_owned()));
                 let permit = calls.questions.acquire().await;
-                let step = match self.open(service).await {
-                    Ok(answered) => self.on_answer(answered),
-                    Err(answer) => OpenStep::Again { answer, hint: None },
+                let step = self.open(service).await.map(|answered| self.on_answer(answered));
+                let answer = match step {
+                    Ok(OpenStep::Opened(session, nonce)) => return Ok((session, nonce)),
+                    Ok(OpenStep::Refused(answer)) => return Err(ConnectError::Refused(Tried::new(endpoint, answer))),
+                    Ok(OpenStep::Again(refusal)) => refusal.to_string(),
+                    Ok(OpenStep::Anew { answer }) | Err(answer) => answer,
                 };
-                match step {
-                    OpenStep::Opened(session, nonce) => return Ok((session, nonce)),
-                    OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried::new(endpoint, answer))),
-                    OpenStep::Again { answer, .. } | OpenStep::Anew { answer } => {
-                        last = Some(Tried::new(endpoint, answer))
-                    }
-                }
+                last = Some(Tried::new(endpoint, answer));
                 drop(permit);
                 sleep(OPEN_PAUSE).await;
             }

@@ -10,14 +10,14 @@ use lock_protocol::{LockName, Query, Refusal, Role, ViewSummary};
 use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout, timeout_at};
-use wire::route::Route;
 
-use crate::core::exchange::Departure;
+use crate::core::addresses::Peer;
+use crate::core::search::{Named, Rejection};
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, Server, Task, broke, context};
+use crate::shell::connection::dial::{Connected, Task, broke, context};
 use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::platform::boot_ns;
@@ -62,12 +62,11 @@ struct Answered {
 impl Sessionless {
     /// Searches for the primary for at most `limit`.
     pub(crate) async fn connect(cluster: Arc<Cluster>, limit: Duration) -> Result<Self, ConnectError> {
-        let route = cluster.route().ok_or(ConnectError::NoEndpoint)?;
         let query = Mutex::new(Some(ANY_QUERY));
         let last = watch::Sender::new(Answered { at: Instant::now(), took: Duration::ZERO });
         let prober = Arc::new(Prober { cluster, calls: Calls::new(), query, last });
-        let (primary, route) = prober.search(route, limit).await?;
-        Ok(Sessionless { _task: Task::spawn(Arc::clone(&prober).follow(route, primary)), prober })
+        let primary = prober.search(None, limit).await?;
+        Ok(Sessionless { _task: Task::spawn(Arc::clone(&prober).follow(primary)), prober })
     }
 
     pub(crate) fn calls(&self) -> &Calls {
@@ -118,14 +117,14 @@ impl Prober {
     }
 
     /// Passes each primary to the calls, until its connection ends or a probe fails.
-    async fn follow(self: Arc<Self>, mut route: Route, mut primary: Connected) {
+    async fn follow(self: Arc<Self>, mut primary: Connected) {
         loop {
             let (server, reader) = (primary.server.clone(), primary.reader.take());
             tracing::debug!(endpoint = %server.endpoint, "found the primary");
             self.calls.set_server(Some(server));
             let probes = async {
                 sleep(PROBE_PAUSE).await;
-                while self.keeps_primary(&mut route, &primary).await {
+                while self.keeps_primary(&primary).await {
                     sleep(PROBE_PAUSE).await;
                 }
             };
@@ -133,68 +132,62 @@ impl Prober {
                 () = probes => {}
                 _ = async { (&mut reader?.0).await.ok() } => {}
             }
+            let left = primary.peer.clone();
             drop(primary);
             self.calls.set_server(None);
-            (primary, route) = self.search_forever(route).await;
+            primary = self.search_forever(&left).await;
         }
     }
 
     /// Also outlasts a time in which all members are outdated.
-    async fn search_forever(self: &Arc<Self>, mut route: Route) -> (Connected, Route) {
+    async fn search_forever(self: &Arc<Self>, left: &Peer) -> Connected {
         loop {
-            match self.search(route, Duration::MAX).await {
+            match self.search(Some(left.clone()), Duration::MAX).await {
                 Ok(found) => return found,
                 Err(error) => tracing::debug!(%error, "looking for the primary"),
             }
-            route = self.cluster.route().expect("the first search had endpoints");
         }
     }
 
-    async fn search(self: &Arc<Self>, route: Route, limit: Duration) -> Result<(Connected, Route), ConnectError> {
-        let mut finder = Finder::new(route, &self.cluster, (Instant::now(), limit), UNANSWERED);
-        let probe = |server: Server| {
+    async fn search(self: &Arc<Self>, left: Option<Peer>, limit: Duration) -> Result<Connected, ConnectError> {
+        let mut finder = Finder::new(&self.cluster, left, (Instant::now(), limit), UNANSWERED)?;
+        let probe = |service: Service| {
             let (prober, began) = (Arc::clone(self), Instant::now());
-            async move { Ok((began, prober.ask(&server.service).await.map_err(broke)?)) }
+            async move { Ok((began, prober.ask(&service).await.map_err(broke)?)) }
         };
         loop {
-            let (endpoint, (began, answer)) = finder.next_answer(probe).await?;
-            let cluster = finder.cluster_at(&endpoint);
-            match self.on_answer(finder.route(), cluster, began, answer) {
-                Ok(()) => return Ok(finder.finish(&endpoint)),
-                Err(Departure { answer, hint }) => finder.on_refusal(&endpoint, answer, hint.as_deref()),
+            let (socket, (began, answer)) = finder.next_answer(probe).await?;
+            match self.on_answer(finder.connected(socket).cluster, began, answer) {
+                Ok(()) => return Ok(finder.finish(socket).0),
+                Err(rejection) => finder.on_rejection(socket, rejection),
             }
         }
     }
 
-    /// Sends a probe, and returns whether the server is still the primary. Reports its answer to `route`.
-    async fn keeps_primary(&self, route: &mut Route, Connected { server, cluster, .. }: &Connected) -> bool {
-        let (began, endpoint) = (Instant::now(), &server.endpoint);
+    /// Sends a probe, and returns whether the server is still the primary.
+    async fn keeps_primary(&self, Connected { server, cluster, .. }: &Connected) -> bool {
+        let began = Instant::now();
         let result = match timeout(self.timeout(), self.ask(&server.service)).await {
-            Ok(Ok(answer)) => self.on_answer(route, *cluster, began, answer),
-            Ok(Err(error)) => Err(Departure::elsewhere(broke(error))),
-            Err(_) => {
-                route.avoid(&endpoint.to_string());
-                Err(Departure::elsewhere(UNANSWERED))
-            }
+            Ok(Ok(answer)) => self.on_answer(*cluster, began, answer).map_err(|rejection| rejection.answer),
+            Ok(Err(error)) => Err(broke(error)),
+            Err(_) => Err(UNANSWERED.to_owned()),
         };
-        let Err(Departure { answer, hint }) = result else { return true };
-        tracing::debug!(%endpoint, %answer, "looking for the primary");
-        route.on_failure(endpoint, answer, hint.as_deref());
+        let Err(answer) = result else { return true };
+        tracing::debug!(endpoint = %server.endpoint, %answer, "looking for the primary");
         false
     }
 
     /// Takes in the answer to a probe that was sent at `began`, from a server with this cluster id. Returns an error
     /// unless that server is the client's primary.
-    fn on_answer(&self, route: &mut Route, cluster: u128, began: Instant, answer: Probed) -> Result<(), Departure> {
+    fn on_answer(&self, cluster: u128, began: Instant, answer: Probed) -> Result<(), Rejection> {
         let view = answer?;
         // The client moves to another cluster only after a silence, as a session does after its lease.
-        self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE)).map_err(Departure::elsewhere)?;
+        let opened = self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE));
+        opened.map_err(|answer| Rejection { answer, primary: Named::Nobody })?;
         // The next search can then try members that are not among the configured endpoints.
         if let Some(view) = &view {
             self.cluster.on_view(view);
-            route.on_members(view.members.iter().map(|member| member.address.as_str()));
         }
-        route.on_success();
         self.last.send_replace(Answered { at: Instant::now(), took: began.elapsed() });
         Ok(())
     }

@@ -8,7 +8,7 @@ pub(crate) mod promises;
 pub(crate) mod sharing;
 mod silence;
 mod slow;
-mod storm;
+mod spares;
 pub(crate) mod waits;
 
 use std::collections::BTreeMap;
@@ -21,12 +21,13 @@ use lock_protocol::{
 use wire::Endpoint;
 
 use super::name;
+use crate::core::addresses::{Addresses, Peer};
 use crate::core::cache::reuse::Caching;
 use crate::core::cache::uses::CacheMode;
 use crate::core::clerk::{ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;
-use crate::core::pool::{PoolEffect, PoolEvent};
+use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::error::{AcquireError, CloseError};
@@ -34,7 +35,6 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::table::VISITS_TO_ALL;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
 use Mode::{Exclusive, Shared};
-use wire::route::Route;
 
 const MS: u64 = 1_000_000;
 const SESSION: SessionId = SessionId(7);
@@ -44,9 +44,12 @@ struct Script {
     client: SimulatedClient,
     now: Clocks,
     effects: Vec<ClientEffect>,
-    /// The addresses of all dials so far, and of those that are under way.
+    /// The addresses of all dials so far.
     dialled: Vec<Endpoint>,
-    dialling: Vec<Endpoint>,
+    dials: BTreeMap<SocketId, Endpoint>,
+    spares: BTreeMap<SocketId, Peer>,
+    /// The other end of the current or last connection.
+    current: Peer,
     waiting: BTreeMap<char, BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>>>,
     guards: BTreeMap<char, Vec<LockGuard>>,
     errors: BTreeMap<char, AcquireError>,
@@ -60,6 +63,11 @@ fn script(run: impl Fn(Script) + Send + Sync + 'static) {
 
 fn endpoint(port: u16) -> Endpoint {
     Endpoint::Tcp(format!("h:{port}"))
+}
+
+/// Each member's address has its id as the port.
+fn port_of(endpoint: &Endpoint) -> u64 {
+    endpoint.to_string()[2..].parse().expect("a port")
 }
 
 fn granted(token: u64) -> Outcome {
@@ -92,17 +100,25 @@ impl Script {
     }
 
     fn unattached(limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
+        Script::at(&[1, 2, 3], limits, flushes, lease_ms)
+    }
+
+    /// A client with these addresses, whose first one has led it to member 1.
+    fn at(ports: &[u16], limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
         let now = Clocks { boot_ns: 100_000 * MS, real_ns: 0 };
         let opened = Opened { session: SESSION, lease_ms };
         let session = Session::opened(opened, now).expect("a lease that the protocol allows");
-        let route = Route::new(vec![endpoint(1), endpoint(2), endpoint(3)]).expect("there are some");
-        let client = SimulatedClient::new(now, (session, 1), endpoint(1), route, limits, flushes, None);
+        let addresses = Addresses::new(ports.iter().copied().map(endpoint).collect()).expect("there are some");
+        let current = Peer { endpoint: endpoint(ports[0]), member: 1, revision: wire::REVISION };
+        let client = SimulatedClient::new(now, (session, 1), current.clone(), addresses, limits, flushes, None);
         let mut script = Script {
             client,
             now,
             effects: Vec::new(),
             dialled: Vec::new(),
-            dialling: Vec::new(),
+            dials: BTreeMap::new(),
+            spares: BTreeMap::new(),
+            current,
             waiting: BTreeMap::new(),
             guards: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -132,18 +148,26 @@ impl Script {
                 return;
             }
             for effect in &effects {
-                match effect {
-                    ClientEffect::Clerk(ClerkEffect::Pool(PoolEffect::Dial { endpoint, .. })) => {
-                        self.dialled.push(endpoint.clone());
-                        self.dialling.push(endpoint.clone());
-                    }
-                    ClientEffect::Clerk(ClerkEffect::Pool(PoolEffect::StopDial(endpoint))) => {
-                        self.dialling.retain(|dialled| dialled != endpoint);
-                    }
-                    _ => {}
+                if let ClientEffect::Clerk(effect) = effect {
+                    self.track_sockets(effect);
                 }
             }
             self.effects.extend(effects);
+        }
+    }
+
+    fn track_sockets(&mut self, effect: &ClerkEffect) {
+        match effect {
+            ClerkEffect::Pool(PoolEffect::Dial { socket, endpoint, .. }) => {
+                self.dialled.push(endpoint.clone());
+                self.dials.insert(*socket, endpoint.clone());
+            }
+            ClerkEffect::Pool(PoolEffect::Close(socket)) => {
+                assert!(self.dials.remove(socket).is_some() || self.spares.remove(socket).is_some());
+            }
+            ClerkEffect::Leave(socket) => drop(self.spares.insert(*socket, self.current.clone())),
+            ClerkEffect::Adopt(socket) => self.current = self.spares.remove(socket).expect("a spare connection"),
+            _ => {}
         }
     }
 
@@ -192,24 +216,48 @@ impl Script {
         self.event(ClerkEvent::Disconnected("gone".into()));
     }
 
-    /// Ends the dial of this address, which must be under way.
-    fn end_dial(&mut self, to: Endpoint, event: PoolEvent) {
-        assert_eq!(self.dialling.extract_if(.., |dialled| *dialled == to).count(), 1, "dials of {to}");
-        self.event(ClerkEvent::Pool(to, event));
+    /// The addresses of the running dials, the oldest first.
+    fn dialling(&self) -> Vec<Endpoint> {
+        self.dials.values().cloned().collect()
+    }
+
+    /// The ids of the members that have a spare connection, in ascending order.
+    fn spares(&self) -> Vec<u64> {
+        let mut members: Vec<u64> = self.spares.values().map(|peer| peer.member).collect();
+        members.sort_unstable();
+        members
+    }
+
+    /// Ends a running dial with the welcome of this member, or else with a failure.
+    fn end_dial(&mut self, socket: SocketId, member: Option<u64>) {
+        let endpoint = self.dials.remove(&socket).expect("the dial is running");
+        let event = match member {
+            Some(member) => {
+                self.spares.insert(socket, Peer { endpoint, member, revision: wire::REVISION });
+                PoolEvent::Welcomed { member, revision: wire::REVISION }
+            }
+            None => PoolEvent::DialFailed { answer: "refused".into(), cause: crate::Cause::Other, is_timeout: false },
+        };
+        self.event(ClerkEvent::Pool(socket, event));
     }
 
     fn last_dial(&self) -> Endpoint {
-        self.dialling.last().expect("it dials").clone()
+        self.dialling().pop().expect("it dials")
     }
 
     /// The latest dial succeeds.
     fn welcome(&mut self) {
-        self.end_dial(self.last_dial(), PoolEvent::Welcomed);
+        self.welcome_at(port_of(&self.last_dial()));
+    }
+
+    fn welcome_at(&mut self, member: u64) {
+        let (socket, _) = self.dials.iter().find(|(_, to)| port_of(to) == member).expect("it is dialled");
+        self.end_dial(*socket, Some(member));
     }
 
     /// The latest dial fails.
     fn fail_dial(&mut self) {
-        self.end_dial(self.last_dial(), PoolEvent::DialFailed("refused".into(), crate::Cause::Other));
+        self.end_dial(*self.dials.keys().next_back().expect("it dials"), None);
     }
 
     fn connect(&mut self) {
@@ -239,20 +287,26 @@ impl Script {
             _ => panic!("no session is attached"),
         };
         let answer = answer(proofs.len());
-        self.event(match to.clone() {
-            Some(endpoint) => ClerkEvent::AttachedAt { endpoint, answer },
+        let endpoint = to.map(|socket| self.spares[&socket].endpoint.clone());
+        self.event(match to {
+            Some(socket) => ClerkEvent::AttachedAt { socket, answer },
             None => ClerkEvent::Attached(answer),
         });
-        (to, proofs.iter().map(|proof| proof.session).collect())
+        (endpoint, proofs.iter().map(|proof| proof.session).collect())
     }
 
-    /// Answers the last question to another member, and returns its address.
-    fn answer_question(&mut self, view: ViewSummary, is_serving: bool) -> Endpoint {
-        let is_question = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::AskOther(_)));
-        let last = self.effects.extract_if(.., is_question).last();
-        let Some(ClientEffect::Clerk(ClerkEffect::AskOther(endpoint))) = last else { panic!("no member is asked") };
-        self.event(ClerkEvent::OtherView { endpoint: endpoint.clone(), view: Some(view), is_serving });
-        endpoint
+    fn is_greeting(&self) -> bool {
+        self.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(..)))
+    }
+
+    /// Answers the greeting on the spare connection to this member, and returns that connection.
+    fn answer_greeting(&mut self, member: u64, answer: Result<Vec<bool>, Refusal>) -> SocketId {
+        let (&socket, _) = self.spares.iter().find(|(_, peer)| peer.member == member).expect("a spare connection");
+        let is_greeting =
+            |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::AttachAt(to, _)) if *to == socket);
+        assert_eq!(self.effects.extract_if(.., is_greeting).count(), 1, "greetings of member {member}");
+        self.event(ClerkEvent::AttachedAt { socket, answer });
+        socket
     }
 
     fn acquire(&mut self, mode: Mode, user: char) {
@@ -360,7 +414,7 @@ impl Script {
     }
 
     fn has_left_server(&self) -> bool {
-        self.any_clerk(|effect| matches!(effect, ClerkEffect::Disconnect))
+        self.any_clerk(|effect| matches!(effect, ClerkEffect::Leave(_)))
     }
 }
 
@@ -581,7 +635,7 @@ fn l23_the_end_of_a_grant_by_force_is_confirmed_after_a_lease_if_its_guard_is_ne
 
 fn view<const N: usize>(id: u64, primary: u64, members: [u64; N]) -> ViewSummary {
     let member = |id| ViewMember { id, address: format!("h:{id}"), role: Role::Backup };
-    ViewSummary { id, primary, in_sync: Vec::new(), members: members.map(member).into() }
+    ViewSummary { id, primary, in_sync: members.into(), members: members.map(member).into() }
 }
 
 impl Script {
@@ -591,27 +645,21 @@ impl Script {
         assert_eq!(self.dialled, []);
         self.run(2);
         self.welcome();
-        self.answer_question(view(1, 1, [1, 2, 3]), true);
-        assert!(!self.has_left_server());
+        self.answer_greeting(2, Err(Refusal::NotPrimary { hint: Some("h:1".into()) }));
         self.run(100);
-        // A client that had no view has learned of the successor only from that answer.
-        if !self.dialling.is_empty() {
-            self.welcome();
-        }
-        assert_eq!(self.answer_question(view(2, 3, [1, 2, 3]), true), endpoint(2));
-        assert!(self.has_left_server());
-        if !self.dialling.is_empty() {
-            self.welcome();
-        }
-        assert_eq!(self.dialled.len(), 2, "one dial of each backup");
-        assert!(self.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(to, _) if *to == endpoint(3))));
+        self.answer_greeting(2, Err(Refusal::NotPrimary { hint: Some("h:3".into()) }));
+        self.welcome();
+        assert!(!self.has_left_server());
+        self.answer_greeting(3, Ok(vec![true]));
+        assert_eq!((self.current.member, self.spares()), (3, vec![1, 2]));
+        assert_eq!(self.dialled, [2, 3].map(endpoint));
     }
 }
 
 #[test]
 fn a_client_whose_primary_hangs_goes_to_the_new_one_within_half_a_second() {
     script(|mut script| {
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.acquire(Exclusive, 'a');
         script.follows_view_change();
     });
@@ -625,7 +673,7 @@ fn a_client_whose_primary_hangs_before_it_has_reported_its_view_goes_to_the_new_
 #[test]
 fn a_client_whose_primary_fails_first_tries_the_member_that_usually_succeeds_it() {
     script(|mut script| {
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 3])))));
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 3]))));
         script.effects.clear();
         script.disconnect();
         assert_eq!(script.dialled, [endpoint(3)]);
@@ -633,24 +681,18 @@ fn a_client_whose_primary_fails_first_tries_the_member_that_usually_succeeds_it(
 }
 
 #[test]
-fn a_client_that_has_reconnected_asks_for_the_view_after_half_a_second() {
+fn a_client_that_has_reconnected_gives_its_new_primary_half_a_second() {
     script(|mut script| {
         script.renew_newest(Vec::new());
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.disconnect();
         script.effects.clear();
         script.connect();
         script.acquire(Exclusive, 'a');
-        script.run(499);
-        assert_eq!((script.submitted().len(), script.stamps().len()), (1, 0));
-        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)));
+        script.run(549);
+        assert_eq!((script.submitted().len(), script.stamps().len(), script.dialling()), (1, 0, vec![]));
         script.run(2);
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)) && script.dialling.is_empty());
-        script.run(50);
-        script.welcome();
-        // The new primary hangs before it has reported its view, and is replaced.
-        script.answer_question(view(3, 3, [1, 2, 3]), true);
-        assert!(script.has_left_server());
+        assert_eq!(script.dialling(), [endpoint(3)]);
     });
 }
 
@@ -658,7 +700,7 @@ fn a_client_that_has_reconnected_asks_for_the_view_after_half_a_second() {
 fn members_that_the_server_names_are_tried_after_the_configured_servers() {
     script(|mut script| {
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)), "asked on a new connection");
-        script.event(ClerkEvent::Members(Some((4, view(1, 4, [4, 5])))));
+        script.event(ClerkEvent::Members(Some(view(1, 4, [4, 5]))));
         script.disconnect();
         for _ in 0..4 {
             script.fail_dial();

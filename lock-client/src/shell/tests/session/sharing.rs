@@ -71,10 +71,11 @@ fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_serve
         assert_eq!(script.last_dial(), endpoint(3));
         script.welcome();
         script.run(1_100);
-        assert_eq!(script.dialling, [endpoint(2)]);
-        script.attach();
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Adopt(to) if *to == endpoint(3))));
-        assert_eq!(script.dialling, [], "the late answer has ended the search");
+        assert_eq!(script.dialling(), [], "a member has named this one");
+        script.run(3_000);
+        assert!(!script.dialling().is_empty());
+        script.answer_greeting(3, Ok(vec![true]));
+        assert_eq!(script.dialling(), [], "the late answer has ended the search");
     });
 }
 
@@ -207,9 +208,9 @@ pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_i
 }
 
 #[test]
-fn an_idle_client_asks_the_successor_for_the_view_when_the_tick_of_its_keep_alive_is_late() {
+fn an_idle_client_dials_the_successor_when_the_tick_of_its_keep_alive_is_late() {
     script(|mut script| {
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.run(1_140);
         assert_eq!(script.dialled, []);
         script.run(20);

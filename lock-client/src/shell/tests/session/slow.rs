@@ -44,19 +44,16 @@ fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_silence_timeout() 
 }
 
 #[test]
-fn after_a_failover_on_a_slow_link_the_first_dial_has_enough_time() {
+fn after_a_slow_dial_the_next_one_has_twice_its_time() {
     script(|mut script| {
-        script.run(1_200);
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
-        // The dials for the questions have begun before the client knew the round trip.
-        while !script.dialling.is_empty() {
-            script.fail_dial();
-        }
+        script.disconnect();
+        script.run(800);
+        script.connect();
         script.effects.clear();
         script.disconnect();
-        let round_trip = Duration::from_millis(1_200);
+        let twice = Duration::from_millis(1_600);
         assert!(script.any_clerk(
-            |effect| matches!(effect, ClerkEffect::Pool(PoolEffect::Dial { timeout, .. }) if *timeout > round_trip)
+            |effect| matches!(effect, ClerkEffect::Pool(PoolEffect::Dial { timeout, .. }) if *timeout == twice)
         ));
     });
 }

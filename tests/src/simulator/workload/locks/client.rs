@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lock_client::cores::{CacheLimits, OpenStep, Opening, Pause, Route, SimulatedClient};
+use lock_client::cores::{Addresses, CacheLimits, OpenStep, Opening, Peer, SimulatedClient};
 use lock_client::{CloseError, Endpoint};
-use lock_protocol::{ClientIdentity, Open, OpenWith, RecoveryToken, SessionId};
+use lock_protocol::{ClientIdentity, Open, OpenWith, RecoveryToken, Refusal, SessionId};
+use wire::route::Route;
 
 use super::clock::ClientClock;
 use super::companions::Companions;
@@ -131,8 +132,7 @@ impl World {
         }
         let run = self.locks.next_run();
         let nonce = self.draw_nonce();
-        let endpoints = (0..self.members.len()).map(|index| endpoint(&address_of(index))).collect();
-        let mut route = Route::new(endpoints).expect("a cluster has members");
+        let mut route = Route::new(self.endpoints()).expect("a cluster has members");
         let (first, _) = route.next_server();
         let identity = ClientIdentity { client: format!("client-{client}"), ..ClientIdentity::default() };
         let opening = Opening::new(Open { nonce, lease_ms: self.plan.locks.lease_ms, identity });
@@ -147,32 +147,38 @@ impl World {
         self.schedule(0, Event::Lock(dial));
     }
 
+    fn endpoints(&self) -> Vec<Endpoint> {
+        (0..self.members.len()).map(|index| endpoint(&address_of(index))).collect()
+    }
+
     pub(super) fn draw_nonce(&mut self) -> u128 {
         u128::from(self.dice.number()) << 64 | u128::from(self.dice.number())
     }
 
     fn opening_failed(&mut self, client: usize, answer: &str, hint: Option<&str>) {
-        self.dial_next(client, |route, endpoint| route.on_failure(endpoint, answer.to_owned(), hint));
+        self.dial_next(client, |route, endpoint| {
+            route.on_failure(endpoint, answer.to_owned(), hint);
+            route.next_server()
+        });
     }
 
-    fn dial_next(&mut self, client: usize, learn: impl FnOnce(&mut Route, &Endpoint)) {
+    fn dial_next(&mut self, client: usize, choose: impl FnOnce(&mut Route, &Endpoint) -> (Endpoint, Duration)) {
         let State::Opening(opener) = &mut self.locks.clients[client].state else { return };
         let line = opener.line.take();
-        learn(&mut opener.route, &opener.endpoint);
-        let (next, pause) = opener.route.next_server();
+        let (next, pause) = choose(&mut opener.route, &opener.endpoint);
         opener.endpoint = next;
         opener.attempt += 1;
         let (attempt, run) = (opener.attempt, self.locks.clients[client].run);
         if let Some(line) = line {
             self.close_at_client(line);
         }
-        let pause = self.draw_pause(Pause::new(pause, Duration::ZERO));
+        let pause = self.draw_pause(pause);
         self.schedule(pause, Event::Lock(LockEvent::Dial { client, run, attempt }));
     }
 
     /// Chooses the length of a pause, and adds a little time for the dial that failed. Returns µs.
-    fn draw_pause(&mut self, Pause { least, most }: Pause) -> u64 {
-        self.dice.between((least.as_micros() as u64, most.as_micros() as u64)) + 100
+    fn draw_pause(&mut self, most: Duration) -> u64 {
+        self.dice.between((most.as_micros() as u64 / 2, most.as_micros() as u64)) + 100
     }
 
     // ----- dialling
@@ -239,8 +245,11 @@ impl World {
             }
             Packet::Opened(answer) => match opener.opening.on_answer(answer, clocks) {
                 OpenStep::Opened(session, nonce) => self.session_opened(client, session, nonce),
-                OpenStep::Again { answer, hint } => self.opening_failed(client, &answer, hint.as_deref()),
-                OpenStep::Anew { answer } => self.dial_next(client, |route, endpoint| route.on_stale(endpoint, answer)),
+                OpenStep::Again(Refusal::NotPrimary { hint }) => {
+                    self.opening_failed(client, "a backup", hint.as_deref())
+                }
+                OpenStep::Again(refusal) => self.opening_failed(client, &refusal.to_string(), None),
+                OpenStep::Anew { .. } => self.dial_next(client, |_, same| (same.clone(), Duration::ZERO)),
                 OpenStep::Refused(answer) => self.opening_failed(client, &answer, None),
             },
             Packet::End => self.opening_failed(client, "the connection broke", None),
@@ -251,16 +260,18 @@ impl World {
     /// The client goes on with the connection on which the session was opened.
     fn session_opened(&mut self, client: usize, session: lock_client::cores::Session, nonce: u128) {
         let (now, run) = (self.now, self.locks.clients[client].run);
+        let addresses = Addresses::new(self.endpoints()).expect("a cluster has members");
         let plan = &self.plan.locks;
         let limits = CacheLimits { locks: plan.cache_locks, idle_ns: 60_000_000_000, caching: plan.others.caching };
         let (flushes, group) = (plan.flushes, plan.features.options[client].recovery.clone());
         let it = &mut self.locks.clients[client];
         let State::Opening(opener) = std::mem::replace(&mut it.state, State::Down) else { return };
-        let Opener { mut route, endpoint, line, .. } = *opener;
-        route.on_success();
+        let Opener { endpoint, line, .. } = *opener;
+        let index = line.and_then(|line| self.locks.lines.get(line)).expect("the session has a connection").member;
+        let peer = Peer { endpoint, member: index as u64 + 1, revision: wire::REVISION };
         let id = session.id();
         let clocks = it.clock.read(now);
-        let mut session = SimulatedClient::new(clocks, (session, nonce), endpoint, route, limits, flushes, group);
+        let mut session = SimulatedClient::new(clocks, (session, nonce), peer, addresses, limits, flushes, group);
         session.set_cache_mode(plan.others.cache_mode);
         session.set_lot(self.lock_dice.below(1_000) as f64 / 1_000.0);
         it.state = State::Open(Box::new(Opened {

@@ -35,7 +35,6 @@ pub(crate) enum Packet {
     Renewed(Result<RenewedWaits, Refusal>),
     AskStatus,
     Status {
-        member: u64,
         view: Option<ViewSummary>,
         is_serving: bool,
     },
@@ -194,6 +193,21 @@ impl World {
         if std::mem::take(&mut line.client_open) {
             self.send_end(id, true);
         }
+    }
+
+    /// The client cancels all its calls on a connection, and keeps it open. Returns the line that stands for it from
+    /// now on. The earlier calls still reach the member, but their answers reach nobody.
+    pub(crate) fn cancel_calls(&mut self, id: LineId) -> LineId {
+        let Line { client, run, member, member_run, member_open, ref down, .. } = self.locks.lines.lines[id];
+        let has_ended = !member_open || down.broken;
+        self.close_at_client(id);
+        let kept = self.locks.lines.make(client, run, member);
+        let lines = &mut self.locks.lines.lines;
+        (lines[kept].member_run, lines[kept].up.last_arrival) = (member_run, lines[id].up.last_arrival);
+        if has_ended {
+            self.close_at_member(kept);
+        }
+        kept
     }
 
     /// The member closes its end.

@@ -43,7 +43,7 @@ impl World {
             return self.on_packet_of_pool(client, id, packet);
         }
         let event = match packet {
-            Packet::Status { member, view, .. } => ClerkEvent::Members(view.map(|view| (member, view))),
+            Packet::Status { view, .. } => ClerkEvent::Members(view),
             Packet::Attached(answer) => ClerkEvent::Attached(answer),
             Packet::Opened(answer) => return self.on_companion_opened(client, answer),
             Packet::Submitted(session, batch, answer) => {
@@ -261,26 +261,26 @@ impl World {
             ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
             ClerkEffect::Close(session, end) => self.send_up(service, Packet::Close(session, end)),
             ClerkEffect::Pool(effect) => self.on_pool_effect(client, effect),
-            ClerkEffect::AttachAt(endpoint, proofs) => {
-                let line = opened.pool.line(&endpoint).expect("a call needs a connection");
+            ClerkEffect::AttachAt(socket, proofs) => {
+                let line = opened.pool.open[&socket];
                 self.send_on(line, true, Packet::Attach(proofs));
             }
-            ClerkEffect::Adopt(endpoint) => {
+            ClerkEffect::Adopt(socket) => {
                 assert_eq!(service, None, "the sessions have one connection");
-                opened.line = Some(opened.pool.take(&endpoint).expect("the connection has answered"));
+                opened.line = Some(opened.pool.open.remove(&socket).expect("the connection has answered"));
             }
-            ClerkEffect::Disconnect => {
-                opened.conduct.callback_is_alive();
-                if let Some(line) = opened.line.take() {
-                    self.close_at_client(line);
+            ClerkEffect::Searching(tried) => {
+                if tried.answer.contains("another member has become the primary") {
+                    self.invariants.counters.hit("silent primaries left for a later view");
                 }
             }
-            ClerkEffect::AskMembers => self.send_up(service, Packet::AskStatus),
-            ClerkEffect::AskOther(endpoint) => {
-                let line = opened.pool.line(&endpoint).expect("a call needs a connection");
-                self.invariants.counters.hit("other members asked for the view");
-                self.send_on(line, true, Packet::AskStatus);
+            ClerkEffect::Leave(socket) => {
+                opened.conduct.callback_is_alive();
+                let line = opened.line.take().expect("the sessions have a connection to leave");
+                let kept = self.cancel_calls(line);
+                self.locks.clients[client].opened_mut().expect("it has a session").pool.open.insert(socket, kept);
             }
+            ClerkEffect::AskMembers => self.send_up(service, Packet::AskStatus),
         }
         Ok(())
     }

@@ -324,7 +324,7 @@ impl LockService for Server {
             address: address.clone(),
             role: Role::Backup,
         };
-        let members = self.control.addresses.lock().iter().enumerate().map(listed).collect();
+        let members: Vec<_> = self.control.addresses.lock().iter().enumerate().map(listed).collect();
         let primary = self.control.primary.load(Ordering::SeqCst) as u64;
         MemberStatus {
             id: self.member as u64,
@@ -332,7 +332,12 @@ impl LockService for Server {
             role: if self.check_primary().is_ok() { Role::Primary } else { Role::Backup },
             serving: true,
             waits_for: None,
-            view: Some(ViewSummary { id: 1, primary, in_sync: Vec::new(), members }),
+            view: Some(ViewSummary {
+                id: 1,
+                primary,
+                in_sync: members.iter().map(|member| member.id).collect(),
+                members,
+            }),
             applied_op: 0,
             commit_op: 0,
             last_op: 0,

@@ -1,0 +1,246 @@
+//! The times of the connection rules (L32). `spec/pacing.txt` has the traces that all three clients follow.
+//!
+//! With each renewal, the primary announces a *spread*: the time that another member would need to take over all its
+//! connections. Most times in this file grow with it. A *welcome* is a member's first answer on a new connection.
+
+use std::time::Duration;
+
+use lock_protocol::tick_interval;
+
+use crate::core::connection::Origin;
+use crate::core::session::{DEFAULT_LEASE, Session};
+use crate::mutant::{self, Mutant};
+
+/// The spread is at most the shortest lease divided by this number.
+const SPREAD_PART: u32 = 5;
+/// A session that is this old opens its spare connections, unless a fifth of its lease is shorter.
+const FIRST_UPKEEP_MAX: Duration = Duration::from_secs(3);
+/// The same after a reconnect. The members are busy then, and list a failed primary as in sync for 10 s more.
+const UPKEEP_AFTER_RECONNECT: Duration = Duration::from_secs(15);
+/// They follow after a random delay of at most this multiple of the announced spread.
+const SPARE_DELAY_FACTOR: f64 = 8.0;
+/// Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers.
+pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// Longest pause between two attempts to open the missing spare connections.
+const FILL_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Dials for each missing member in the first attempt, if the addresses may lead to any member.
+const BLIND_DIALS_MAX: usize = 8;
+/// Bounds of the time for which a search counts on a spare connection.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const PATIENCE_MAX: Duration = Duration::from_secs(6);
+/// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
+pub(crate) const PATH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
+const WELCOME_MAX: Duration = Duration::from_secs(10);
+/// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest further wait before an answer counts as late, apart from the spread.
+const SEARCH_DELAY_MAX: Duration = Duration::from_millis(100);
+/// Pause before a search tries again. It doubles each time.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Shortest time without an answer after which a client that waits or caches sends a probe.
+const PROBE_MIN: Duration = Duration::from_millis(250);
+/// Connections for which a primary announces a spread of 1 ms. It must equal the server's constant in
+/// `lock-server/src/shell/edge/limits/seats.rs`.
+const CONNECTIONS_PER_MS: u32 = 6;
+/// Like [`CONNECTIONS_PER_MS`], for connections with TLS.
+const TLS_CONNECTIONS_PER_MS: u32 = 2;
+
+/// What the times of a client follow from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    /// The shortest lease of the sessions.
+    pub(crate) lease: Duration,
+    /// Random number from 0 to 1, which orders this client among the others.
+    pub(crate) lot: f64,
+    pub(crate) has_tls: bool,
+    /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few connections at first.
+    announced: Duration,
+}
+
+impl Default for Pace {
+    /// Without a session, no lease is at risk. So even a client that wants a short one has time for a slow link.
+    fn default() -> Self {
+        Pace { lease: DEFAULT_LEASE, lot: 0.0, has_tls: false, announced: Duration::ZERO }
+    }
+}
+
+impl Pace {
+    /// A renewal has announced this spread.
+    pub(crate) fn on_renewed(&mut self, spread: Duration) {
+        self.announced = spread.max(self.announced / 4 * 3);
+    }
+
+    pub(crate) fn spread(&self) -> Duration {
+        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.announced.min(self.lease / SPREAD_PART) }
+    }
+
+    /// This client's part of the spread.
+    pub(crate) fn own_delay(&self) -> Duration {
+        self.spread().mul_f64(self.lot)
+    }
+
+    /// Age of the current connection at which the client opens its spare ones. A short job has ended by then.
+    pub(crate) fn first_upkeep(&self, origin: Origin) -> Duration {
+        let least = match origin {
+            Origin::Open => (self.lease / 5).min(FIRST_UPKEEP_MAX),
+            Origin::Reconnect => UPKEEP_AFTER_RECONNECT,
+        };
+        least + self.announced.mul_f64(SPARE_DELAY_FACTOR * self.lot)
+    }
+
+    /// All clients of a member that hangs notice it at the same time, so each waits for a time of its own.
+    pub(crate) fn search_delay(&self) -> Duration {
+        self.jitter(SEARCH_DELAY_MAX)
+    }
+
+    /// Pause after this many rejections or rounds. A session must find the primary within its lease.
+    pub(crate) fn retry_pause(&self, count: u32) -> Duration {
+        self.jitter(doubled(RETRY_PAUSE_MIN, count.saturating_sub(1)).min(RETRY_PAUSE_MAX).min(self.lease / 10))
+    }
+
+    /// From half of a pause to all of it plus the spread.
+    fn jitter(&self, pause: Duration) -> Duration {
+        pause / 2 + (pause / 2 + self.spread()).mul_f64(self.lot)
+    }
+
+    /// Time for which a search counts on a spare connection.
+    pub(crate) fn patience(&self) -> Duration {
+        (self.lease * 2 / 5).clamp(PATIENCE_MIN, PATIENCE_MAX) + self.spread()
+    }
+
+    /// Time for which a dial that has connected continues while the client tries other members.
+    pub(crate) fn welcome_timeout(&self) -> Duration {
+        (self.lease / 2).min(WELCOME_MAX)
+    }
+
+    /// Time after a reconnect in which the members are busy with all clients that return.
+    pub(crate) fn quiet_time(&self) -> Duration {
+        LATE_ANSWER_TIMEOUT + 2 * self.spread()
+    }
+
+    /// Time without an answer before a probe: 1 ms for each connection of the primary, and at least [`PROBE_MIN`]. So
+    /// the primary gets at most about 1,000 probes per second, however many clients it has.
+    pub(crate) fn probe_interval(&self) -> Duration {
+        // The protocol does not carry the number of connections. The primary divides it by this rate to get the spread
+        // in ms, so the product restores it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.
+        let connections_per_ms = if self.has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
+        let one_ms_per_connection = self.announced * connections_per_ms;
+        one_ms_per_connection.max(PROBE_MIN)
+    }
+
+    /// Time after which the answer to a status call is due.
+    pub(crate) fn status_slack(&self) -> Duration {
+        self.probe_interval().saturating_sub(PROBE_MIN)
+    }
+}
+
+/// Time after which the answer to a keep-alive is due. The primary holds it back until its next tick.
+pub(crate) fn renewal_due(session: &Session, spread: Duration) -> Duration {
+    session.timeout(tick_interval(session.lease()) + LATE_ANSWER_TIMEOUT) + spread
+}
+
+/// Pause after this many attempts in one view that have left a member without a spare connection.
+pub(crate) fn fill_pause(failures: u32) -> Duration {
+    doubled(UPKEEP_INTERVAL, failures.saturating_sub(1).saturating_mul(2)).min(FILL_PAUSE_MAX)
+}
+
+/// Number of dials for each missing member after this many such attempts.
+pub(crate) fn blind_dials(failures: u32) -> usize {
+    BLIND_DIALS_MAX.unbounded_shr(failures).max(1)
+}
+
+fn doubled(time: Duration, doublings: u32) -> Duration {
+    time.saturating_mul(2_u32.saturating_pow(doublings))
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_protocol::{Opened, RequestNumber, SessionId};
+    use wire::Endpoint;
+
+    use super::*;
+    use crate::core::addresses::Addresses;
+    use crate::core::clock::Clocks;
+    use crate::core::lateness::Lateness;
+    use crate::core::pool::Pool;
+
+    const MS: u64 = 1_000_000;
+
+    fn at(ms: u64) -> Clocks {
+        Clocks { boot_ns: ms * MS, real_ns: ms * MS }
+    }
+
+    #[test]
+    fn l32_the_pace_is_that_of_the_shared_traces() {
+        let traces: Vec<&str> = include_str!("../../../spec/pacing.txt").split("\ntrace ").skip(1).collect();
+        assert!(!traces.is_empty());
+        traces.into_iter().for_each(replay);
+    }
+
+    fn replay(trace: &str) {
+        let mut rows = trace.lines().filter(|row| !row.is_empty() && !row.starts_with('#')).map(|row| {
+            let mut words = row.split_whitespace();
+            let first = words.next().expect("a word");
+            (first, words.map(|number| number.parse().expect("a number")).collect::<Vec<u64>>())
+        });
+        let (name, start) = rows.next().expect("a name");
+        let mut session =
+            Session::opened(Opened { session: SessionId(1), lease_ms: start[0] }, at(0)).expect("a lease");
+        let mut pace = Pace { lease: session.lease(), lot: start[1] as f64 / 100.0, ..Pace::default() };
+        let send = |session: &mut Session| {
+            session.on_connected();
+            session.keep_alive(at(0), RequestNumber(0)).stamp
+        };
+        let mut lateness = Lateness::default();
+        for (kind, numbers) in rows {
+            let found = match (kind, &numbers[..]) {
+                ("renewed", &[took_ms, announced_ms, _]) => {
+                    let stamp = send(&mut session);
+                    session.on_renewed(stamp, at(took_ms));
+                    pace.on_renewed(Duration::from_millis(announced_ms));
+                    pace.spread()
+                }
+                ("timeout", [_]) => session.silence_timeout() + pace.spread(),
+                ("interval", &[is_waiting, is_unanswered, _]) => {
+                    send(&mut session);
+                    if is_unanswered == 0 {
+                        session.on_refused();
+                    }
+                    Duration::from_nanos(session.next_keep_alive_ns(session.renewal_interval_ns(is_waiting == 1)))
+                }
+                ("dial", &[servers, silences, _]) => {
+                    let endpoints = vec![Endpoint::Tcp("h:1".into()); servers as usize];
+                    let mut pool = Pool::new(Addresses::new(endpoints).expect("a server"));
+                    pool.pace = pace;
+                    pool.dial_timeout(silences as usize)
+                }
+                ("welcome", [_]) => pace.welcome_timeout(),
+                ("patience", [_]) => pace.patience(),
+                ("upkeep", [0, _]) => pace.first_upkeep(Origin::Open),
+                ("upkeep", [1, _]) => pace.first_upkeep(Origin::Reconnect),
+                ("refill", &[failures, _]) => fill_pause(failures as u32),
+                ("blind", &[failures, count]) => {
+                    assert_eq!(blind_dials(failures as u32) as u64, count, "{name}: {kind} {numbers:?}");
+                    continue;
+                }
+                ("late", [_]) => renewal_due(&session, pace.spread()),
+                ("answered" | "status", &[took_ms, _]) => {
+                    let take = if kind == "status" { Lateness::on_status } else { Lateness::on_answered };
+                    take(&mut lateness, took_ms * MS);
+                    lateness.suspicion_timeout()
+                }
+                ("delay", [_]) => pace.search_delay(),
+                ("pause", &[count, _]) => pace.retry_pause(count as u32),
+                ("quiet", [_]) => pace.quiet_time(),
+                ("probe" | "slack", &[has_tls, _]) => {
+                    pace.has_tls = has_tls == 1;
+                    if kind == "probe" { pace.probe_interval() } else { pace.status_slack() }
+                }
+                _ => panic!("{name}: {kind} {numbers:?}"),
+            };
+            assert_eq!(Some(&(found.as_millis() as u64)), numbers.last(), "{name}: {kind} {numbers:?}");
+        }
+    }
+}

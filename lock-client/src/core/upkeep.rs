@@ -1,0 +1,129 @@
+//! Keeps a spare connection to each member that can become the primary, so that a failover needs no handshake (L32).
+//!
+//! The upkeep works only while the current connection is prompt. At regular times it calls `status` on every
+//! connection, which also keeps load balancers and firewalls from dropping them. With the primary's answer it plans the
+//! dials for the missing members.
+
+use std::collections::VecDeque;
+
+use wire::{Endpoint, WANTED_REVISION};
+
+use crate::core::addresses::Peer;
+use crate::core::clock::after;
+use crate::core::connection::Connection;
+use crate::core::pace::{UPKEEP_INTERVAL, blind_dials, fill_pause};
+use crate::core::pool::{Call, Pool, PoolEvent, SocketId};
+
+/// The state of the upkeep. All times in this file are boot times, ns.
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    /// When the last upkeep of the current connection began.
+    last_ns: Option<u64>,
+    awaits_view: bool,
+    /// The addresses that are still to be dialled.
+    plan: VecDeque<Endpoint>,
+    view: u64,
+    /// Number of plans that have left a member missing in this view, and the time before which no further one begins.
+    failures: u32,
+    not_before_ns: u64,
+}
+
+impl Upkeep {
+    /// The sessions have moved to another connection.
+    pub(crate) fn restart(&mut self) {
+        (self.last_ns, self.awaits_view) = (None, false);
+        self.drop_plan();
+    }
+
+    pub(crate) fn drop_plan(&mut self) {
+        self.plan.clear();
+    }
+
+    /// When the next upkeep begins.
+    pub(crate) fn next_ns(&self, pool: &Pool, connection: &Connection) -> u64 {
+        match self.last_ns {
+            Some(last_ns) => after(last_ns, UPKEEP_INTERVAL),
+            None => after(connection.opened_ns, pool.pace.first_upkeep(connection.origin)),
+        }
+    }
+
+    /// Does what is due. `connection` leads to `current`.
+    pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer, connection: &mut Connection) {
+        if now_ns >= self.next_ns(pool, connection) {
+            (self.last_ns, self.awaits_view, connection.needs_view) = (Some(now_ns), true, true);
+            check_spares(pool, now_ns);
+        } else if self.awaits_view && !connection.needs_view {
+            self.awaits_view = false;
+            self.on_view(pool, now_ns, current);
+        }
+        if self.failures > 0 {
+            self.follow_plan(pool, now_ns, current);
+        }
+    }
+
+    fn on_view(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer) {
+        let replicas: Vec<u64> = pool.addresses.members.iter().filter(|it| !it.is_witness).map(|it| it.id).collect();
+        pool.close_spares(|spare| !replicas.contains(&spare.peer.member));
+        if pool.addresses.view != self.view {
+            (self.view, self.failures, self.not_before_ns) = (pool.addresses.view, 0, 0);
+        }
+        if self.plan.is_empty() && now_ns >= self.not_before_ns {
+            self.make_plan(pool, current);
+            // The plan counts as failed until no member is missing. The pause ends in time for an upkeep.
+            self.failures += 1;
+            self.not_before_ns = after(self.last_ns.unwrap_or(now_ns), fill_pause(self.failures));
+        }
+    }
+
+    fn make_plan(&mut self, pool: &Pool, current: &Peer) {
+        let addresses = &pool.addresses;
+        self.plan.extend(missing(pool, current).filter_map(|id| addresses.of(id)).cloned());
+        // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
+        // Other members decline such a dial before the handshake.
+        if !addresses.is_direct(current) && current.revision >= WANTED_REVISION {
+            let count = blind_dials(self.failures) * missing(pool, current).count();
+            self.plan.extend(addresses.configured.iter().cycle().skip(self.failures as usize).take(count).cloned());
+        }
+    }
+
+    /// Dials one address at a time, until no member is missing.
+    fn follow_plan(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer) {
+        if missing(pool, current).next().is_none() {
+            (self.failures, self.not_before_ns) = (0, 0);
+            self.drop_plan();
+        } else if pool.dials.is_empty()
+            && let Some(endpoint) = self.plan.pop_front()
+        {
+            let wanted = missing(pool, current).collect();
+            pool.dial(now_ns, endpoint, wanted, pool.dial_timeout(0));
+        }
+    }
+}
+
+/// Takes in an event outside a search. All failures are alike: the next upkeep finds the member missing.
+pub(crate) fn on_event(pool: &mut Pool, now_ns: u64, current: &Peer, socket: SocketId, event: &PoolEvent) {
+    match *event {
+        PoolEvent::Welcomed { member, revision } => match pool.on_welcome(now_ns, socket, member, revision) {
+            Some(peer) if member != current.member => pool.add(socket, peer),
+            _ => pool.close(socket),
+        },
+        PoolEvent::DialFailed { .. } => drop(pool.take_dial(socket)),
+        PoolEvent::Status { .. } => drop(pool.on_answer(socket)),
+        PoolEvent::Ended(_) => drop(pool.take(socket)),
+    }
+}
+
+/// Calls `status` on each spare connection, and gives up those that have not answered since the last time.
+fn check_spares(pool: &mut Pool, now_ns: u64) {
+    pool.close_spares(|spare| spare.call.is_some_and(|(_, sent_ns)| now_ns > after(sent_ns, UPKEEP_INTERVAL / 2)));
+    let idle: Vec<SocketId> = pool.spares.iter().filter(|it| it.call.is_none()).map(|it| it.socket).collect();
+    for socket in idle {
+        pool.ask_status(now_ns, socket, Call::Check);
+    }
+}
+
+/// The members that can become the primary and have no connection.
+fn missing(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
+    let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary).map(|member| member.id);
+    candidates.filter(|id| *id != current.member && pool.spare_to(*id).is_none())
+}
