@@ -203,11 +203,7 @@ fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() 
 #[test]
 fn l32_clients_open_spare_connections_and_survive_late_answers_on_them() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
-    let runs: Vec<_> =
-        (1..=short_or_long(4, 30)).map(|seed| expect_whole_with(seed, options.clone()).counters).collect();
-    for name in ["dials for spare connections", "moves to the primary of an earlier view"] {
-        assert!(runs.iter().any(|counters| counters.get(name) > 0), "no {name}");
-    }
+    expect_branches(1..=30, &options, &["dials for spare connections", "greetings accepted in an earlier view"]);
 }
 
 #[test]

@@ -25,9 +25,11 @@ pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
 const FILL_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Dials for each missing member in the first attempt, if the addresses may lead to any member.
 const BLIND_DIALS_MAX: usize = 8;
-/// Bounds of the time for which a search counts on a spare connection.
+/// Bounds of the time for which a search waits for an answer on a spare connection.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 const PATIENCE_MAX: Duration = Duration::from_secs(6);
+/// Rejections after which it no longer counts on one. The pauses between them add up to about 20 s and 16 spreads.
+pub(crate) const REJECTIONS_MAX: u32 = 32;
 /// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
 pub(crate) const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
@@ -105,7 +107,8 @@ impl Pace {
         pause / 2 + (pause / 2 + self.spread()).mul_f64(self.lot)
     }
 
-    /// Time for which a search counts on a spare connection.
+    /// Time for which a search waits for an answer on a spare connection. With less, clients dial a new primary that is
+    /// only short of CPU time. With more, too little of the lease is left to replace a connection that a proxy has lost.
     pub(crate) fn patience(&self) -> Duration {
         (self.lease * 2 / 5).clamp(PATIENCE_MIN, PATIENCE_MAX) + self.spread()
     }

@@ -109,8 +109,8 @@ pub(crate) enum Call {
 /// What the current search knows about a spare connection.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Since when the search has waited for it.
-    pub(crate) awaited_ns: Option<u64>,
+    /// When the last greeting was sent.
+    pub(crate) greeted_ns: Option<u64>,
     pub(crate) rejections: u32,
     pub(crate) next_greeting_ns: u64,
 }
@@ -187,11 +187,11 @@ impl Pool {
         self.spares.iter().find(|spare| spare.peer.member == member)
     }
 
-    /// Sends a status call on a connection that has no unanswered call.
-    pub(crate) fn ask_status(&mut self, now_ns: u64, socket: SocketId, purpose: Call) {
+    /// Sends a status call on a connection that has no unanswered call. It counts as sent at `since_ns`.
+    pub(crate) fn ask_status(&mut self, since_ns: u64, socket: SocketId, purpose: Call) {
         let Some(spare) = self.spare(socket) else { return };
         debug_assert!(spare.call.is_none(), "a spare connection has one call at a time");
-        spare.call = Some((purpose, now_ns));
+        spare.call = Some((purpose, since_ns));
         self.effects.push(PoolEffect::AskStatus(socket));
     }
 

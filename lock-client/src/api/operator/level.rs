@@ -63,7 +63,7 @@ pub(super) async fn ask(
     tls: Option<&Tls>,
     call: AuxiliaryCall,
 ) -> Result<AuxiliaryAnswer, Refusal> {
-    let connected = dial_service(endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|error| match error {
+    let connected = dial_service(endpoint, tls, SLOW_DIAL_TIMEOUT).await.map_err(|error| match error {
         DialError::Outdated { .. } => Refusal::Invalid(error.to_string()),
         _ => Refusal::Unknown,
     })?;

@@ -7,7 +7,8 @@
 //! # Invariants
 //!
 //! - **Without a current connection, a search is running.**
-//! - **The sessions follow every accepted attach**, also if its search is over, because their notices go there (L16).
+//! - **The sessions move only during a search.** A later answer to its greeting may come from a primary that was
+//!   replaced while it hung.
 //! - **A connection that the sessions leave has no calls.** So it brings no answer of an earlier view when it carries
 //!   them again.
 
@@ -193,15 +194,14 @@ impl<L: SharedSession> Clerk<L> {
         let (Some(offered), Some(_)) = (self.offered.remove(&socket), self.pool.on_answer(socket)) else {
             return Ok(());
         };
+        let Some(search) = &mut self.search else { return Ok(()) };
         match answer {
             Ok(live) => {
                 self.adopt(now.boot_ns, socket, offered);
                 self.on_attached(now, live)
             }
             Err(refusal) => {
-                if let Some(search) = &mut self.search {
-                    search.on_rejection(&mut self.pool, now.boot_ns, socket, refusal.into());
-                }
+                search.on_rejection(&mut self.pool, now.boot_ns, socket, refusal.into());
                 Ok(())
             }
         }

@@ -84,7 +84,7 @@ struct Step {
 impl Search {
     pub(crate) fn begin(pool: &mut Pool, now_ns: u64, left: Option<Peer>) -> Self {
         for spare in &mut pool.spares {
-            spare.progress = Progress { awaited_ns: spare.call.map(|(_, sent_ns)| sent_ns), ..Progress::default() };
+            spare.progress = Progress::default();
         }
         let step = if pool.spares.is_empty() { None } else { Some(Step { began_ns: now_ns, socket: None }) };
         Search {
@@ -129,12 +129,14 @@ impl Search {
         // A second connection to a member that is only slow would take the sessions' notices away.
         let slow_member = self.live_left().map(|left| left.member);
         for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != slow_member) {
-            let awaited_ns = *spare.progress.awaited_ns.get_or_insert(now_ns);
-            times_ns.extend([after(awaited_ns, pool.pace.patience()), spare.progress.next_greeting_ns]);
             if spare.call.is_none() && now_ns >= spare.progress.next_greeting_ns {
-                spare.call = Some((Call::Greeting, now_ns));
+                (spare.call, spare.progress.greeted_ns) = (Some((Call::Greeting, now_ns)), Some(now_ns));
                 greetings.push(spare.socket);
             }
+            times_ns.push(match spare.call {
+                Some((_, sent_ns)) => after(sent_ns, pool.pace.patience()),
+                None => spare.progress.next_greeting_ns,
+            });
         }
 
         self.end_step_if_over(pool, now_ns);
@@ -239,9 +241,11 @@ impl Search {
     pub(crate) fn on_rejection(&mut self, pool: &mut Pool, now_ns: u64, source: SocketId, rejection: Rejection) {
         let Some(spare) = pool.spare(source) else { return };
         let Peer { endpoint, member, .. } = spare.peer.clone();
+        let greeted_ns = spare.progress.greeted_ns.unwrap_or(now_ns);
         pool.effects.push(PoolEffect::Report(Tried::new(endpoint, rejection.answer)));
         let lead = match rejection.primary {
-            Named::Hidden => return pool.ask_status(now_ns, source, Call::Inquiry),
+            // The greeting and this question share one patience.
+            Named::Hidden => return pool.ask_status(greeted_ns, source, Call::Inquiry),
             Named::Nobody => None,
             Named::Itself => Some(Lead { member: Some(member), endpoint: None, source }),
             Named::Address(address) => Some(Lead { member: None, endpoint: Some(address), source }),

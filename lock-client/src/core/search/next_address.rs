@@ -4,6 +4,7 @@ use wire::Endpoint;
 
 use super::Search;
 use crate::core::clock::after;
+use crate::core::pace::REJECTIONS_MAX;
 use crate::core::pool::{Pool, SocketId, Spare};
 
 /// The member that the latest rejection has named as the primary.
@@ -16,11 +17,14 @@ pub(super) struct Lead {
 }
 
 impl Pool {
-    /// The connections on which the search still counts. One that neither accepts nor fails may have been dropped behind
-    /// a proxy, or its address may lead to another host by now.
+    /// The connections on which the search still counts. One that does not answer may have been dropped behind a proxy.
+    /// One that keeps rejecting may lead to an isolated member, and its address to another host by now.
     pub(super) fn live_spares(&self, now_ns: u64) -> impl Iterator<Item = &Spare> {
         let patience = self.pace.patience();
-        self.spares.iter().filter(move |spare| spare.progress.awaited_ns.is_none_or(|ns| now_ns < after(ns, patience)))
+        self.spares.iter().filter(move |spare| {
+            let has_expired = spare.call.is_some_and(|(_, sent_ns)| now_ns >= after(sent_ns, patience));
+            !has_expired && spare.progress.rejections < REJECTIONS_MAX
+        })
     }
 }
 
@@ -102,8 +106,9 @@ mod tests {
 
     use super::*;
     use crate::core::addresses::{Addresses, Member, Peer};
+    use crate::core::pool::Call;
 
-    /// A connection that was first awaited at time 0 has expired by now.
+    /// A call that was sent at time 0 has expired by now.
     const NOW_NS: u64 = 60_000_000_000;
 
     fn address(word: &str) -> Option<Endpoint> {
@@ -145,9 +150,14 @@ mod tests {
                 }
                 ["spare", id, word, state] => {
                     pool.add(socket, peer(id, word));
-                    let progress = &mut pool.spare(socket).expect("it was added").progress;
-                    progress.awaited_ns = Some(if state == "expired" { 0 } else { NOW_NS });
-                    progress.rejections = u32::from(state == "rejected");
+                    let spare = pool.spare(socket).expect("it was added");
+                    match state {
+                        "waiting" => spare.call = Some((Call::Greeting, NOW_NS)),
+                        "expired" => spare.call = Some((Call::Greeting, 0)),
+                        "rejected" => spare.progress.rejections = 1,
+                        "exhausted" => spare.progress.rejections = 32,
+                        _ => panic!("{}: {row:?}", head[0]),
+                    }
                 }
                 ["running", word] => {
                     pool.dial(NOW_NS, address(word).expect("an address"), Vec::new(), Duration::ZERO);

@@ -80,15 +80,16 @@ fn l32_a_search_keeps_its_greetings_when_the_silent_connection_breaks() {
 }
 
 #[test]
-fn l16_the_sessions_follow_an_attach_that_succeeds_after_its_search() {
+fn l32_the_answer_to_a_greeting_is_ignored_after_its_search() {
     connected(|mut script| {
         script.acquire(Exclusive, 'a');
         script.run(151);
         script.welcome_at(2);
         script.recover();
         assert!(!script.is_disconnected());
-        assert_eq!(script.answer_attach(|_| Ok(vec![true])).0, Some(endpoint(2)));
-        assert_eq!((script.current.member, script.spares()), (2, vec![1]));
+        script.answer_greeting(2, Ok(vec![false]));
+        assert_eq!((script.current.member, script.spares()), (1, vec![2]));
+        assert!(script.is_valid('a'));
     });
 }
 

@@ -145,6 +145,26 @@ fn l32_a_named_primary_gets_a_second_connection_only_when_the_first_is_no_longer
 }
 
 #[test]
+fn l32_a_member_that_keeps_rejecting_is_dialled_again_only_after_32_rejections() {
+    with_spares(|mut script, _| {
+        script.disconnect();
+        let mut rounds = 0;
+        while !script.dialled.contains(&endpoint(2)) {
+            if script.is_greeting() {
+                rounds += 1;
+                script.answer_greeting(2, Err(Refusal::ViewChanging));
+                script.answer_greeting(3, Err(Refusal::ViewChanging));
+            } else if script.dialling().is_empty() {
+                script.run(10);
+            } else {
+                script.fail_dial();
+            }
+        }
+        assert!((32..=33).contains(&rounds), "{rounds} rejections");
+    });
+}
+
+#[test]
 fn l32_the_spread_delays_the_first_dial_and_not_the_use_of_the_spare_connections() {
     with_spares(|mut script, _| {
         script.client.set_lot(0.5);

@@ -92,7 +92,7 @@ impl World {
             }
             (_, Some(socket), Packet::Attached(answer)) => {
                 if answer.is_ok() && self.serving() != Some(index) {
-                    self.invariants.counters.hit("moves to the primary of an earlier view");
+                    self.invariants.counters.hit("greetings accepted in an earlier view");
                 }
                 ClerkEvent::AttachedAt { socket, answer }
             }
