@@ -35,6 +35,9 @@ pub enum ConnectionFault {
     /// One side rejected the other's certificate, or the member does not speak TLS.
     #[error("{0}")]
     Tls(String),
+    /// The member's version is too old for this client.
+    #[error("{0}")]
+    Outdated(String),
     /// The endpoint is invalid, or the member is down, unresponsive or refusing connections.
     #[error("{0}")]
     Other(String),

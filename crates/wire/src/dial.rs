@@ -29,6 +29,9 @@ pub enum DialError {
     /// The TLS handshake failed: one side refused a certificate or does not speak TLS.
     #[error("{0}")]
     Tls(String),
+    /// The connection ended during the TLS handshake, which does not show that the settings are wrong.
+    #[error("{0}")]
+    HandshakeEnded(String),
     /// The other side's first frame was wrong.
     #[error("{0}")]
     Hello(#[from] HelloError),
@@ -37,8 +40,8 @@ pub enum DialError {
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
     #[error(
-        "member {member} runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): upgrade \
-         the cluster to 0.1.9 first"
+        "it runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): upgrade the cluster \
+         to 0.1.9 first"
     )]
     Outdated {
         /// Cluster of the member, or 0 while it has none.
@@ -58,11 +61,6 @@ impl DialError {
     /// then stopped and not only slow.
     pub fn is_connection_refused(&self) -> bool {
         matches!(self, DialError::Io(error) if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound))
-    }
-
-    /// Whether the TLS settings of the two sides do not fit. A connection that only ends does not show that.
-    pub fn is_tls_mismatch(&self) -> bool {
-        matches!(self, DialError::Tls(problem) if !problem.starts_with(handshake::ENDED))
     }
 
     /// Returns whether the dial had no TLS and the other side accepts only TLS.
@@ -255,7 +253,11 @@ fn information(error: &DialError) -> u8 {
         error if error.is_connection_refused() => 1,
         DialError::Io(_) => 2,
         DialError::Timeout(_) => 3,
-        DialError::Tls(_) | DialError::Hello(_) | DialError::Refused(_) | DialError::Outdated { .. } => 4,
+        DialError::Tls(_)
+        | DialError::HandshakeEnded(_)
+        | DialError::Hello(_)
+        | DialError::Refused(_)
+        | DialError::Outdated { .. } => 4,
     }
 }
 

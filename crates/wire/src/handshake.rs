@@ -110,9 +110,10 @@ pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         }
         Err(error) => {
             let problem = reason(&error, "the other side's certificate");
+            let Some(error) = tls_error(&error) else { return Err(DialError::HandshakeEnded(problem)) };
             // Only a caller that accepts any member can use the address of a load balancer.
             if expected == Expected::AnyMember
-                && let Some(remedy) = tls_error(&error).and_then(balancer_remedy)
+                && let Some(remedy) = balancer_remedy(error)
             {
                 return Err(DialError::Tls(format!("{problem}; {remedy}")));
             }

@@ -80,7 +80,8 @@ impl From<&DialError> for Cause {
     fn from(error: &DialError) -> Self {
         match error {
             DialError::Outdated { .. } => Cause::Outdated,
-            error if error.is_tls_mismatch() || error.wants_tls() => Cause::TlsMismatch,
+            DialError::Tls(_) => Cause::TlsMismatch,
+            error if error.wants_tls() => Cause::TlsMismatch,
             _ => Cause::Other,
         }
     }

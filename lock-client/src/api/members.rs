@@ -28,7 +28,8 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
     match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await {
         Ok(_) => Ok(()),
         Err(error) if error.wants_tls() => Err(ConnectionFault::CertificateMissing),
-        Err(DialError::Tls(reason)) => Err(ConnectionFault::Tls(reason)),
+        Err(DialError::Tls(reason) | DialError::HandshakeEnded(reason)) => Err(ConnectionFault::Tls(reason)),
+        Err(error @ DialError::Outdated { .. }) => Err(ConnectionFault::Outdated(error.to_string())),
         Err(error) => Err(ConnectionFault::Other(error.to_string())),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lock_client::{Builder, Cause, ConnectError, LockClient, Operator};
+use lock_client::{Builder, ConnectError, LockClient, Operator};
 use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::{by_reason, lacks_certificate, no_cluster};
@@ -88,10 +88,6 @@ fn builder(common: &Common, limit: Duration) -> Builder {
 async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
     match connected {
         Err(ConnectError::NoPrimary { waited, tried }) => {
-            // These answers already say what to do.
-            if !tried.is_empty() && tried.iter().all(|tried| tried.cause == Cause::Outdated) {
-                return Err(ConnectError::NoPrimary { waited, tried }.into());
-            }
             let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
             Err(no_cluster(what, waited, &tried, common).await)
         }

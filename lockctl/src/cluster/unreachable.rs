@@ -10,18 +10,20 @@ use wire::balancer::{NO_OWN_PORT, may_be_own_port};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit, seconds};
 
-/// Timeout of the connections that look for a fault of TLS. They delay the message.
+/// Timeout of the connections that look for a lasting fault. They delay the message.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The failure after `what` was the result of a search. `tried` has each address with its answer.
 pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
-    let fault = tokio::time::timeout(CHECK_TIMEOUT, tls_fault(tried, common)).await.ok().flatten();
+    let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(tried, common)).await.ok().flatten();
     let remedy = match fault {
         Some(ConnectionFault::CertificateMissing) => {
             let line =
                 "the cluster accepts only TLS: set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA, or LOCK_CREDENTIALS";
             return Failure::new(exit::UNAVAILABLE, line);
         }
+        // These answers already say what to do.
+        Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, by_reason(tried).join("; ")),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
             "check that the members run with TLS, and that a load balancer in front of them has a healthy one"
         }
@@ -39,20 +41,21 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
 /// Whether a member accepts only TLS, while this client has no certificate.
 pub(crate) async fn lacks_certificate(common: &Common) -> bool {
     let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();
-    let fault = tokio::time::timeout(CHECK_TIMEOUT, tls_fault(&addresses, common));
+    let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(&addresses, common));
     common.tls.is_none() && matches!(fault.await, Ok(Some(ConnectionFault::CertificateMissing)))
 }
 
-/// The first fault of TLS at these addresses.
-async fn tls_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
+/// The first fault at these addresses that waiting would not cure.
+async fn lasting_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
     let check = |(address, _): &(String, String)| {
         let address = address.clone();
         async move { check_connection(&address, common.tls.as_ref()).await }
     };
     let mut checks: FuturesUnordered<_> = tried.iter().map(check).collect();
     while let Some(checked) = checks.next().await {
-        if let Err(fault @ (ConnectionFault::CertificateMissing | ConnectionFault::Tls(_))) = checked {
-            return Some(fault);
+        match checked {
+            Ok(()) | Err(ConnectionFault::Other(_)) => {}
+            Err(fault) => return Some(fault),
         }
     }
     None

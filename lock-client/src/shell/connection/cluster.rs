@@ -183,7 +183,7 @@ impl Cluster {
         let mut warned_of = unpoisoned(self.warned_of.lock());
         match error {
             None => warned_of.retain(|failed| failed != endpoint),
-            Some(error) if error.is_tls_mismatch() && !warned_of.contains(endpoint) => {
+            Some(error @ DialError::Tls(_)) if !warned_of.contains(endpoint) => {
                 warned_of.push(endpoint.clone());
                 tracing::warn!(%endpoint, %error, "TLS fails with another member, and so would a failover");
             }
@@ -266,6 +266,10 @@ impl Cluster {
         for endpoint in endpoints {
             dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT));
         }
-        join_all(dials).await.into_iter().map(|dialled| Fingerprint::of(dialled.ok()?.cluster)).collect()
+        let id = |dialled| match dialled {
+            Ok(Connected { cluster, .. }) | Err(DialError::Outdated { cluster, .. }) => Fingerprint::of(cluster),
+            Err(_) => None,
+        };
+        join_all(dials).await.into_iter().map(id).collect()
     }
 }
