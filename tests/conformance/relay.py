@@ -14,7 +14,8 @@ from functools import partial
 from cluster import PORT
 
 # Numbers of calls.
-SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, AUXILIARY = 1, 25, 26, 27, 38, 100
+SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS = 1, 25, 26, 27, 38
+AUXILIARY = 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
 # Length of a welcome that accepts.
