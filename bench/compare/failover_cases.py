@@ -100,9 +100,10 @@ class Run:
             time.sleep(1)
             if (now := self.dials()) != dials:
                 dials, quiet_since = now, time.monotonic()
-        self.cluster.wait()
         # The fault has a random distance from the renewals.
         time.sleep(random.uniform(0, RENEWAL_S))
+        # This comes last, because a fault that misses the primary would cost no lock.
+        self.cluster.wait()
 
     def idle_share(self) -> float:
         self.settle()

@@ -5,6 +5,7 @@ notice the loss of its own.
 """
 
 import ctypes
+import math
 import re
 import subprocess
 import threading
@@ -117,12 +118,15 @@ class Handshakes:
         # With --events, `ss` prints each socket when it is destroyed.
         command = host.command("stdbuf", "-oL", "ss", "--events", "-tinHO", TO_CLUSTER)
         with self.closed.open("w") as log:
-            process = stack.enter_context(
+            self.watcher = stack.enter_context(
                 subprocess.Popen(guarded(command), stdout=log)
             )
-        stack.callback(process.kill)
+        stack.callback(self.watcher.kill)
 
-    def count(self) -> int:
+    def count(self) -> float:
+        """NaN if `ss` has missed closed sockets, which makes it exit."""
         sockets = self.closed.read_text() + self.host.output("ss", "-tinHO", TO_CLUSTER)
+        if self.watcher.poll() is not None:
+            return math.nan
         received = re.findall(r"bytes_received:(\d+)", sockets)
         return sum(int(size) >= WELCOME_BYTES for size in received)
