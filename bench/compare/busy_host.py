@@ -95,6 +95,11 @@ def own_cpu_cgroup() -> Path | None:
     return None
 
 
+def can_set_quotas() -> bool:
+    cgroup = own_cpu_cgroup()
+    return cgroup is not None and os.access(cgroup, os.W_OK)
+
+
 @contextmanager
 def cpu_quota(
     processes: Sequence[Process | subprocess.Popen[str]], share: float

@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TypeVar
 
+from busy_host import can_set_quotas
 from failover_cases import CASES, QUOTA_CLIENTS, Plan, Result, Run
 from overload_report import summary
 from pauses import progress
@@ -54,9 +55,9 @@ class Options(argparse.Namespace):
         return (self.libraries or default).split(",")
 
 
-def plans(idle_share: float, options: Options) -> Iterator[Plan]:
+def plans(names: list[str], idle_share: float, options: Options) -> Iterator[Plan]:
     """Round by round, so that the cases with many clients do not all overlap."""
-    for name in options.cases.split(",") * options.rounds:
+    for name in names * options.rounds:
         case, libraries = CASES[name], options.libraries_of(name)
         is_shared = not (case.has_quota or case.is_heavy)
         clients = options.clients or case.clients
@@ -157,9 +158,13 @@ def main() -> int:
     # The cgroups must also be removed after SIGTERM.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     names = options.cases.split(",")
+    if not can_set_quotas() and any(CASES[it].has_quota for it in names):
+        print("The quota cases are skipped: they need a CPU cgroup of version 1.")
+        names = [it for it in names if not CASES[it].has_quota]
     share = idle_share(options) if any(CASES[it].has_quota for it in names) else 0
     # The long runs start first, and wait while the others take turns.
-    all_plans = sorted(plans(share, options), key=lambda it: not CASES[it.case].is_long)
+    all_plans = list(plans(names, share, options))
+    all_plans.sort(key=lambda it: not CASES[it.case].is_long)
     light = [plan for plan in all_plans if not CASES[plan.case].is_heavy]
     heavy = [plan for plan in all_plans if CASES[plan.case].is_heavy]
     runs = in_processes(measure, light, options.parallel)

@@ -5,7 +5,6 @@ bench/README.md describes the cases.
 """
 
 import argparse
-import os
 import signal
 import tempfile
 import time
@@ -14,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import overload_report
-from busy_host import cpu_quota, own_cpu_cgroup
+from busy_host import can_set_quotas, cpu_quota
 from holders import Holders, SecureCluster, SecureEtcd, SecurePlumeria
 from overload_report import Load
 from pauses import SETTLE_S, our_clusters, progress
@@ -156,9 +155,7 @@ def parse_options() -> Options:
     has_etcd = options.no_etcd or (options.peers / "etcd37").exists()
     if options.case == "arrivals" and not has_etcd:
         parser.error("etcd is missing: run bench/scripts/fetch-peers, or --no-etcd")
-    cgroup = own_cpu_cgroup()
-    has_quotas = cgroup and os.access(cgroup, os.W_OK)
-    if not has_quotas:
+    if not can_set_quotas():
         parser.error("this benchmark needs write access to a CPU cgroup of version 1")
     return options
 

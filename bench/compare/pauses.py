@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from busy_host import Pauses, Process, cpu_quota, own_cpu_cgroup
+from busy_host import Pauses, Process, can_set_quotas, cpu_quota
 from clusters import MEMBERS
 from hangs import HANG_MIN_S, RENEWAL_S
 from holders import Holders, SecureCluster, SecureEtcd, SecurePlumeria
@@ -157,8 +157,7 @@ class Disturbance:
 
     def run(self, case: str, options: Options) -> Iterator[tuple[str, str]]:
         """Yields the name and the result of each system."""
-        cgroup = own_cpu_cgroup()
-        if self.needs_cgroup and not (cgroup and os.access(cgroup, os.W_OK)):
+        if self.needs_cgroup and not can_set_quotas():
             yield "all", "skipped: needs write access to a CPU cgroup of version 1"
             return
         for cluster in self.clusters(options):
