@@ -49,7 +49,6 @@ fn clients_within_the_limit_keep_their_locks_and_those_beyond_it_are_refused() {
     }
 }
 
-/// Spare connections begin at 1,000 clients.
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
 fn many_clients_with_tls_keep_their_locks_in_failovers_a_restart_and_a_rush() {

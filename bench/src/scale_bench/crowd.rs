@@ -12,8 +12,7 @@ use super::sessions::GIVES_WAY;
 use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 use plumeria_tests::program;
 
-/// Connections of one process. A client needs up to three descriptors while it looks for the primary, and a
-/// process may have 20,000 on small systems.
+/// Clients of one process. Each needs a descriptor for every member, and a process may have 20,000 on small systems.
 const CONNECTIONS_EACH: u64 = 5000;
 
 /// An implementation of the client. Python and Node use the one in Rust.
