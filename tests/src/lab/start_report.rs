@@ -77,10 +77,7 @@ impl Return {
             first_ack: value(line, "first_ack_ms").map(|_| time(line, "first_ack_ms")).transpose()?,
             elapsed: time(line, "elapsed_ms")?,
         };
-        // The test of rolling upgrades also reads logs of an older release, which write
-        // "recovered".
-        let opened = line_with(" store opened ").or_else(|| line_with(" store recovered "));
-        let found = match (opened, line_with(" starts without log and state")) {
+        let found = match (line_with(" store opened "), line_with(" starts without log and state")) {
             (Some(line), None) => Some(Found {
                 outcome: value(line, "outcome").unwrap_or_default().to_owned(),
                 snapshot_op: number(line, "snapshot_op")?,

@@ -44,7 +44,7 @@ pub struct Machine {
     pub(super) table: Table,
     pub(super) semaphores: Semaphores,
     pub(super) marks: Marks,
-    /// See [`Machine::has_permits_enabled`].
+    /// Whether the log has had an op for permits or marks. Snapshots then have a format with permits (L36).
     pub(super) has_permits_enabled: bool,
     /// See [`Machine::needed_revision`].
     pub(super) has_teams_enabled: bool,

@@ -48,12 +48,6 @@ pub(crate) struct PermitStatistics {
 }
 
 impl Machine {
-    /// Whether the log has had an op for permits or marks. Then all members know these ops (L36),
-    /// and snapshots have a format with permits.
-    pub fn has_permits_enabled(&self) -> bool {
-        self.has_permits_enabled
-    }
-
     pub(super) fn enable_permits(&mut self) {
         // A version that knows permits also knows values.
         (self.has_permits_enabled, self.has_published) = (true, true);

@@ -66,9 +66,6 @@ impl Sequence {
         for member in self.primary_last().await? {
             member.install(stage.version()).await?;
             member.run(CHECK_CONFIG).await?;
-            if stage == Stage::Earlier && self.mode == Durability::Ring {
-                member.run(&format!("rm {}/current-memory", member.data_dir())).await?;
-            }
             self.restart(member).await?;
         }
         Ok(())

@@ -59,7 +59,7 @@ fn format_8_is_written_from_the_first_op_for_permits_on_and_keeps_its_bytes() {
     assert_eq!(script.machine.snapshot()[7], 3);
     script.apply(&Op::EnablePermits);
     script.restart_from_snapshot();
-    assert!(script.machine.snapshot()[7] == 8 && script.machine.has_permits_enabled());
+    assert!(script.machine.snapshot()[7] == 8 && script.machine.has_permits_enabled);
     assert_eq!(script.mark(2), Reply::Marked(Marked::Yours));
     // Unconfirmed, blocked, held and waiting.
     for now in [Some(true), Some(false), None, None] {
