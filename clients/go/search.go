@@ -113,13 +113,13 @@ func (s *search) outcome(e event) (*wire.Conn, error) {
 // greetSpares makes the greetings that are due. It returns the time until the next one, or until a connection ceases
 // to be live.
 func (s *search) greetSpares() time.Duration {
-	now, wait := time.Now(), never
+	now, wait, resume := time.Now(), never, s.greetingsResume()
 	for _, m := range s.pool.spares {
 		// A second connection to a member that is only slow would take the session's notices away.
 		if s.isLeftLive && m.conn.Member == s.left.Member {
 			continue
 		}
-		if pause := m.nextGreet.Sub(now); pause > 0 {
+		if pause := longer(m.nextGreet.Sub(now), resume.Sub(now)); pause > 0 {
 			wait = shorter(wait, pause)
 		} else if m.asked.IsZero() {
 			s.pool.call(m, s.ask)
@@ -129,6 +129,20 @@ func (s *search) greetSpares() time.Duration {
 		}
 	}
 	return wait
+}
+
+// greetingsResume returns the time before which no greeting is made, because the member that is said to be the new
+// primary is still working on its own. It needs the other members for each commit, and they would spend their CPU time
+// on refusals.
+func (s *search) greetingsResume() time.Time {
+	// The old primary may hang, and the others name it until they notice.
+	if s.left == nil || s.lead.member == s.left.Member {
+		return time.Time{}
+	}
+	if m := s.pool.of(s.lead.member); m != nil && !m.asked.IsZero() {
+		return m.asked.Add(s.patience() / 2)
+	}
+	return time.Time{}
 }
 
 // ask greets a member. It runs in the background.

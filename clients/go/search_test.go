@@ -121,6 +121,10 @@ func TestL32TheSearchDialsTheAddressesOfTheSharedCases(t *testing.T) {
 				s.pool.dials = append(s.pool.dials, &dial{endpoint: addresses(words[1])[0]})
 			case "lead":
 				s.onLead(lead{id, conn.Endpoint}, nil)
+			case "greets":
+				if greets := s.greetingsResume().Before(time.Now()); greets != (words[1] == "1") {
+					t.Errorf("%s: expected %q", head[0], row)
+				}
 			default:
 				for s.tried = nil; !s.hasWayToLead() && s.nextAddress() != ""; {
 					s.tried = append(s.tried, s.nextAddress())

@@ -128,14 +128,16 @@ impl Search {
         let (mut greetings, mut times_ns) = (Vec::new(), Vec::new());
         // A second connection to a member that is only slow would take the sessions' notices away.
         let slow_member = self.live_left().map(|left| left.member);
+        let resume_ns = self.greetings_resume_ns(pool);
         for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != slow_member) {
-            if spare.call.is_none() && now_ns >= spare.progress.next_greeting_ns {
+            let due_ns = spare.progress.next_greeting_ns.max(resume_ns);
+            if spare.call.is_none() && now_ns >= due_ns {
                 (spare.call, spare.progress.greeted_ns) = (Some((Call::Greeting, now_ns)), Some(now_ns));
                 greetings.push(spare.socket);
             }
             times_ns.push(match spare.call {
                 Some((_, sent_ns)) => after(sent_ns, pool.pace.patience()),
-                None => spare.progress.next_greeting_ns,
+                None => due_ns,
             });
         }
 
@@ -147,6 +149,18 @@ impl Search {
         times_ns.extend(self.step.map(|step| after(step.began_ns, self.dial_timeout(pool))));
         self.next_ns = times_ns.into_iter().filter(|time_ns| *time_ns > now_ns).min();
         greetings
+    }
+
+    /// No greeting is sent before this time, because the member that is said to be the new primary is still working on
+    /// its own. It needs the other members for each commit, and they would spend their CPU time on rejections.
+    fn greetings_resume_ns(&self, pool: &Pool) -> u64 {
+        let (Some(left), Some(Lead { member: Some(named), .. })) = (&self.left, &self.lead) else { return 0 };
+        // The old primary may hang, and the others name it until they notice.
+        if *named == left.member {
+            return 0;
+        }
+        let call = pool.spares.iter().find(|spare| spare.peer.member == *named).and_then(|spare| spare.call);
+        call.map_or(0, |(_, sent_ns)| after(sent_ns, pool.pace.patience() / 2))
     }
 
     pub(crate) fn dial_timeout(&self, pool: &Pool) -> Duration {

@@ -174,6 +174,7 @@ mod tests {
                     }
                     assert_eq!(std::mem::take(&mut search.dialled), addresses(expected), "{}", head[0]);
                 }
+                ["greets", yes] => assert_eq!(search.greetings_resume_ns(&pool) <= NOW_NS, yes == "1", "{}", head[0]),
                 _ => panic!("{}: {row:?}", head[0]),
             }
         }

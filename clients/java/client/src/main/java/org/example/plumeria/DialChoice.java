@@ -99,6 +99,21 @@ final class DialChoice {
         return endpoint != null && !pool.dialsOf(endpoint).isEmpty();
     }
 
+    /**
+     * Returns the time before which no greeting is made, because the member that is said to be the new primary is still
+     * working on its own. It needs the other members for each commit, and they would spend their CPU time on rejections.
+     */
+    long greetingsResume() {
+        // The old primary may hang, and the others name it until they notice.
+        if (left == null || lead.member() == left.member()) {
+            return Long.MIN_VALUE;
+        }
+        return pool.of(lead.member())
+                .filter(spare -> !spare.isIdle())
+                .map(spare -> spare.asked + clerk.pace.patience() / 2)
+                .orElse(Long.MIN_VALUE);
+    }
+
     /** Returns the address to dial, unless none is left in this round. */
     Optional<Endpoint> next() {
         List<Endpoint> endpoints = route.endpointsAfter(left);

@@ -62,13 +62,15 @@ final class Search {
     /** Returns the time of the next greeting, or at which a connection ceases to be live. */
     private long greetSpares() {
         long due = Long.MAX_VALUE;
+        long resume = choice.greetingsResume();
         for (Spare spare : pool.spares) {
             // A second connection to a member that is only slow would take the session's notices away.
             if (choice.isLeftLive && choice.left != null && spare.member() == choice.left.member()) {
                 continue;
             }
-            if (clerk.now < spare.nextGreeting) {
-                due = Math.min(due, spare.nextGreeting);
+            long nextGreeting = Math.max(spare.nextGreeting, resume);
+            if (clerk.now < nextGreeting) {
+                due = Math.min(due, nextGreeting);
             } else if (spare.isIdle()) {
                 pool.call(spare, () -> greeting.make(spare.connection), answer -> clerk.keeper.onAnswer(spare, answer));
             }

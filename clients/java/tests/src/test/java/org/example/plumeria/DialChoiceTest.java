@@ -49,6 +49,7 @@ class DialChoiceTest {
                 case "running" -> pool.dials.add(new Dial(endpoint(words[1]), MemberSet.ANY));
                 case "lead" -> choice.onRejection(new Lead(id(words[1]), endpoint(words[2])), null);
                 case "dials" -> assertEquals(row, round(choice), name);
+                case "greets" -> assertEquals(words[1].equals("1"), choice.greetingsResume() <= clerk.now, name);
                 default -> throw new IllegalArgumentException("the row has an unknown kind: " + row);
             }
         }
