@@ -6,8 +6,9 @@ use lock_protocol::{
     ClientIdentity, KeepAlive, LockServiceClient, Notice, Open, Outcome, Refusal, RequestNumber, SESSIONS_IN_CALL_MAX,
     SessionId, SessionProof,
 };
+use rustix::process::Signal;
 
-use crate::cluster::{Client, Cluster, call, context, dial, run, token};
+use crate::cluster::{Client, Cluster, call, context, dial, run, signal, token};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -149,5 +150,21 @@ fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
         cluster.kill(third);
         cluster.kill(primary);
         while attach(&service, Vec::new()).await != Err(Refusal::ViewChanging) {}
+    });
+}
+
+#[test]
+fn l32_a_backup_that_misses_its_primary_holds_an_attach_while_an_election_could_finish() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let primary = cluster.primary().await;
+        let (third, backup) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
+        cluster.kill(third);
+        signal(cluster.pid(primary), Signal::STOP);
+        while attach(&service, Vec::new()).await != Err(Refusal::ViewChanging) {}
+
+        let answer = tokio::time::timeout(Duration::from_secs(2), attach(&service, Vec::new())).await;
+        assert!(answer.is_err(), "{answer:?}");
     });
 }

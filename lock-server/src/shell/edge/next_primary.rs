@@ -13,21 +13,35 @@ use super::Edge;
 const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
 /// The wait is at most the shortest lease divided by this number.
 const NEXT_PRIMARY_PART: u32 = 10;
+/// The same two limits for an attach, whose client asks the other members meanwhile. They are half of the time for which
+/// it counts on a spare connection (L32).
+const ATTACH_MAX: Duration = Duration::from_secs(3);
+const ATTACH_PART: u32 = 5;
 /// Longest wait for the next view while the primary seems to work.
 const NEXT_VIEW_MAX: Duration = Duration::from_millis(100);
 /// A backup does not wait for the next view if its view is younger than this.
 const NEW_VIEW: Duration = Duration::from_secs(1);
 
 impl Edge {
-    /// Like [`Edge::wait_for_primary`] and within the same limit, for a session that has left its
-    /// server. It first waits briefly for the next view. A client often notices the end of a primary
-    /// before this member does, and would be sent back to it.
+    /// Holds an attach until this member can serve it, or can name a primary that it does not miss. A refusal would only
+    /// make the client ask again, and if CPU time is short, those calls keep the members from finishing their election.
+    ///
+    /// It first waits briefly for the next view. A client often notices the end of a primary before this member does,
+    /// and would be sent back to it.
     pub(super) async fn wait_for_next_primary(&self) {
+        if self.pulse.borrow().serving.is_some() {
+            return;
+        }
         let both = async {
             self.wait_for_next_view().await;
-            self.wait_for_primary().await;
+            let mut changes = self.handle.status_changes();
+            let known = changes.wait_for(|status| {
+                let trusts_view = status.serving || self.handle.view_age() < NEW_VIEW;
+                (status.serving && status.is_primary) || (trusts_view && self.has_other_primary(status))
+            });
+            drop(known.await);
         };
-        drop(tokio::time::timeout(self.wait_limit(), both).await);
+        drop(tokio::time::timeout(self.attach_limit(), both).await);
     }
 
     /// Whether this member has not heard from the primary of its view, and that view is not new. It may be cut off,
@@ -37,8 +51,8 @@ impl Edge {
     }
 
     async fn wait_for_next_view(&self) {
-        let (view, is_serving) = (self.view(), self.pulse.borrow().serving.is_some());
-        if !is_serving && self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {
+        let view = self.view();
+        if self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {
             let mut changes = self.handle.status_changes();
             let next = changes.wait_for(|status| status.view.as_ref().is_some_and(|next| next.number > view));
             drop(tokio::time::timeout(NEXT_VIEW_MAX.min(self.wait_limit() / 2), next).await);
@@ -70,5 +84,10 @@ impl Edge {
     fn wait_limit(&self) -> Duration {
         let lease = self.pulse.borrow().shortest_lease;
         lease.map_or(NEXT_PRIMARY_MAX, |lease| NEXT_PRIMARY_MAX.min(lease / NEXT_PRIMARY_PART))
+    }
+
+    fn attach_limit(&self) -> Duration {
+        let lease = self.pulse.borrow().shortest_lease;
+        lease.map_or(ATTACH_MAX, |lease| ATTACH_MAX.min(lease / ATTACH_PART))
     }
 }
