@@ -25,7 +25,8 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
         // These answers already say what to do.
         Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, by_reason(tried).join("; ")),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
-            "check that the members run with TLS, and that a load balancer in front of them has a healthy one"
+            "check that the members run with TLS, and that a load balancer in front of them has a healthy one and is \
+             not full"
         }
         Some(ConnectionFault::Tls(problem)) if !problem.contains("certificate") => "check what runs at that address",
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
@@ -40,9 +41,13 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
 
 /// Whether a member accepts only TLS, while this client has no certificate.
 pub(crate) async fn lacks_certificate(common: &Common) -> bool {
+    common.tls.is_none() && fault_of_endpoints(common).await == Some(ConnectionFault::CertificateMissing)
+}
+
+/// The first fault at the configured addresses that waiting would not cure.
+pub(crate) async fn fault_of_endpoints(common: &Common) -> Option<ConnectionFault> {
     let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();
-    let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(&addresses, common));
-    common.tls.is_none() && matches!(fault.await, Ok(Some(ConnectionFault::CertificateMissing)))
+    tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(&addresses, common)).await.ok().flatten()
 }
 
 /// The first fault at these addresses that waiting would not cure.

@@ -1,14 +1,14 @@
-//! `lockctl members wait`. The wait needs only the members' status, which all versions report.
+//! `lockctl members wait`.
 
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use lock_client::Role;
+use lock_client::{ConnectionFault, Role};
 
 use crate::cluster::differences::rules_warnings;
 use crate::cluster::observer::gather;
 use crate::cluster::status::Cluster;
-use crate::cluster::unreachable::{lacks_certificate, no_cluster};
+use crate::cluster::unreachable::{fault_of_endpoints, no_cluster};
 use crate::options::arguments::Common;
 use crate::options::deployment::Wait;
 use crate::output::failure::{Failure, exit, seconds};
@@ -87,7 +87,7 @@ async fn report_success(cluster: &Cluster, summary: &str, common: &Common) -> Re
     if common.json { print_json(&cluster.status.view) } else { print(&format!("{summary}\n")) }
 }
 
-/// Fails with the lines of `missing` if the time is over, and at once if this client needs a certificate.
+/// Fails with the lines of `missing` if the time is over, and at once if no member can ever answer.
 /// Prints these lines once during a long wait.
 pub(super) async fn check_time(
     cluster: &Cluster,
@@ -98,7 +98,7 @@ pub(super) async fn check_time(
 ) -> Result<(), Failure> {
     static SAID: Once = Once::new();
     let is_over = begun.elapsed() >= timeout;
-    if !cluster.is_answered() && (is_over || (common.tls.is_none() && lacks_certificate(common).await)) {
+    if !cluster.is_answered() && (is_over || is_hopeless(common).await) {
         return Err(no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await);
     }
     if is_over {
@@ -108,6 +108,11 @@ pub(super) async fn check_time(
         SAID.call_once(|| say(&format!("waiting for at most {}: {}", seconds(timeout), missing.join("; "))));
     }
     Ok(())
+}
+
+/// Whether a member needs a certificate that this client lacks, or is too old for it.
+async fn is_hopeless(common: &Common) -> bool {
+    matches!(fault_of_endpoints(common).await, Some(ConnectionFault::CertificateMissing | ConnectionFault::Outdated(_)))
 }
 
 /// Returns what member `id` of a serving cluster still lacks. Returns `None` if the member serves, counts for commits,

@@ -238,3 +238,12 @@ fn two_clusters_at_the_endpoints_are_loud() {
         assert!(stderr.contains(&format!("member 1 at {}", server.endpoint)), "{stderr}");
     }
 }
+
+#[test]
+fn a_wait_for_outdated_members_fails_at_once_with_the_upgrade_step() {
+    let cluster = test_cluster::fake::Cluster::start(3);
+    cluster.control.is_first_version.store(true, std::sync::atomic::Ordering::SeqCst);
+    let (status, _, said) = output(&cluster.addresses().join(","), &["members", "wait", "--timeout=20s"]);
+    assert_eq!(status, 69, "{said}");
+    assert!(said.contains("to 0.1.9 first") && !said.contains("waiting for"), "{said}");
+}

@@ -242,6 +242,9 @@ impl Cluster {
 
     /// Whether the cluster serves an operator's calls, and if not, the reason.
     pub(crate) fn verdict(&self) -> Verdict {
+        if !self.is_answered() {
+            return Verdict { serves: false, lines: vec!["not serving: no member answers".to_owned()] };
+        }
         let Some(view) = &self.status.view else {
             let lines = [vec!["not serving: the cluster has no view yet".to_owned()], self.waits()].concat();
             return Verdict { serves: false, lines };

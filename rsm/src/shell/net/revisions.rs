@@ -63,7 +63,7 @@ impl Revisions {
         (found < needed).then(|| {
             format!(
                 "member {member} does not count, because its version is too old (revision {found}, needed {needed}): \
-                 upgrade it"
+                 upgrade it to 0.1.9 first"
             )
         })
     }
