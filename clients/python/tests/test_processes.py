@@ -1,12 +1,17 @@
 """Forks, signals and the end of a program. A lease of an hour shows that a lock was
 given back and has not just expired."""
 
+import contextlib
+import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
-from support import is_free, until
+from support import is_free, members, until
+
+from plumeria.testing import Cluster
 
 
 def test_a_forked_child_cannot_use_the_lock_of_its_parent(script):
@@ -40,6 +45,52 @@ def test_two_children_of_one_parent_get_different_sessions(script):
             os.waitpid(child, 0)
     """)
     assert program.finish() == ["True", "False"]
+
+
+def connections_of(pid):
+    """The local and remote address of each established TCP connection over IPv4."""
+    files = set()
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            files.add(os.readlink(descriptor))
+    rows = map(str.split, Path(f"/proc/{pid}/net/tcp").read_text().splitlines())
+    own = (row for row in rows if f"socket:[{row[9]}]" in files)
+    return {(local, remote) for _, local, remote, state, *_ in own if state == "01"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_a_forked_child_leaves_the_spare_connections_of_its_parent_intact(script):
+    with Cluster(3) as own:
+        program = script(f"""
+            import logging
+            logging.disable(logging.WARNING)
+            client = plumeria.Client({own.endpoints!r})
+            with client.lock(NAME) as held:
+                input()
+                if not (child := os.fork()):
+                    with client.lock(NAME + "/child"):
+                        pass
+                    client.close()
+                    os._exit(0)
+                print(os.waitpid(child, 0)[1])
+                input()
+                with client.lock(NAME + "/parent"):
+                    print(held.valid)
+                input()
+        """)
+        pid = program.process.pid
+        until(lambda: len(connections_of(pid)) == 3)
+        before = connections_of(pid)
+        program.go_on()
+        assert program.line() == "0"
+
+        own.stop_member(next(m["id"] for m in members(own) if m["role"] == "primary"))
+        program.go_on()
+        assert program.line() == "True"
+        after = connections_of(pid)
+        assert len(after) == 2 and after < before
+        program.go_on()
+        assert program.finish() == []
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
