@@ -92,11 +92,12 @@ pub(crate) struct Connection {
     /// Sessions that wait for room among the calls, by [`Priority`].
     blocked: [VecDeque<SessionId>; 2],
     last_turn: Priority,
-    /// Keep-alives that are not sent yet, each with the boot time from which its answer is late, ns.
-    /// A session adds at most eight before it leaves the server.
-    unsent: VecDeque<(KeepAlive, u64)>,
-    /// Boot time at which each message with keep-alives was sent, and from which its answer is late, ns.
-    renewals: VecDeque<(u64, u64)>,
+    /// Keep-alives that are not sent yet. A session adds at most eight before it leaves the server.
+    unsent: VecDeque<KeepAlive>,
+    /// Boot time at which each unanswered message with keep-alives was sent, ns.
+    renewals: VecDeque<u64>,
+    /// Time after which the answer to such a message is due. A slow answer also raises it for those under way.
+    pub(crate) renewal_due: Duration,
     /// Whether to ask the server for the members.
     pub(crate) needs_view: bool,
     /// Boot time of the question for the members that the server has not answered, and of its due answer, ns.
@@ -136,6 +137,7 @@ impl Connection {
             last_turn: Priority::Normal,
             unsent: VecDeque::new(),
             renewals: VecDeque::new(),
+            renewal_due: SILENCE_MAX,
             needs_view: origin == Origin::Open,
             members_ns: None,
             alert: BTreeSet::new(),
@@ -249,20 +251,19 @@ impl Connection {
         None
     }
 
-    /// Plans to send a keep-alive, whose answer is late from this boot time on, ns.
-    pub(crate) fn renew(&mut self, keep_alive: KeepAlive, late_ns: u64) {
-        self.unsent.push_back((keep_alive, late_ns));
+    /// Plans to send a keep-alive.
+    pub(crate) fn renew(&mut self, keep_alive: KeepAlive) {
+        self.unsent.push_back(keep_alive);
     }
 
     /// The keep-alives to send now.
     pub(crate) fn next_renewal(&mut self, now_ns: u64) -> Option<Vec<KeepAlive>> {
-        if self.renewals.len() >= RENEWALS_MAX {
+        if self.unsent.is_empty() || self.renewals.len() >= RENEWALS_MAX {
             return None;
         }
         let count = self.unsent.len().min(SESSIONS_IN_CALL_MAX);
-        let late_ns = self.unsent.range(..count).map(|(_, late_ns)| *late_ns).min()?;
-        self.renewals.push_back((now_ns, late_ns));
-        Some(self.unsent.drain(..count).map(|(keep_alive, _)| keep_alive).collect())
+        self.renewals.push_back(now_ns);
+        Some(self.unsent.drain(..count).collect())
     }
 
     /// A message with keep-alives was answered. The server answers them in their order.
@@ -356,16 +357,19 @@ impl Connection {
     /// Boot time since which the client has waited for an answer and received nothing, ns.
     fn awaited_since_ns(&self) -> Option<u64> {
         let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
-        let others = self.renewals.front().into_iter().chain(&self.members_ns).map(|(sent_ns, _)| *sent_ns);
-        let oldest_ns = self.calls.values().copied().chain(others).chain(attach_ns).min()?;
+        let status_ns = self.members_ns.map(|(sent_ns, _)| sent_ns);
+        let others = [attach_ns, self.renewals.front().copied(), status_ns].into_iter().flatten();
+        let oldest_ns = self.calls.values().copied().chain(others).min()?;
         Some(oldest_ns.max(self.heard_ns))
     }
 
     /// Boot time from which the connection is late if no answer arrives, ns.
     pub(crate) fn late_ns(&self, pace: &Pace) -> Option<u64> {
         let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
-        let others = self.renewals.iter().chain(&self.members_ns).map(|(_, due_ns)| *due_ns);
-        let due_ns = self.calls.values().copied().chain(others).chain(attach_ns).min()?;
+        let renewal_ns = self.renewals.front().map(|sent_ns| after(*sent_ns, self.renewal_due));
+        let status_ns = self.members_ns.map(|(_, due_ns)| due_ns);
+        let others = [attach_ns, renewal_ns, status_ns].into_iter().flatten();
+        let due_ns = self.calls.values().copied().chain(others).min()?;
         Some(self.lateness.late_ns(due_ns, pace))
     }
 }

@@ -18,7 +18,6 @@ use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::outbox::{Batch, BatchId, Outbox, SUBMISSIONS_IN_FLIGHT};
-use crate::core::pace::renewal_due;
 use crate::core::search::Rejection;
 use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Stage};
@@ -109,16 +108,15 @@ impl Exchange {
         }
     }
 
-    /// Does the periodic work that is due. `spread` is added to all timeouts.
+    /// Does the periodic work that is due.
     ///
     /// # Errors
-    /// Too many keep-alives are unanswered, so the client must leave it.
+    /// Too many keep-alives are unanswered, so the client must leave the server.
     pub(crate) fn on_time(
         &mut self,
         locks: &impl SharedSession,
         now: Clocks,
         connection: &mut Connection,
-        spread: Duration,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         self.sweep_if_due(locks, now_ns, connection);
@@ -137,8 +135,7 @@ impl Exchange {
             if session.unanswered() >= UNANSWERED_MAX {
                 return Err(Departure::failed("it does not answer keep-alives"));
             }
-            let late_ns = now_ns.saturating_add(nanoseconds(renewal_due(&session, spread)));
-            connection.renew(session.keep_alive(now, floor), late_ns);
+            connection.renew(session.keep_alive(now, floor));
         }
         Ok(())
     }

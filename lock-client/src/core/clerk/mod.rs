@@ -40,9 +40,10 @@ use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Origin, Priority};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange};
 use crate::core::outbox::BatchId;
+use crate::core::pace::renewal_due;
 use crate::core::pool::{Pool, SocketId};
 use crate::core::search::Search;
-use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, nanoseconds};
+use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep::Upkeep;
@@ -225,7 +226,6 @@ impl<L: SharedSession> Clerk<L> {
     /// Does what is due for one session, and plans its next visit. A session that has ended is removed instead.
     /// `turn` is set if the session has waited for room on the connection, and is next.
     fn visit(&mut self, now: Clocks, session: SessionId, turn: Option<Priority>, visited: &mut impl FnMut(&L)) {
-        let spread = self.pool.pace.spread();
         let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
         let locks = &**locks;
         let is_over = locks.stage().is_over();
@@ -249,7 +249,7 @@ impl<L: SharedSession> Clerk<L> {
         let mut result = Ok(());
         let mut exchange_ns = None;
         if let (Some(exchange), Some(connection)) = (exchange, &mut self.connection) {
-            result = exchange.on_time(locks, now, connection, spread);
+            result = exchange.on_time(locks, now, connection);
             if result.is_ok() {
                 exchange.send(locks, now.boot_ns, (connection, turn), &mut self.effects);
                 exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, connection));
@@ -296,7 +296,12 @@ impl<L: SharedSession> Clerk<L> {
         self.pool.pace.lease = self.lease();
         let Pool { pace, spares, addresses, .. } = &self.pool;
         let Some(connection) = &mut self.connection else { return };
-        connection.silence_timeout = self.sessions.silence_timeout().unwrap_or(SILENCE_MAX) + pace.spread();
+        // The primary's ticks follow the shortest lease, so that session's times are right for the others too.
+        if let Some(shortest) = self.sessions.shortest() {
+            let session = shortest.session();
+            connection.silence_timeout = session.silence_timeout() + pace.spread();
+            connection.renewal_due = renewal_due(&session, pace.spread());
+        }
         // A probe is useful only if the client can turn to another member when the probe gets no answer.
         let has_others = !spares.is_empty() || addresses.has_other_than(&self.peer);
         connection.probe_interval = has_others.then(|| pace.probe_interval());

@@ -81,10 +81,10 @@ impl<L: SharedSession> Schedule<L> {
         self.leases.first().map(|(lease, _)| *lease)
     }
 
-    /// The silence timeout of the session with the shortest lease.
-    pub(super) fn silence_timeout(&self) -> Option<Duration> {
+    /// The session with the shortest lease.
+    pub(super) fn shortest(&self) -> Option<&L> {
         let (_, id) = self.leases.first()?;
-        Some(self.entries.get(id)?.locks.session().silence_timeout())
+        Some(&self.entries.get(id)?.locks)
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = SessionId> {

@@ -54,6 +54,20 @@ fn l32_answers_on_the_silent_connection_count_and_end_the_search() {
 }
 
 #[test]
+fn l32_a_slow_renewal_gives_more_time_to_those_that_are_already_sent() {
+    connected(|mut script| {
+        script.run_awake(4_500);
+        let [first, _second] = script.stamps()[..] else { panic!("two renewals are unanswered") };
+        script.renew(first, Vec::new());
+        script.welcome_at(2);
+        script.run_awake(4_500);
+        assert!(!script.is_greeting());
+        script.run_awake(500);
+        assert!(script.is_greeting(), "the second has taken twice as long as the first");
+    });
+}
+
+#[test]
 fn l32_a_second_connection_replaces_the_silent_one_only_after_its_attach() {
     connected(|mut script| {
         script.fall_silent();
