@@ -365,7 +365,12 @@ impl Connection {
 
     /// Boot time from which the connection is late if no answer arrives, ns.
     pub(crate) fn late_ns(&self, pace: &Pace) -> Option<u64> {
-        let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
+        // Only the first attach can be late. An overloaded primary gets another after each silence, and would then
+        // cause a new search at once.
+        let attach_ns = match &self.attaching {
+            Some(attaching) if !self.is_primary => Some(attaching.sent_ns),
+            _ => None,
+        };
         let renewal_ns = self.renewals.front().map(|sent_ns| after(*sent_ns, self.renewal_due));
         let status_ns = self.members_ns.map(|(_, due_ns)| due_ns);
         let others = [attach_ns, renewal_ns, status_ns].into_iter().flatten();

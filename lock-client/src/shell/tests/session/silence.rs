@@ -54,6 +54,17 @@ fn l32_answers_on_the_silent_connection_count_and_end_the_search() {
 }
 
 #[test]
+fn l32_a_slow_attach_after_a_silence_starts_no_further_search() {
+    connected(|mut script| {
+        script.fall_silent();
+        script.recover();
+        script.welcome_at(2);
+        script.run_awake(1_000);
+        assert!(!script.is_greeting());
+    });
+}
+
+#[test]
 fn l32_a_slow_renewal_gives_more_time_to_those_that_are_already_sent() {
     connected(|mut script| {
         script.run_awake(4_500);
