@@ -167,11 +167,11 @@ impl Connection {
         self.attach_again_ns.take_if(|again_ns| now_ns >= *again_ns);
     }
 
-    /// Whether to ask the server to attach sessions. The first request is also made without sessions, because its
-    /// answer shows whether the server is the primary.
+    /// Whether to ask the server to attach sessions. Until it serves, it is asked even without sessions, because new
+    /// ones are opened only after its answer.
     pub(crate) fn is_attach_due(&self) -> bool {
         let may_ask = self.attaching.is_none() && self.attach_again_ns.is_none();
-        may_ask && (!self.is_primary || !self.unattached.is_empty())
+        may_ask && (!self.is_serving || !self.unattached.is_empty())
     }
 
     /// Takes as many unattached sessions as fit into one request.

@@ -65,6 +65,18 @@ fn l32_a_slow_attach_after_a_silence_starts_no_further_search() {
 }
 
 #[test]
+fn a_silent_connection_that_recovers_without_sessions_serves_the_waiting_opens() {
+    connected(|mut script| {
+        script.fall_silent();
+        script.client.abandon(script.now);
+        script.settle();
+        script.recover();
+        assert_eq!(script.attach(), []);
+        assert!(script.is_served());
+    });
+}
+
+#[test]
 fn l32_a_slow_renewal_gives_more_time_to_those_that_are_already_sent() {
     connected(|mut script| {
         script.run_awake(4_500);
