@@ -1,6 +1,7 @@
 //! Callers while the cluster has no primary.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lock_client::{Mode, RunOutcome};
@@ -54,11 +55,14 @@ fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
         }];
 
     // Several callers of each kind, so that the primary dies in each phase of a try.
-    let (answers, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let answers = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
+        // The scope waits for the callers, so they must also stop if this thread panics.
+        let running = Arc::new(());
         for attempt in tries.iter().cycle().take(12) {
-            scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
+            let running = Arc::downgrade(&running);
+            scope.spawn(move || {
+                while running.strong_count() > 0 {
                     let (began, (is_in_use, text)) = (Instant::now(), attempt());
                     answers.fetch_add(1, Ordering::Relaxed);
                     assert!(is_in_use || began.elapsed() >= Duration::from_secs(4), "it gave up early: {text}");
@@ -67,7 +71,7 @@ fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
         }
         until("the callers are trying", || answers.load(Ordering::Relaxed) >= 36);
         server.kill(0);
-        is_over.store(true, Ordering::Relaxed);
+        drop(running);
         std::thread::sleep(Duration::from_secs(1));
         server.restart(0);
     });
