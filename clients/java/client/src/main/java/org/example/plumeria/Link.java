@@ -68,8 +68,6 @@ final class Link {
     private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
-
-    private boolean fetchesNotices;
     // Monotonic times.
     private long lastKeepAlive;
     private long busyUntil;
@@ -89,7 +87,16 @@ final class Link {
         clerk.pace.onConnected();
         Threads.CONNECTIONS.execute(() -> clerk.runOrClose(this::read));
         // The first calls get a step of their own. In a new JVM, this one can take so long that they would seem late.
-        clerk.keeper.wake();
+        clerk.after(0, this::sendFirstCalls);
+    }
+
+    /** Also wakes the writer, which repeats the calls that the previous link has left unanswered. */
+    private void sendFirstCalls() {
+        if (isCurrent()) {
+            fetchNotices();
+            onTick();
+            clerk.ticker.plan();
+        }
     }
 
     boolean isCurrent() {
@@ -384,10 +391,6 @@ final class Link {
 
     /** Sends what is due. */
     void onTick() {
-        if (!fetchesNotices) {
-            fetchesNotices = true;
-            fetchNotices();
-        }
         if (clerk.now >= nextKeepAlive()) {
             if (keepAlives.size() == KEEP_ALIVES_MAX) {
                 end(Route.silence());

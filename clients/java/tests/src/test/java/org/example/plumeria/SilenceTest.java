@@ -16,10 +16,13 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import org.example.plumeria.Listener.Change;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Answers.Status;
+import org.example.plumeria.wire.Call;
+import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** What a client does while its only member is paused. */
+/** What a client does if its only member stops answering. */
 class SilenceTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -77,6 +80,20 @@ class SilenceTest {
             assertEquals(List.of(Change.CONNECTED, Change.DISCONNECTED, Change.CONNECTED), changes);
             assertEquals("", client.clerk.keeper.route.failures());
             assertTrue(held.isValid());
+        }
+    }
+
+    /** In the first runs, the JVM is so slow that an earlier tick can send the calls. */
+    @RepeatedTest(value = 20, failureThreshold = 1)
+    void aNewLinkRepeatsTheUnansweredCallsAtOnce() throws Exception {
+        try (Plumeria client = connect(Duration.ofHours(1))) {
+            Clerk clerk = client.clerk;
+            Promise<Status> answer = clerk.get(() -> {
+                clerk.link.end(Route.silence());
+                return clerk.queries.start("", Call.status(), false);
+            });
+            waitUntil(answer::isDone);
+            assertEquals(0, clerk.get(() -> clerk.link.lateness.view), "it has not waited for its first upkeep");
         }
     }
 
