@@ -24,6 +24,9 @@ final class Dial {
     /** The members that may answer. Only the dial of a spare connection names some. */
     final MemberSet wanted;
 
+    /** Whether it waits for a name server. The JDK has no timeout for that, and no way to cancel it. */
+    volatile boolean isResolving;
+
     private volatile @Nullable Connection opening;
     private volatile boolean isCancelled;
 
@@ -34,11 +37,13 @@ final class Dial {
 
     /** Tries all addresses of a name. At the last one it waits longer for the welcome, to keep its place in the queue. */
     Connection run(@Nullable Tls tls, long timeout, long welcomeTimeout) throws IOException {
+        isResolving = true;
         List<? extends SocketAddress> addresses = endpoint.isUnix()
                 ? List.of(UnixDomainSocketAddress.of(endpoint.host()))
                 : Arrays.stream(InetAddress.getAllByName(endpoint.host()))
                         .map(host -> new InetSocketAddress(host, endpoint.port()))
                         .toList();
+        isResolving = false;
         IOException failure = Route.silence();
         for (SocketAddress address : addresses) {
             try {

@@ -96,7 +96,8 @@ final class DialChoice {
                 return true;
             }
         }
-        return endpoint != null && !pool.dialsOf(endpoint).isEmpty();
+        // The lookup of a name can outlast the lease, and another address may lead to the same member.
+        return endpoint != null && pool.dialsOf(endpoint).stream().anyMatch(dial -> !dial.isResolving);
     }
 
     /**

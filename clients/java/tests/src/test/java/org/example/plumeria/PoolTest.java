@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
 import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -11,6 +12,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.DataInputStream;
 import java.io.IOException;
 import java.net.Socket;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.HexFormat;
 import java.util.List;
@@ -23,6 +25,7 @@ import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.MemberSet;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 
 /** Dials and spare connections, with members that the tests play. */
 class PoolTest {
@@ -64,6 +67,35 @@ class PoolTest {
         try (Plumeria client = builder.lease(Duration.ofSeconds(2)).build()) {
             beginSearch(client);
             assertEquals(FakeMember.HELLO_BYTES, first.accept().getInputStream().readAllBytes().length);
+        }
+    }
+
+    /** Connects in a JVM of its own, which can have another source of host names. */
+    static final class Connect {
+        public static void main(String[] endpoints) throws InterruptedException {
+            Plumeria.builder().endpoints(endpoints).connectTimeout(DEADLINE).connect();
+        }
+    }
+
+    @Test
+    void aHintWhoseLookupHangsDoesNotStopTheSearch(@TempDir Path dir) throws Exception {
+        // Each lookup waits for a writer of this pipe.
+        Path hosts = dir.resolve("hosts");
+        run("mkfifo", hosts.toString());
+        Process client = new ProcessBuilder(
+                        Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                        "-Djdk.net.hosts.file=" + hosts,
+                        "--class-path=" + System.getProperty("java.class.path"),
+                        Connect.class.getName(),
+                        first.address,
+                        second.address)
+                .start();
+        try {
+            // NotPrimary as the answer to the first call, with the hint "a:1".
+            first.welcome(1, 11).getOutputStream().write(HexFormat.of().parseHex("0000000a01000901000103613a31"));
+            second.accept();
+        } finally {
+            client.destroyForcibly().waitFor();
         }
     }
 
