@@ -217,7 +217,7 @@ final class Keeper {
         if (search != null) {
             search.onDialFailed(dial, failure);
         } else {
-            upkeep.onDialFailed(failure);
+            upkeep.onDialFailed(dial.endpoint, failure);
         }
     }
 

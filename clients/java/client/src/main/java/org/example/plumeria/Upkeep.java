@@ -151,11 +151,12 @@ final class Upkeep {
         }
     }
 
-    void onDialFailed(IOException failure) {
+    void onDialFailed(Endpoint endpoint, IOException failure) {
         // No call would show this fault before it matters.
         if (Route.isOfTls(failure) && !hasWarned) {
             hasWarned = true;
-            clerk.log(Level.WARNING, "TLS fails on a spare connection, and so would a failover", failure);
+            String text = "TLS fails on the spare connection, and so would a failover: " + endpoint;
+            clerk.log(Level.WARNING, text, failure);
         }
     }
 
