@@ -30,10 +30,11 @@ final class Opener {
     /** Why the client has refused its last new session, or null. */
     private volatile @Nullable String regression;
 
+    /** Call it in a step. */
     Opener(Clerk clerk) {
         this.clerk = clerk;
         settings = clerk.settings;
-        seen = clerk.get(() -> clerk.greatestToken);
+        seen = clerk.greatestToken;
     }
 
     /** Returns a new session that is attached to this connection. */
