@@ -118,3 +118,19 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
     assert_eq!(client.locks("").expect("an answer"), []);
     assert_eq!(client.semaphores("").expect("an answer"), []);
 }
+
+#[test]
+fn workers_that_nest_a_shared_parent_and_their_child_run_together_and_exclude_the_parent() {
+    let server = Server::start();
+    let (workers, other) = (server.connect(), server.connect());
+    let enter = |order| {
+        let acquire = |name: &str, mode| workers.acquire_timeout(name, mode, program::TIMEOUT).expect("it is free");
+        [acquire("orders", Mode::Shared), acquire(&format!("orders/{order}"), Mode::Exclusive)]
+    };
+    let inside: Vec<_> = (0..64).map(enter).collect();
+    assert!(other.try_acquire("orders", Mode::Exclusive).expect("an answer").is_none());
+
+    drop(inside);
+    let _parent = other.acquire_timeout("orders", Mode::Exclusive, program::TIMEOUT).expect("it is free");
+    assert!(workers.try_acquire("orders", Mode::Shared).expect("an answer").is_none());
+}
