@@ -230,7 +230,7 @@ Each of these measurements runs for --duration:
   hand-over   pass one lock between --clients sessions
   failover    with --kill-primary: the longest gap between grants
 
-The following workloads acquire and release locks with default client settings.
+The following workloads acquire and release locks with the libraries' defaults.
 Each runs sequentially and under load (--clients sessions of --tasks each):
   each name once  every acquisition uses a new name
   names move      all sessions choose from the same 2,000 names

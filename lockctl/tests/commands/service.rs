@@ -1,6 +1,6 @@
 //! `lockctl` with a real lock server, for what the test cluster in memory does not implement.
 
-use lock_client::{LockClient, Mode, blocking};
+use lock_client::{LockChange, LockClient, Mode, WatchEvent, blocking};
 use serde_json::Value;
 
 use crate::program;
@@ -117,6 +117,21 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
     assert_eq!(figures["fail_over_gap_ms"], Value::Null);
     assert_eq!(client.locks("").expect("an answer"), []);
     assert_eq!(client.semaphores("").expect("an answer"), []);
+}
+
+#[test]
+fn the_benchmark_releases_the_names_that_it_uses_once() {
+    let server = Server::start();
+    let client = server.connect();
+    let mut watch = client.watch("bench/");
+    assert!(matches!(watch.next(), Some(Ok(WatchEvent::State(_)))));
+    let arguments = ["bench", "--duration", "40ms", "--clients", "1", "--in-flight", "1", "--tasks", "1"];
+    assert_eq!(output(&server.endpoint, &arguments).0, 0);
+
+    // This workload comes first, and acquires at least three locks, one after the other.
+    let is_grant = |event: &Result<_, _>| matches!(event, Ok(WatchEvent::Change(event)) if matches!(event.change, LockChange::Granted(_)));
+    let grants_before_release = watch.take_while(is_grant).count();
+    assert!((1..3).contains(&grants_before_release), "{grants_before_release}");
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Workloads of applications: each use of a lock is an acquire and a release.
 //!
-//! The clients have the default settings, so they decide themselves which locks they cache. Each
+//! The clients have the libraries' default settings, so they cache only hot locks. Each
 //! workload gets new clients, which have learned nothing from the previous one.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use lock_client::{LockClient, Mode, Permit, PermitError, Semaphore};
+use lock_client::{CacheMode, LockClient, Mode, Permit, PermitError, Semaphore};
 use serde::Serialize;
 
 use crate::commands::bench::latency::{Latencies, Latency};
@@ -53,7 +53,9 @@ pub(super) struct Measured {
 
 impl Workload {
     pub(super) async fn measure(self, options: &Bench, clients: &[LockClient]) -> Result<Measured, Failure> {
-        let run = Run { workload: self, names: Names::new(options, clients), clients };
+        // Unlike the libraries, a plain `LockClient` would keep every new lock cached.
+        let clients: Vec<_> = clients.iter().map(|client| client.with_cache_mode(CacheMode::Hot)).collect();
+        let run = Run { workload: self, names: Names::new(options, &clients), clients: &clients };
         let _held = run.held_permits().await?;
         // In this time the clients learn which locks are worth caching.
         run.under_load(options.tasks, options.duration / 2)?;
