@@ -46,6 +46,11 @@ pub(crate) fn find_quickly(_: &CommandProcesses) -> Vec<Descendant> {
     Vec::new()
 }
 
+/// Only a search can tell, because this process adopts no orphans.
+pub(crate) fn has_left_nothing(_: &CommandProcesses, _: &[Pid]) -> bool {
+    false
+}
+
 impl command_processes::Process {
     /// Returns false if the process exists and has not got the signal.
     pub(crate) fn signal(&self, signal: Signal) -> bool {

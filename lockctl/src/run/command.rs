@@ -103,8 +103,17 @@ impl RunningCommand {
     /// Like [`RunningCommand::search`], but usually much cheaper. It can miss processes, and does not know their kinds.
     pub(super) fn search_quickly(&mut self) -> Vec<Descendant> {
         // Only a full search forgets an empty group or session, whose number the kernel can reuse.
-        let knows_other_groups = self.processes.known_groups.iter().any(|it| it.id != self.group());
-        if knows_other_groups { self.search().descendants } else { platform::find_quickly(&self.processes) }
+        if self.knows_other_groups() { self.search().descendants } else { platform::find_quickly(&self.processes) }
+    }
+
+    /// Whether the first process, which must have ended, was certainly the last one. This is much cheaper than a search
+    /// on a host with many processes.
+    pub(super) fn has_left_nothing(&self) -> bool {
+        !self.knows_other_groups() && platform::has_left_nothing(&self.processes, &self.own_children())
+    }
+
+    fn knows_other_groups(&self) -> bool {
+        self.processes.known_groups.iter().any(|it| it.id != self.group())
     }
 
     /// Lets the watchdog end these processes if `lockctl` dies.
@@ -209,9 +218,12 @@ impl RunningCommand {
 
     /// Reaps orphans that became children of this process. Returns the session of each.
     pub(super) fn reap_orphans(&self) -> Vec<Option<Pid>> {
-        let own =
-            [self.group(), self.watchdog.id()].into_iter().chain(self.listener.as_ref().map(TerminalListener::id));
-        platform::reap_orphans(&own.collect::<Vec<_>>())
+        platform::reap_orphans(&self.own_children())
+    }
+
+    /// The children that `lockctl` has started.
+    fn own_children(&self) -> Vec<Pid> {
+        [self.group(), self.watchdog.id()].into_iter().chain(self.listener.as_ref().map(TerminalListener::id)).collect()
     }
 
     /// Ends the helpers and reaps the first process, after which the kernel may reuse the group's number.

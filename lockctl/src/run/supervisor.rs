@@ -263,6 +263,9 @@ impl Supervisor<'_> {
             if !is_recorded {
                 return Ok(false);
             }
+            if self.command.has_left_nothing() {
+                return Ok(true);
+            }
         }
 
         let found = self.command.search();

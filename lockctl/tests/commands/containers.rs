@@ -1,4 +1,4 @@
-//! `lockctl acquire` and `release` in PID namespaces that share a network namespace, like the containers of a pod.
+//! `lockctl` in PID namespaces that share a network namespace, like the containers of a pod.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
@@ -49,6 +49,30 @@ fn a_script_that_sees_the_proc_of_another_namespace_acquires_and_releases() {
         let job = "lockctl acquire --pid $$ $L > token && lockctl release --pid $$ $L; echo $?";
         check(&format!("unshare --pid --kill-child $L -c '{job}'"), "0");
     }
+}
+
+#[test]
+#[cfg(not(plumeria_portable))]
+fn p2_a_run_waits_for_an_orphan_that_a_container_has_adopted() {
+    if !has_containers() {
+        return;
+    }
+    // The first worker has only the group of the command, and the second one only its run id.
+    let script = format!(
+        r#"
+cat > job <<'END'
+$1 /bin/sh -c ': > started; sleep 0.5; echo finished > result' &
+until [ -e started ]; do sleep 0.02; done
+END
+{CONTAINER} timeout 20 sh -c 'touch up; until [ -e end ]; do sleep 0.02; done' &
+await up
+for wrapper in 'env -i' 'timeout 20'; do
+    lockctl run $L -- nsenter --pid=/proc/$!/ns/pid_for_children sh job "$wrapper"
+    cat result; rm -f started result
+done
+touch end; wait"#
+    );
+    check(&script, "finished\nfinished");
 }
 
 #[test]

@@ -63,6 +63,27 @@ fn graceful() -> String {
 }
 
 #[test]
+#[cfg(not(plumeria_portable))]
+fn a_run_that_leaves_nothing_behind_reads_no_files_of_other_processes() {
+    let hides_processes = fs::read_to_string("/proc/self/mounts").expect("it is mounted").contains("hidepid=");
+    if hides_processes || !fs::exists("/proc/self/io").expect("it is mounted") {
+        test_size::skip("this test needs /proc/self/io, and no hidepid");
+        return;
+    }
+    // A search needs at least four reads for each process in its session. A process's counter includes the children
+    // that it has reaped. The new session keeps the containers of other tests away, which would cause a search.
+    let script = r#"
+cat > job <<'END'
+for i in $(seq 200); do sleep 60 & bystanders="$bystanders $!"; done
+reads=$(lockctl run $L -- true && exec sed -n 's/^syscr: //p' /proc/self/io)
+kill $bystanders; wait
+if [ "$reads" -lt 600 ]; then echo few; else echo "$reads"; fi
+END
+setsid --wait sh job"#;
+    crate::shell::check(script, "few");
+}
+
+#[test]
 fn p7_a_slow_compressor_is_listed_and_finishes_under_the_lock() {
     let (server, _client) = Server::serving();
     let backup = Backup::start(&server, "--once-per 1d", BACKUP);

@@ -6,8 +6,11 @@
 use std::collections::{HashMap, HashSet};
 use std::{fs, io, mem};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, set_child_subreaper, waitid};
 
+use super::hidden::HAS_HIDEPID;
+use super::namespaces::may_be_in_other_pid_namespace;
 use super::process::{self, child_has_ended, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, Process, RUN_ID, group_of};
@@ -42,10 +45,44 @@ pub(super) fn walk(command: &CommandProcesses) -> Vec<Process> {
     found
 }
 
+/// Whether a [`search`] would certainly find nothing. Unlike a search, this reads no files of the host's processes.
+///
+/// The first process must have ended, and no other group of the command may be known. `own` are the children that this
+/// process has started.
+pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool {
+    if *HAS_HIDEPID {
+        return false;
+    }
+    let Ok(all) = process::all() else { return false };
+    let (own_group, own_session) = (group_of(getpid()), session_of(getpid()));
+
+    for id in all.into_iter().filter(|id| !own.contains(id)) {
+        // A remaining process is an adopted child or descends from one. That child stays listed until it is reaped.
+        if child_has_ended(id).is_some() {
+            return false;
+        }
+        // But an orphan in another PID namespace, as under `nsenter`, goes to the first process of that namespace. It
+        // can still have a proof by group or run id. The group of `lockctl` has only processes of the caller.
+        if session_of(id) == own_session {
+            let group = group_of(id);
+            if group == Some(command.group) || (group != own_group && may_be_in_other_pid_namespace(id)) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
 /// Makes this process the parent of all descendants that lose theirs. Returns [`Adoption::inherited`].
 pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
     set_child_subreaper(Some(getpid()))?;
-    own_children()
+    if matches!(has_ended_child(), Err(Errno::CHILD)) { Ok(Vec::new()) } else { own_children() }
+}
+
+/// Whether any child waits to be reaped. Fails with `ECHILD` if there are no children. This is much cheaper than
+/// [`own_children`] on a kernel that does not list them.
+fn has_ended_child() -> Result<bool, Errno> {
+    Ok(waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT)?.is_some())
 }
 
 /// The children of this process, including those that wait to be reaped.
@@ -60,6 +97,9 @@ fn own_children() -> io::Result<Vec<Pid>> {
 /// Reaps orphans that became children of this process. `own` are the children that this process has started.
 /// Returns the session of each.
 pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
+    if has_ended_child() == Ok(false) {
+        return Vec::new();
+    }
     let mut sessions = Vec::new();
     for child in own_children().unwrap_or_default() {
         if own.contains(&child) {

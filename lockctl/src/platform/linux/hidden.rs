@@ -12,7 +12,7 @@ use rustix::process::{Pid, geteuid, getpid};
 use super::process::{self, child_has_ended, session_of};
 use crate::platform::command_processes::{Adoption, CommandProcesses, Process, group_of};
 
-static HAS_HIDEPID: LazyLock<bool> = LazyLock::new(|| {
+pub(super) static HAS_HIDEPID: LazyLock<bool> = LazyLock::new(|| {
     let hides = |mount: &str| mount.contains(" /proc proc ") && mount.contains("hidepid=");
     fs::read("/proc/self/mounts").map_or(true, |mounts| String::from_utf8_lossy(&mounts).lines().any(hides))
 });

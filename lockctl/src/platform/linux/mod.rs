@@ -12,7 +12,7 @@ mod watched;
 
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::command_processes::{adopt_orphans, check_visible, reap_orphans};
+pub(crate) use self::command_processes::{adopt_orphans, check_visible, has_left_nothing, reap_orphans};
 pub(crate) use self::descendants::{find, find_quickly};
 pub(crate) use self::namespaces::pid_namespace;
 pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause};

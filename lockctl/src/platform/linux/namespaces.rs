@@ -1,6 +1,11 @@
 //! The PID namespaces of containers. Each is identified by its inode number.
 
 use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use rustix::process::Pid;
 
 /// The inode number of the host's PID namespace, which the kernel defines as `PROC_PID_INIT_INO`.
 const HOST: u64 = 0xEFFF_FFFC;
@@ -10,4 +15,13 @@ pub(crate) fn pid_namespace() -> Option<u64> {
     let target = fs::read_link("/proc/self/ns/pid").ok()?;
     let inode = target.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
     if inode == HOST { None } else { Some(inode) }
+}
+
+/// False if the process is in the PID namespace of this one, is gone, or belongs to another user.
+pub(super) fn may_be_in_other_pid_namespace(process: Pid) -> bool {
+    static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| fs::read_link("/proc/self/ns/pid").ok());
+    match fs::read_link(format!("/proc/{process}/ns/pid")) {
+        Ok(namespace) => Some(namespace) != *OWN,
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied),
+    }
 }

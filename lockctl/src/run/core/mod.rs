@@ -32,6 +32,8 @@
 //! | for the processes that `/proc` hides | parent, adoption |
 //! | on other systems than Linux | group |
 //!
+//! Most commands leave no process behind. `platform::has_left_nothing` recognizes that, and saves the last search.
+//!
 //! A *daemon* is a descendant in another session, once that session has lost its parent. Any other process of the
 //! command is a *worker*.
 //!
