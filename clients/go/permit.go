@@ -1,17 +1,23 @@
 package plumeria
 
-import "example.org/plumeria/clients/go/internal/wire"
+import (
+	"container/list"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
 
 // permits are the permits that a session holds, waits for or releases.
 type permits struct {
 	all map[*permit]struct{}
-	// Those that were abandoned, and whose release has no answer yet.
-	leaving  map[*permit]struct{}
+	// A try must not fail because of the session's own releases, so it waits for the earlier ones. A semaphore's line
+	// has the abandoned permits whose release has no answer yet, and the tries behind them. The values are of type
+	// *permit, and no line is empty.
+	lines    map[string]*list.List
 	byNumber map[uint64]*permit
 }
 
 func newPermits() permits {
-	return permits{all: map[*permit]struct{}{}, leaving: map[*permit]struct{}{}, byNumber: map[uint64]*permit{}}
+	return permits{all: map[*permit]struct{}{}, lines: map[string]*list.List{}, byNumber: map[uint64]*permit{}}
 }
 
 // permit is one user's request for a permit. Like a lock, it has at most one unanswered request. The
@@ -35,23 +41,15 @@ type permit struct {
 	sending     outboxEntry
 	// The server has queued the request (C6).
 	wasQueued bool
-
-	// A try must not fail because of the session's own releases, so it waits for them.
-	releasesAhead []*permit
-	// Tries that wait for the release of this permit.
-	triesBehind []*permit
+	// Its place in the semaphore's line, or nil.
+	place *list.Element
 }
 
 func (p *permit) join() {
 	all := &p.session.permits
 	all.all[p], p.sending.owner = struct{}{}, p
-	if p.inUse != nil {
-		for other := range all.leaving {
-			if other.name == p.name {
-				other.triesBehind = append(other.triesBehind, p)
-				p.releasesAhead = append(p.releasesAhead, other)
-			}
-		}
+	if p.inUse != nil && all.lines[p.name] != nil {
+		p.enterLine()
 	}
 	p.settle()
 }
@@ -59,9 +57,6 @@ func (p *permit) join() {
 // finish ends the wait without a permit, unless it is over.
 func (p *permit) finish(err error) {
 	if p.end(err) {
-		for _, other := range p.releasesAhead {
-			other.triesBehind = without(other.triesBehind, p)
-		}
 		p.abandon()
 	}
 }
@@ -69,8 +64,39 @@ func (p *permit) finish(err error) {
 // abandon releases the permit, whether it was granted or not (L34).
 func (p *permit) abandon() {
 	p.mustRelease = true
-	p.session.permits.leaving[p] = struct{}{}
+	p.enterLine()
 	p.settle()
+}
+
+func (p *permit) enterLine() {
+	lines := p.session.permits.lines
+	if lines[p.name] == nil {
+		lines[p.name] = list.New()
+	}
+	if p.place == nil {
+		p.place = lines[p.name].PushBack(p)
+	}
+}
+
+// leaveLine also starts the tries that have no release ahead of them any more.
+func (p *permit) leaveLine() {
+	if p.place == nil {
+		return
+	}
+	lines := p.session.permits.lines
+	line := lines[p.name]
+	line.Remove(p.place)
+	p.place = nil
+	for line.Len() > 0 {
+		first := line.Front().Value.(*permit)
+		if first.isOver {
+			return
+		}
+		line.Remove(first.place)
+		first.place = nil
+		first.settle()
+	}
+	delete(lines, p.name)
 }
 
 func (p *permit) settle() {
@@ -85,12 +111,7 @@ func (p *permit) settle() {
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)
-		delete(s.permits.leaving, p)
-		for _, try := range p.triesBehind {
-			try.releasesAhead = without(try.releasesAhead, p)
-			try.settle()
-		}
-		p.triesBehind = nil
+		p.leaveLine()
 	}
 	_, due := p.nextStep()
 	s.outbox.setDue(&p.sending, due)
@@ -99,7 +120,7 @@ func (p *permit) settle() {
 func (p *permit) nextStep() (func(*permit) *request, priority) {
 	switch {
 	case p.isPending:
-	case p.number == 0 && !p.isOver && len(p.releasesAhead) == 0:
+	case p.number == 0 && !p.isOver && p.place == nil:
 		return (*permit).ask, asking
 	case p.number != 0 && p.mustRelease:
 		return (*permit).release, freeing

@@ -29,9 +29,75 @@ func TestPermitsAndWaitsThatHaveEndedLeaveNoState(t *testing.T) {
 	expect(t, errorOf(pool.Acquire(within(t, 50*time.Millisecond))), context.DeadlineExceeded, "")
 	check(t, permit.Release())
 	until(t, "no permits", client, func(s *session) bool {
-		return len(s.permits.all)+len(s.permits.leaving)+len(s.permits.byNumber) == 0
+		return len(s.permits.all)+len(s.permits.lines)+len(s.permits.byNumber) == 0
 	})
 	must(pool.WithWeight(3).TryAcquire(ctx))(t)
+}
+
+// joinTry starts a try. The caller has the session's mutex.
+func joinTry(s *session, pool Semaphore) *permit {
+	try := &permit{session: s, Semaphore: pool, wait: newWait(true)}
+	try.join()
+	return try
+}
+
+func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
+	const count = 30
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	pool := client.Semaphore(t.Name(), count)
+	var held []*Permit
+	for i := 0; i < count; i++ {
+		held = append(held, must(pool.Acquire(ctx))(t))
+	}
+
+	// The mutex keeps all requests in the outbox.
+	s := client.current.Load()
+	s.enter()
+	for _, permit := range held {
+		permit.hold.release()
+	}
+	var tries []*permit
+	for range held {
+		joinTry(s, pool).finish(context.Canceled)
+		tries = append(tries, joinTry(s, pool))
+	}
+	places, asks := s.permits.lines[pool.name].Len(), s.outbox.due[asking].Len()
+	s.mu.Unlock()
+	equal(t, places, 2*count)
+	equal(t, asks, 0)
+
+	for _, try := range tries {
+		until(t, "an answer", client, func(*session) bool { return try.isOver })
+		check(t, try.err)
+	}
+	until(t, "no lines", client, func(s *session) bool { return len(s.permits.lines) == 0 })
+}
+
+func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	pool := client.Semaphore(t.Name(), 3)
+	acquire := func() *Permit { return must(pool.Acquire(ctx))(t) }
+	first, second, later := acquire(), acquire(), acquire()
+	// The mutex keeps real answers away.
+	s := client.current.Load()
+	s.enter()
+	answer := func(released *Permit) {
+		released.permit.forget()
+		released.permit.settle()
+	}
+	isDue := func(try *permit) bool { return try.sending.priority == asking }
+
+	first.hold.release()
+	second.hold.release()
+	try := joinTry(s, pool)
+	later.hold.release()
+	due := []bool{isDue(joinTry(s, client.Semaphore(t.Name()+"/other", 1))), isDue(try)}
+	answer(second)
+	due = append(due, isDue(try))
+	answer(first)
+	due = append(due, isDue(try))
+	s.mu.Unlock()
+	equal(t, fmt.Sprint(due), "[true false false true]")
 }
 
 func TestWrongSizesAndSchedulesAreRefused(t *testing.T) {
