@@ -51,15 +51,14 @@ impl Service {
         }
 
         let proofs: Arc<[SessionProof]> = proofs.into();
-        let (silence, asked) = (edge.handle.silent_for(), Instant::now());
+        let was_stuck = edge.handle.silent_for() >= STUCK_AFTER;
         // `find` also attaches each session whose proof is right.
-        let mut found = self.find(&proofs).await?;
-        let may_have_been_stuck = silence + asked.elapsed() >= STUCK_AFTER;
-        if may_have_been_stuck || found.contains(&Found::Later) {
+        let (mut found, silence) = self.find(&proofs).await?;
+        if was_stuck || silence >= STUCK_AFTER || found.contains(&Found::Later) {
             // A replaced primary lacks the newest sessions, and must not draw clients away from its successor. After
             // the confirmation, this member has every session that was opened before the call.
             self.confirm_primary().await?;
-            found = self.find(&proofs).await?;
+            (found, _) = self.find(&proofs).await?;
         }
 
         let mut count = 0;
@@ -97,8 +96,8 @@ impl Service {
     }
 
     /// Attaches the sessions on the replica thread. So each notice either exists before, or is sent to
-    /// this connection.
-    async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<Vec<Found>, Refusal> {
+    /// this connection. Also returns the silence from [`Service::visit_in_turn`].
+    async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<Found>, Duration), Refusal> {
         let (proofs, callbacks) = (Arc::clone(proofs), Arc::clone(&self.edge.callbacks));
         let mailbox = Arc::downgrade(&self.visitor.mailbox);
         let look = move |application: &mut LockApplication| {
@@ -115,14 +114,18 @@ impl Service {
         self.visit_in_turn(look).await
     }
 
+    /// Also returns the longest time for which the replica thread may have been stuck before the visit. The wait for the
+    /// turn does not count, because it is also long at a healthy primary to which all clients reconnect.
     async fn visit_in_turn<T: Send + 'static>(
         &self,
         look: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<(T, Duration), Refusal> {
         let edge = &self.edge;
         let _permit = edge.attaches.acquire().await;
         edge.check_serving()?;
-        edge.handle.visit(look).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
+        let (silence, asked) = (edge.handle.silent_for(), Instant::now());
+        let seen = edge.handle.visit(look).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
+        Ok((seen, silence + asked.elapsed()))
     }
 
     /// Adds the keep-alives to the next tick, and waits for it. Also returns the version of each session's waits, which
@@ -215,7 +218,8 @@ impl Service {
             let has_more = reader.read_page(machine, is_allowed);
             Ok((reader, has_more))
         };
-        self.visit_in_turn(look).await?
+        let (page, _) = self.visit_in_turn(look).await?;
+        page
     }
 
     /// Waits for notices while this member serves. A view change that keeps the primary does not end the
