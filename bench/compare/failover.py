@@ -13,15 +13,12 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TypeVar
 
 from busy_host import can_set_quotas
-from failover_cases import CASES, QUOTA_CLIENTS, Plan, Result, Run
+from failover_cases import CASES, Plan, Result, Run
 from overload_report import summary
 from pauses import progress
 from report import markdown
-
-T = TypeVar("T")
 
 LIGHT_CASES = [name for name, case in CASES.items() if not case.is_heavy]
 # Each run has a process, because it needs namespaces of its own.
@@ -45,7 +42,7 @@ class Options(argparse.Namespace):
     libraries: str | None
     rounds: int
     clients: int | None
-    idle: float | None
+    quota: float
     down: float
     parallel: int
 
@@ -55,43 +52,15 @@ class Options(argparse.Namespace):
         return (self.libraries or default).split(",")
 
 
-def plans(names: list[str], idle_share: float, options: Options) -> Iterator[Plan]:
+def plans(names: list[str], options: Options) -> Iterator[Plan]:
     """Round by round, so that the cases with many clients do not all overlap."""
     for name in names * options.rounds:
         case, libraries = CASES[name], options.libraries_of(name)
         is_shared = not (case.has_quota or case.is_heavy)
-        clients = options.clients or case.clients
+        clients, quota = options.clients or case.clients, options.quota / 100
         for group in [libraries] if is_shared else [[it] for it in libraries]:
             for programs in options.folders:
-                yield Plan(name, programs, group, clients, idle_share, options.down)
-
-
-def in_processes(
-    work: Callable[[Plan], T], batch: list[Plan], parallel: int
-) -> list[T]:
-    with PROCESSES.Pool(parallel, maxtasksperchild=1) as pool:
-        results = pool.map(work, batch, chunksize=1)
-        # The end of the context would interrupt the idle processes.
-        pool.close()
-        pool.join()
-    return results
-
-
-def measure_idle_share(plan: Plan) -> float:
-    with ExitStack() as stack:
-        return Run(stack, plan).idle_share()
-
-
-def idle_share(options: Options) -> float:
-    """The base of all quotas. It is measured once, with the first directory."""
-    if options.idle:
-        return options.idle / 100
-    libraries = options.libraries_of("quota")[:1]
-    clients = options.clients or QUOTA_CLIENTS
-    plan = Plan("quota", options.folders[0], libraries, clients, 0, 0)
-    (share,) = in_processes(measure_idle_share, [plan], 1)
-    print(f"The idle primary uses {share * 100:.2f} % of a core (--idle).")
-    return share
+                yield Plan(name, programs, group, clients, quota, options.down)
 
 
 def measure(plan: Plan) -> list[Result]:
@@ -110,6 +79,15 @@ def measure(plan: Plan) -> list[Result]:
     except Exception:
         progress(plan.case, plan.programs.name, f"FAILED\n{traceback.format_exc()}")
         return []
+
+
+def in_processes(batch: list[Plan], parallel: int) -> list[list[Result]]:
+    with PROCESSES.Pool(parallel, maxtasksperchild=1) as pool:
+        results = pool.map(measure, batch, chunksize=1)
+        # The end of the context would interrupt the idle processes.
+        pool.close()
+        pool.join()
+    return results
 
 
 def table(results: list[Result]) -> str:
@@ -133,11 +111,11 @@ def parse_options() -> Options:
     add("--libraries", help="go,rust,java by default, and go in the cases crowd*")
     add("--rounds", type=int, default=5)
     add("--clients", type=int, help="in each library; the default depends on the case")
-    add("--idle", type=float, help="base of the quotas, in percent of a core")
+    add("--quota", type=float, default=0.8, help="of a member, in percent of a core")
     add("--down", type=float, default=600, help="seconds of 'down' and 'tunnel'")
     add("--parallel", type=int, default=40, help="most runs at a time, except crowd*")
     options = parser.parse_args(namespace=Options())
-    for name in ("rounds", "clients", "idle", "down", "parallel"):
+    for name in ("rounds", "clients", "quota", "down", "parallel"):
         if (value := getattr(options, name)) is not None and value <= 0:
             parser.error(f"--{name} must be positive")
     for case in options.cases.split(","):
@@ -161,14 +139,13 @@ def main() -> int:
     if not can_set_quotas() and any(CASES[it].has_quota for it in names):
         print("The quota cases are skipped: they need a CPU cgroup of version 1.")
         names = [it for it in names if not CASES[it].has_quota]
-    share = idle_share(options) if any(CASES[it].has_quota for it in names) else 0
     # The long runs start first, and wait while the others take turns.
-    all_plans = list(plans(names, share, options))
+    all_plans = list(plans(names, options))
     all_plans.sort(key=lambda it: not CASES[it.case].is_long)
     light = [plan for plan in all_plans if not CASES[plan.case].is_heavy]
     heavy = [plan for plan in all_plans if CASES[plan.case].is_heavy]
-    runs = in_processes(measure, light, options.parallel)
-    runs += in_processes(measure, heavy, 1)
+    runs = in_processes(light, options.parallel)
+    runs += in_processes(heavy, 1)
     print(table([result for run in runs for result in run]))
     if failed := runs.count([]):
         print(f"{failed} of {len(runs)} runs failed, and are missing from the table.")

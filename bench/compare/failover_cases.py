@@ -40,8 +40,8 @@ class Plan:
     libraries: list[str]
     # Holders in each library.
     clients: int
-    # The share of a core that the primary needs for the renewals of an idle cluster.
-    idle_share: float
+    # The share of a core that each member gets in the cases with a quota.
+    quota: float
     down_s: float
 
 
@@ -105,12 +105,6 @@ class Run:
         # This comes last, because a fault that misses the primary would cost no lock.
         self.cluster.wait()
 
-    def idle_share(self) -> float:
-        self.settle()
-        before = self.cluster.cpu_us()[self.cluster.primary]
-        time.sleep(STEADY_S)
-        return (self.cluster.cpu_us()[self.cluster.primary] - before) / STEADY_S / 1e6
-
     def measure(self) -> Iterator[Result]:
         for name, fault in self.case.faults.items():
             self.settle()
@@ -169,11 +163,10 @@ def kill(run: Run, after_primary: int = 0) -> Iterator[None]:
     cluster.members[member] = cluster.start(member)
 
 
-def kill_under_quota(run: Run, multiple: float) -> Iterator[None]:
-    """The quota is a multiple of the CPU time that the idle primary needs."""
+def kill_under_quota(run: Run) -> Iterator[None]:
     cluster = run.cluster
     backups = [it for n, it in enumerate(cluster.members) if n != cluster.primary]
-    with cpu_quota(backups, multiple * run.plan.idle_share):
+    with cpu_quota(backups, run.plan.quota):
         yield from kill(run)
 
 
@@ -228,7 +221,7 @@ class Case:
     impair: Callable[[Run], None] | None = None
     # Runs just before a fault. Its dials do not count as the fault's.
     prepare: Callable[[Run], None] | None = None
-    # Whether the case needs `Plan.idle_share`, and so a cluster for each library.
+    # Whether the case uses `Plan.quota`, and so a cluster for each library.
     has_quota: bool = False
     # Whether the steady state lasts for `Plan.down_s`.
     is_long: bool = False
@@ -239,16 +232,9 @@ class Case:
 QUOTA_CLIENTS = 250
 CASES = {
     "down": Case({"": partial(kill, after_primary=1)}, is_long=True),
-    "quota": Case(
-        {"": partial(kill_under_quota, multiple=0.6)},
-        clients=QUOTA_CLIENTS,
-        has_quota=True,
-    ),
+    "quota": Case({"": kill_under_quota}, clients=QUOTA_CLIENTS, has_quota=True),
     "quota-haproxy": Case(
-        {"": partial(kill_under_quota, multiple=0.8)},
-        routes.haproxy,
-        clients=QUOTA_CLIENTS,
-        has_quota=True,
+        {"": kill_under_quota}, routes.haproxy, clients=QUOTA_CLIENTS, has_quota=True
     ),
     "hang-nginx": Case({"": hang}, routes.nginx, clients=84),
     "dropped-kill": Case({"": kill}, prepare=drop_idle_connections),
