@@ -24,6 +24,7 @@ pub use crate::shell::clerk::ClerkThread;
 pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
 pub use crate::shell::locks::receipt::Receipt;
+pub use crate::shell::locks::unused::Unused;
 pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use lock_protocol::{Condition, phrases};
@@ -35,8 +36,9 @@ use futures::future::{Either, select};
 
 use crate::core::session::DEFAULT_LEASE;
 use crate::shell::background::Background;
+use crate::shell::locks::tries;
 use crate::shell::validity;
-use crate::{ClaimError, FencingToken, LockClient, LockGuard, OnceError, Run, Ticket, TransferError};
+use crate::{ClaimError, FencingToken, LockClient, LockGuard, Mode, OnceError, Run, Ticket, TransferError};
 
 /// Lets the client's clerk run on this thread. The client still has a connection of its own.
 #[must_use]
@@ -51,6 +53,20 @@ pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Bu
 pub fn start_hooks_without_io(client: &LockClient) {
     if !client.is_inherited() {
         client.parts().releaser.start(client.shared(), Background::without_io);
+    }
+}
+
+/// Marks this lock of the client. Returns `None` if no such lock can exist.
+pub fn unused(client: &LockClient, name: &str) -> Option<Unused> {
+    client.wanted(name).ok().map(|wanted| Unused::new(wanted.local()))
+}
+
+/// Resolves when an acquire of these locks waits, and the primary says that another session uses one of them.
+pub async fn until_used_elsewhere(client: &LockClient, locks: &[(&str, Mode)]) {
+    match client.locals(locks) {
+        Ok((_wanted, locals)) => tries::until_used_elsewhere(&client.parts().locks, &locals).await,
+        // The acquire reports the error.
+        Err(_) => std::future::pending().await,
     }
 }
 

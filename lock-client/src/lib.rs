@@ -198,8 +198,8 @@ pub use crate::error::{
 };
 pub use crate::shell::connection::cluster::ClusterIdentity;
 pub use crate::shell::hooks::releaser::Revocation;
-pub use crate::shell::locks::acquire::TRY_WAIT;
 pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
+pub use crate::shell::locks::tries::TRY_WAIT;
 pub use crate::shell::state::{SessionState, StateChange};
 pub use crate::shell::validity::Loss;
 #[doc(hidden)]

@@ -58,6 +58,8 @@ bug_switch::known_bugs! {
         GraceIgnoresEviction = "grace-ignores-eviction",
         /// C14: a suspended client resumes on an answer that is so old that its session may have expired.
         GraceIgnoresExpiry = "grace-ignores-expiry",
+        /// L45: the client tells the primary that it uses a lock that it has only cached.
+        CachedIsInUse = "cached-is-in-use",
     }
 }
 
@@ -118,6 +120,7 @@ mod tests {
         (Mutant::GraceIgnoresForce, session::grace::c14_a_forced_release_during_the_suspension_loses_the_guard),
         (Mutant::GraceIgnoresEviction, session::grace::c14_the_end_of_the_session_loses_a_suspended_guard),
         (Mutant::GraceIgnoresExpiry, session::grace::c14_an_answer_whose_own_lease_is_over_confirms_nothing),
+        (Mutant::CachedIsInUse, lock::l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts),
     ];
 
     #[test]

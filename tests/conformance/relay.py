@@ -14,7 +14,7 @@ from functools import partial
 from cluster import PORT
 
 # Numbers of calls.
-SUBMIT, RENEW, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS = 1, 25, 26, 27, 38
+SUBMIT, RENEW, RENEW_WAITS, LIST_WAITS, FETCH_MAIL = 1, 25, 27, 38, 40
 AUXILIARY = 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
@@ -114,8 +114,8 @@ class Relay:
                     break
                 if body[at] == SUBMIT and self.delay_s:
                     time.sleep(self.delay_s)
-                if body[at] == FETCH_NOTICES:
-                    body = body[: at + 1] + b"\0\0"
+                if body[at] == FETCH_MAIL:
+                    body = body[: at + 1] + b"\0\0\0"
                 # A client that learned the member's address could avoid the relay.
                 body = body.replace(self._member_address, self.address.encode())
                 client.sendall(len(body).to_bytes(4, "big") + body)

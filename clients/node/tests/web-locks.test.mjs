@@ -75,6 +75,16 @@ test('ifAvailable calls the callback with null if the lock is in use', async ({ 
   });
 });
 
+test('a request with ifAvailable keeps its place before later requests', async ({ locks, name }) => {
+  const order = [];
+  await Promise.all([
+    locks.request(name, { ifAvailable: true }, (lock) => order.push(lock ? 'try' : 'failed')),
+    locks.request(name, () => order.push('second')),
+    locks.request(name, () => order.push('third')),
+  ]);
+  assert.deepEqual(order, ['try', 'second', 'third']);
+});
+
 test('an aborted signal rejects with its reason, even for a cached lock', async ({ open, name }) => {
   const locks = await open({ cache: true });
   await locks.request(name, () => {});

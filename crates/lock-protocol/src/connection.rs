@@ -3,7 +3,7 @@
 //! ```text
 //! client                                     primary
 //!   attach(sessions and their nonces)  ──▶
-//!   fetch_notices()                    ──▶   answers when it has notices; the client asks again
+//!   fetch_mail()                       ──▶   answers when it has notices; the client asks again
 //!   renew(keep-alives)                 ──▶   answers after the next tick
 //!   submit, open, close, ...           ──▶
 //! ```
@@ -14,7 +14,7 @@ use crate::{Notice, Refusal, Renewed, SessionId};
 
 /// Most sessions in one call of `attach` or `renew`.
 pub const SESSIONS_IN_CALL_MAX: usize = 4096;
-/// Longest time for which a member holds back the answer to `fetch_notices`, ms.
+/// Longest time for which a member holds back the answer to `fetch_mail`, ms.
 pub const NOTICE_WAIT_MAX_MS: u64 = 600_000;
 
 /// Proves that a session belongs to the client (L30).

@@ -80,8 +80,9 @@
 //!   (`lock-client/src/core/exchange.rs`)
 //! - **L17, flush first.** The client gives back a used lock only after the owner's revoke hook has
 //!   succeeded. (`lock-client/src/core/cache/mod.rs`)
-//! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
-//!   server has queued the client. (`lock-client/src/shell/locks/acquire.rs`)
+//! - **L18, try.** A try reports "in use" only if the client itself still needs the lock, the
+//!   server has queued the client, or the server has found the lock in use (L45).
+//!   (`lock-client/src/shell/locks/tries.rs`)
 //! - **L19, lock sets.** A lock set has one place in all its queues, holds nothing while it waits,
 //!   and is granted in one op. (`lock-server/src/core/machine/sets.rs`)
 //! - **L20, request window.** The server executes a request number at most once, and only if it
@@ -143,6 +144,9 @@
 //! - **L44, restored reservations.** A restore keeps the reservations of its source with new tokens. No take or
 //!   extension succeeds during its wait, which covers the promises in that source.
 //!   (`lock-server/src/core/machine/reservations/restore.rs`)
+//! - **L45, question.** `is_in_use` returns true only if, at some moment during the call, one of the locks was reserved
+//!   or an application held a conflicting guard under a live lease. So a try that begins after a release never fails
+//!   because of that use. (`lock-server/src/core/primary/questions.rs`, `lock-client/src/core/cache/questions.rs`)
 //!
 //! # Limits
 //!
@@ -168,6 +172,7 @@ mod notice;
 mod permit;
 pub mod phrases;
 mod query;
+mod question;
 mod recovery;
 pub mod reservation;
 mod service;
@@ -196,6 +201,7 @@ pub use members::{About, MemberChange};
 pub use notice::{NOTICES_MAX, Notice};
 pub use permit::{PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
 pub use query::{Activity, Holder, LockEntry, PAGE_MAX_ENTRIES, Query, QueryAnswer, RetainedLocks, Waiter};
+pub use question::{Mail, QUESTIONS_MAX, QUESTIONS_REVISION, Question};
 pub use recovery::{
     DeadSession, GroupName, PendingRecovery, RECOVERIES_MAX, RECOVERY_TIMEOUT, Recoverer, RecoveryAnswer,
     RecoveryGroup, RecoveryReport, RecoveryStep, RecoveryToken,

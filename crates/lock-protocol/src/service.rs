@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::history::HistoryQuery;
 use crate::{
     About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
-    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LocksPage, Mark,
-    Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges,
-    Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits, RenewedSessions,
-    RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark, Submission, Usage,
+    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LockSet,
+    LocksPage, Mail, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession,
+    Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits,
+    RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark,
+    Submission, Usage,
 };
 
 /// Why a server rejected a request. Some variants guarantee that nothing was executed. For the others, the client
@@ -120,7 +121,8 @@ pub trait LockService {
     /// Renews the leases of several sessions. The server answers after the next tick.
     async fn renew(keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal>;
     /// Waits for notices to the sessions of this connection. The list is empty after
-    /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
+    /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once. Only clients of
+    /// version 0.1.9 use it in place of `fetch_mail`.
     async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
     /// Like `renew`, with the version of each session's waits.
     async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
@@ -151,6 +153,12 @@ pub trait LockService {
     async fn retired_history(query: HistoryQuery) -> Result<(), Refusal>;
     /// Lists the queued acquires of a session, without an op (L11).
     async fn list_waits(session: SessionId) -> Result<SessionWaits, Refusal>;
+    /// Returns true if another session is known to use one of these locks in a conflicting mode, or if one is reserved
+    /// against this session (L45). It asks the holders, and waits for their answers for up to a second.
+    async fn is_in_use(session: SessionId, locks: LockSet) -> Result<bool, Refusal>;
+    /// Like `fetch_notices`, but also returns questions. `in_use` has the numbers of the questions in the previous
+    /// response whose answer is yes. The answer to all others is no.
+    async fn fetch_mail(in_use: Vec<u64>) -> Result<Mail, Refusal>;
 }
 
 #[cfg(test)]

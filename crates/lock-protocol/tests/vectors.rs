@@ -260,6 +260,19 @@ fn waits(vectors: &mut Vectors) {
         .answer("fetch_notices/lost", Answer::FetchNotices(Ok(vec![SessionNotices { session, notices: Vec::new() }])));
 }
 
+fn questions(vectors: &mut Vectors) {
+    let session = SESSION;
+    let locks = LockSet::new([(name("a"), Mode::Exclusive), (name("b"), Mode::Shared)]).expect("two locks");
+    vectors.call("is_in_use", Call::IsInUse { session, locks });
+    vectors.answer("is_in_use", Answer::IsInUse(Ok(true)));
+
+    let notices = vec![Notice::Revoke { name: name("a"), token: TOKEN, target: None }];
+    let questions = vec![Question { number: 130, session, name: name("b"), mode: Mode::Shared }];
+    vectors.call("fetch_mail", Call::FetchMail { in_use: vec![5, 128] });
+    let mail = Mail { notices: vec![SessionNotices { session, notices }], questions };
+    vectors.answer("fetch_mail", Answer::FetchMail(Ok(mail)));
+}
+
 fn failed_job() -> Job {
     let ClientIdentity { client, host, pid } = identity();
     let period = Period::new(1_800_000_000_000, 1_800_003_600_000).expect("a period");
@@ -499,7 +512,7 @@ fn reserved_permit() -> Reservation {
 
 #[test]
 fn the_published_vectors_have_the_bytes_of_the_messages() {
-    check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs]);
+    check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs, questions]);
     check(OPERATOR_FILE, &[jobs, owners]);
     check(TRANSFER_FILE, &[transfers]);
     check(RESERVATION_FILE, &[reservation_calls, reservation_answers, reservation_listings]);

@@ -23,7 +23,7 @@ pub const VERSION: u16 = 1;
 /// Revision of the messages within [`VERSION`]. A later revision only adds calls and variants, so a
 /// side may use them only if the other side has their revision.
 ///
-/// - 11: dials that ask for particular members ([`Hello::wanting`])
+/// - 11: dials that ask for particular members ([`Hello::wanting`]), and the calls `is_in_use` and `fetch_mail`
 pub const REVISION: u32 = 11;
 /// Oldest revision of a member that can be dialled, which is that of versions 0.1.7 to 0.1.9.
 pub const REVISION_MIN: u32 = 10;

@@ -131,7 +131,7 @@ impl LockClient {
         Ok(self.parts().locks.table.local(name)?)
     }
 
-    pub(super) fn wanted(&self, name: &str) -> Result<Wanted<'_>, AcquireError> {
+    pub(crate) fn wanted(&self, name: &str) -> Result<Wanted<'_>, AcquireError> {
         Ok(Wanted::new(&self.parts().locks, self.local(name)?))
     }
 
@@ -151,8 +151,8 @@ impl LockClient {
 
     /// Acquires the lock if it is free, or returns `None` if it is in use.
     ///
-    /// A lock that another client has merely cached counts as free, because it is handed over within
-    /// [`crate::TRY_WAIT`] of the server's reply.
+    /// A lock that another client has merely cached counts as free, and is handed over. If its holder does not respond,
+    /// the call returns `None` after [`crate::TRY_WAIT`].
     ///
     /// # Errors
     /// See [`AcquireError`]. `Timeout` means that no primary could report whether the lock is in use. This

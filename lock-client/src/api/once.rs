@@ -14,6 +14,7 @@ use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::unused::Unused;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 
@@ -144,6 +145,9 @@ impl LockClient {
     /// See [`OnceError`]. The caller must not run the job.
     pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
         let name = name.as_ref();
+        // If the period turns out to be done, no job runs, so another caller must not take this guard for an active run.
+        let wanted = self.wanted(name)?;
+        let _unused = Unused::new(wanted.local());
         while let Some(mut guard) = self.try_acquire(name, Mode::Exclusive).await? {
             guard.set_outage_grace(request.grace);
             // The lease can run out between the grant and this step.

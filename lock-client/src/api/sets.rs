@@ -8,7 +8,7 @@ use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::locks::acquire::{Wanted, attempt, has_local_user, with_timeout};
+use crate::shell::locks::acquire::{Wanted, has_local_user, with_timeout};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Cells;
 use crate::shell::locks::sets;
@@ -78,11 +78,11 @@ impl LockClient {
         if has_local_user(shared, &locals) {
             return Ok(None);
         }
-        attempt(locks, &locals, sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode)).await
+        sets::attempt_all(locks, &locals, self.cache_mode).await
     }
 
     /// The first part of the result must be dropped after the second.
-    fn locals<N: AsRef<str>>(
+    pub(crate) fn locals<N: AsRef<str>>(
         &self,
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<(Vec<Wanted<'_>>, Cells), AcquireError> {

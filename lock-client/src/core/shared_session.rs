@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::DerefMut;
 use std::time::Duration;
 
-use lock_protocol::{DeadSession, FencingToken, LockName, Outcome, Refusal, Request, RequestNumber, SessionEnd};
+use lock_protocol::{DeadSession, FencingToken, LockName, Mode, Outcome, Refusal, Request, RequestNumber, SessionEnd};
 
 use crate::core::cache::{CachedLock, Step};
 use crate::core::outbox::Outbox;
@@ -86,6 +86,9 @@ pub(crate) trait LockTable {
         make: bool,
         decide: impl FnOnce(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>) -> R,
     ) -> Option<R>;
+
+    /// The answer to a [`lock_protocol::Question`] about this lock.
+    fn is_in_use_against(&self, name: &LockName, mode: Mode) -> bool;
 
     /// As [`LockTable::step`], for every lock that the client knows.
     fn step_all(&self, decide: impl FnMut(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>));

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use lock_protocol::{
-    FencingToken, LockName, LockSet, Mode, PermitSize, RecoveryGroup, RecoveryToken, SessionId, Ticket, TicketSecret,
+    FencingToken, LockName, LockSet, Mode, PermitSize, Question, RecoveryGroup, RecoveryToken, SessionId, Ticket,
+    TicketSecret,
 };
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -201,6 +202,12 @@ impl SimulatedClient {
         self.set_clocks(now);
         self.has_event = true;
         self.clerk.on_event(now, event);
+    }
+
+    /// The numbers of the questions that the clerk would answer with yes.
+    pub fn answer(&mut self, now: Clocks, questions: &[Question]) -> Vec<u64> {
+        self.set_clocks(now);
+        self.clerk.answer(questions)
     }
 
     /// Sets the random number, from 0 to 1, that orders this client among the others. The default is 0.

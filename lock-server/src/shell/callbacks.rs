@@ -64,6 +64,11 @@ impl Callbacks {
         self.stops.subscribe()
     }
 
+    /// The mailbox of the session's connection, if it has one.
+    pub(crate) fn mailbox(&self, session: SessionId) -> Option<Arc<Mailbox>> {
+        self.ways.lock().get(&session)?.mailbox.upgrade()
+    }
+
     /// Calls the client. At the end of the call, `ended` receives whether the client has
     /// fetched the notices. Returns false, and does nothing, if the session has no connection.
     pub(crate) fn notify(
@@ -72,8 +77,7 @@ impl Callbacks {
         notices: Vec<Notice>,
         ended: impl FnOnce(bool) + Send + 'static,
     ) -> bool {
-        let mailbox = self.ways.lock().get(&session).and_then(|way| way.mailbox.upgrade());
-        let Some(mailbox) = mailbox else {
+        let Some(mailbox) = self.mailbox(session) else {
             self.counters.callback(Callback::NotConnected);
             return false;
         };

@@ -1,4 +1,4 @@
-//! The notices that wait for one connection, until its client fetches them.
+//! The notices and questions that wait for one connection, until its client fetches them.
 //!
 //! Why its size is limited: the revoker and the retryer each make at most one call to a session at a
 //! time, and a call ends when it is fetched or [`CALL_TIMEOUT`] has passed.
@@ -9,19 +9,24 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Instant;
 
-use lock_protocol::{NOTICES_MAX, SessionNotices};
+use lock_protocol::{LockName, Mail, Mode, NOTICES_MAX, SessionId, SessionNotices};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
-use crate::core::primary::CALL_TIMEOUT;
+use crate::core::primary::{CALL_TIMEOUT, Questions};
 
 /// Receives whether the notices of a call were passed to the client.
 pub(crate) type Ended = Box<dyn FnOnce(bool) + Send>;
+
+/// Gets a message if the answer to a question is yes.
+type Asker = mpsc::Sender<()>;
 
 /// The calls that wait for one connection.
 #[derive(Default)]
 pub(crate) struct Mailbox {
     letters: Mutex<VecDeque<Letter>>,
+    /// `None` until the client has shown that it answers questions, which those of version 0.1.9 do not.
+    questions: Mutex<Option<Questions<Asker>>>,
     arrived: Notify,
 }
 
@@ -43,27 +48,50 @@ impl Mailbox {
         self.arrived.notify_one();
     }
 
-    /// Waits until there are notices. The caller may drop this future.
+    /// Asks the session whether it uses this lock in a mode that conflicts with this one.
+    pub(crate) fn ask(&self, session: SessionId, name: LockName, mode: Mode, asker: Asker) {
+        if let Some(questions) = &mut *self.questions.lock() {
+            questions.ask(session, name, mode, asker);
+            self.arrived.notify_one();
+        }
+    }
+
+    /// See [`Questions::on_answers`].
+    pub(crate) fn on_answers(&self, in_use: &[u64]) {
+        let askers = self.questions.lock().get_or_insert_default().on_answers(in_use);
+        for asker in askers {
+            // This fails only if the asker has gone, or has another holder's "yes".
+            asker.try_send(()).ok();
+        }
+    }
+
+    fn unsent_questions(&self) -> usize {
+        self.questions.lock().as_ref().map_or(0, Questions::unsent)
+    }
+
+    /// Waits until there are notices or questions. The caller may drop this future.
     pub(crate) async fn wait(&self) {
-        while self.letters.lock().is_empty() {
+        while self.unsent_questions() == 0 && self.letters.lock().is_empty() {
             self.arrived.notified().await;
         }
     }
 
-    /// Whether [`Mailbox::take`] would return more than this number of notices.
+    /// Whether [`Mailbox::take`] would return more than this number of notices and questions.
     pub(crate) fn has_more_than(&self, most: usize) -> bool {
-        self.letters.lock().iter().take(most + 1).map(|letter| letter.notices.notices.len()).sum::<usize>() > most
+        let notices: usize = self.letters.lock().iter().take(most + 1).map(|letter| letter.notices.notices.len()).sum();
+        notices + self.unsent_questions() > most
     }
 
-    /// Takes the oldest calls, with less than twice [`NOTICES_MAX`] notices.
-    pub(crate) fn take(&self) -> Vec<SessionNotices> {
+    /// Takes the questions, and the oldest calls with less than twice [`NOTICES_MAX`] notices.
+    pub(crate) fn take(&self) -> Mail {
+        let questions = self.questions.lock().as_mut().map(Questions::send).unwrap_or_default();
         let (mut letters, mut taken, mut count) = (self.letters.lock(), Vec::new(), 0);
         while let Some(Letter { notices, ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
             count += notices.notices.len();
             taken.push(notices);
             ended(true);
         }
-        taken
+        Mail { notices: taken, questions }
     }
 }
 

@@ -29,5 +29,6 @@ mod sharing;
 mod spares;
 mod teams;
 mod transfers;
+mod tries;
 mod unlinked;
 mod waits;

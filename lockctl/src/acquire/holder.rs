@@ -121,6 +121,8 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     let mut held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
     // The owner's work goes on after an outage, so the lock must stay held for as long as the session survives.
     held.keep_through_outages();
+    // The owner's exit is a release that this process notices only later, so it never knows that the lock is in use.
+    let _unused = held.mark_unused();
 
     let reported = tokio::select! {
         biased;

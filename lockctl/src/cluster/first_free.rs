@@ -1,12 +1,13 @@
 //! Takes one of several locks without a wait for their holders.
 //!
-//! A try of a lock in use takes [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one
+//! A try of a held lock can take [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one
 //! after the other, because each would keep its lock from other clients for a moment.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use lock_client::cores::unused;
 use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode};
 
 use crate::cluster::listings::lock_with_values;
@@ -42,8 +43,10 @@ pub(super) async fn try_any(
         return Ok(None);
     }
 
-    // Several of these tries can succeed. Only the first grant is used, and the others must not stay cached.
+    // Several of these tries can succeed. Only the first grant is used, and the others must not stay cached, or fail
+    // the try of another client.
     let client = client.with_cache_mode(CacheMode::Never);
+    let _unused: Vec<_> = held.iter().map(|(name, _)| unused(&client, name.as_str())).collect();
     let mut tries: FuturesUnordered<_> = held.iter().map(|(name, _)| client.try_acquire(name.as_str(), mode)).collect();
     while let Some(tried) = tries.next().await {
         if let Some(guard) = tried? {

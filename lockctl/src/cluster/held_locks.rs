@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all, try_join_all};
-use lock_client::cores::Hold;
+use lock_client::cores::{Hold, Unused};
 use lock_client::{LockClient, LockName, Loss, OUTAGE_GRACE_MAX, QueryError, Ticket, TransferError};
 
 use crate::cluster::session::{CLOSE_TIMEOUT, close_within};
@@ -23,6 +23,11 @@ pub(crate) struct HeldLocks {
 }
 
 impl HeldLocks {
+    /// While the result exists, a try of these locks waits for their release instead of failing at once.
+    pub(crate) fn mark_unused(&self) -> Vec<Unused> {
+        self.holds.iter().filter_map(Hold::lock).map(Unused::of).collect()
+    }
+
     /// Time for which all of them are certainly held.
     pub(crate) fn valid_for(&self) -> Duration {
         self.holds.iter().map(Hold::valid_for).min().unwrap_or_default()

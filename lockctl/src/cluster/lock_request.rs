@@ -13,7 +13,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, select_all};
-use lock_client::cores::{Hold, keep_claiming};
+use lock_client::cores::{Hold, keep_claiming, until_used_elsewhere, unused};
 use lock_client::reservation::ReservationCall;
 use lock_client::{
     AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError,
@@ -366,7 +366,7 @@ async fn acquire_in(
         // The tries run one by one, and stop at the time limit. That misses no free lock, because the request then
         // enters all queues below, even after its limit.
         let is_overdue = || matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit);
-        // Only `--try` also tries the locks that have a holder. Such a try enters the lock's queue and leaves it again.
+        // Only `--try` also tries the locks that have a holder. Such a try can enter the lock's queue and leave it.
         // A request that waits afterwards would be in no queue for a moment, so `lockctl unreserve` could miss it when
         // it looks for waiting requests.
         let tries_held = is_try;
@@ -383,8 +383,10 @@ async fn acquire_in(
             return Err(NotAcquired::InUse(waiting.in_use(client).await));
         }
     }
+    let locks: Vec<_> = request.names.iter().map(|name| (name.as_str(), request.mode)).collect();
     tokio::select! {
         guards = acquire_all(client, request) => Ok(guards?),
+        () = until_used_elsewhere(client, &locks), if is_try => Err(NotAcquired::InUse(waiting.in_use(client).await)),
         failure = waiting.report_until(client, request.limit.duration()) => Err(NotAcquired::after_wait(failure)),
     }
 }
@@ -407,8 +409,10 @@ async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<V
         return Ok(vec![client.acquire(name.as_str(), request.mode).await?]);
     }
     if request.takes_any {
-        // The drop of the other acquires leaves their queues. A grant that has already arrived must not stay cached.
+        // The drop of the other acquires leaves their queues. A grant that has already arrived must not stay cached,
+        // or fail the try of another client.
         let client = client.with_cache_mode(CacheMode::Never);
+        let _unused: Vec<_> = request.names.iter().map(|name| unused(&client, name.as_str())).collect();
         let each = request.names.iter().map(|name| client.acquire(name.as_str(), request.mode).boxed_local());
         return Ok(vec![select_all(each).await.0?]);
     }

@@ -133,6 +133,8 @@ async fn begin_in(
     let previous = client.latest_run(request.names[0].as_str()).await.ok().flatten();
     let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
 
+    // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
+    let unused = lock_client::cores::unused(client, request.names[0].as_str());
     let mut first_refusal = None;
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {
@@ -156,7 +158,9 @@ async fn begin_in(
         request.limit = WaitLimit::Try;
     };
 
-    match guard.begin_run(once).await.map_err(|error| not_begun(once, error))? {
+    let begun = guard.begin_run(once).await.map_err(|error| not_begun(once, error))?;
+    drop(unused);
+    match begun {
         // An earlier run's mark ends after the start of this period, so the period counts as done.
         Err(mark) => Ok(Err(Skip::Done { mark, is_active: false })),
         // An outage can have delayed this answer, and the command must not start with a lease that is nearly over.
@@ -239,6 +243,8 @@ pub(crate) async fn record_failure(
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),
         Err(_) => return Err(Failure::new(status, "the job's lock is in use, or another period's mark blocks it")),
     };
+    // No job runs, so another caller must not take this guard for an active run.
+    let _unused = held.mark_unused();
     let recorded = async {
         let ended = end(&held, RunOutcome::Failed { status: Some(status.into()) }).await;
         held.release().await;

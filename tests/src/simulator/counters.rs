@@ -69,6 +69,7 @@ const MUST_BE_REACHED: &[&str] = &[
     "lists of waits",
     "locks claimed by a waiting session",
     "locks had from the cache",
+    "locks reported as in use",
     "locks retained for a lock delay",
     "locks retained for a recovery",
     "logs repaired by others",

@@ -3,6 +3,7 @@
 use lock_protocol::{LockName, Mode, RequestNumber};
 
 use super::{CachedLock, State};
+use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// The lock's name.
@@ -41,9 +42,23 @@ impl<W> CachedLock<W> {
         self.users > 0 && (self.exclusive || mode == Mode::Exclusive)
     }
 
+    /// The answer to a question of the primary (L45): whether a local user has a valid guard that conflicts with this
+    /// mode. `live_term` is the lease term, if the lease is in force.
+    pub(crate) fn has_valid_user_against(&self, mode: Mode, live_term: Option<u64>) -> bool {
+        // The users of a forced grant still count, and so does one that has given up its guard for an upgrade.
+        let has_grant = matches!(self.state, State::Held { .. } | State::Flushing { .. } | State::Downgrading { .. });
+        let is_used = self.is_used_against(mode) || mutant::is(Mutant::CachedIsInUse);
+        has_grant && is_used && !self.closed && live_term == Some(self.term)
+    }
+
     /// Whether it is cached: the session holds it, and no user has it or waits for it.
     pub fn is_idle(&self) -> bool {
         self.users == 0 && self.waiters.is_empty() && matches!(self.state, State::Held { yielding: None, .. })
+    }
+
+    /// Whether no local user has the lock or waits for it, and it is not cached.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.users == 0 && self.waiters.is_empty() && !matches!(self.state, State::Held { .. })
     }
 
     /// Whether the client can forget this entry.

@@ -1,8 +1,8 @@
 //! What the shell reports to the clerk, and what the clerk asks the shell to do.
 
 use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber, SessionEnd, SessionId,
-    SessionNotices, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
+    KeepAlive, Mail, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, RequestNumber, SessionEnd,
+    SessionId, SessionProof, SessionWaits, Submission, TicketUse, ViewSummary,
 };
 use wire::route::Tried;
 
@@ -29,8 +29,8 @@ pub enum ClerkEvent {
     Disconnected(String),
     /// The answer to [`ClerkEffect::Attach`]: whether each of its sessions may still exist.
     Attached(Result<Vec<bool>, Refusal>),
-    /// Notices have come, or the server has stopped sending them.
-    Notices(Result<Vec<SessionNotices>, Refusal>),
+    /// Notices or questions have come, or the server has stopped sending them.
+    Mail(Result<Mail, Refusal>),
     /// The answer to a submission.
     Submitted {
         /// The session of the submission.
@@ -84,6 +84,8 @@ pub enum ClerkEffect {
     /// The server is the primary and knows all sessions. Receive notices from now on, and let the
     /// program use the connection. This is repeated when a silent connection has answered again.
     Serve,
+    /// Ask for the next mail, and say that the locks of the questions with these numbers are in use.
+    FetchMail(Vec<u64>),
     /// Send these requests.
     Submit {
         /// Identifies the answer among those of its session.

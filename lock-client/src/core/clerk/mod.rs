@@ -32,7 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, Submission, ViewSummary,
+    Mail, Question, Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices,
+    Submission, ViewSummary,
 };
 
 use crate::core::addresses::{Addresses, Peer};
@@ -161,7 +162,7 @@ impl<L: SharedSession> Clerk<L> {
                 }
             }
             ClerkEvent::Attached(answer) => self.on_attached(now, answer?)?,
-            ClerkEvent::Notices(answer) => self.on_notices(answer?),
+            ClerkEvent::Mail(answer) => self.on_mail(answer?),
             // A session's *waits* are its queued acquires, and their *version* changes whenever they do.
             ClerkEvent::Renewed(answer) => self.on_renewed(now, answer)?,
             // The server's list of waits shows whether the client has missed the notice of a grant (L11).
@@ -346,6 +347,25 @@ impl<L: SharedSession> Clerk<L> {
     /// Whether a test has switched on the bug that lets a suspended session ignore its eviction.
     fn injected_bug_ignores_eviction(locks: &L) -> bool {
         mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live()
+    }
+
+    /// The server sends mail only as an answer, so the next fetch follows at once.
+    fn on_mail(&mut self, Mail { notices, questions }: Mail) {
+        // A notice can report that a guard is invalid, so the notices come first.
+        self.on_notices(notices);
+        let in_use = self.answer(&questions);
+        self.effects.push(ClerkEffect::FetchMail(in_use));
+    }
+
+    /// The numbers of the questions whose locks are in use (L45).
+    pub(crate) fn answer(&mut self, questions: &[Question]) -> Vec<u64> {
+        let mut in_use = Vec::new();
+        for Question { number, session, name, mode } in questions {
+            if self.sessions.get(*session).is_some_and(|entry| entry.locks.table().is_in_use_against(name, *mode)) {
+                in_use.push(*number);
+            }
+        }
+        in_use
     }
 
     fn on_notices(&mut self, all: Vec<SessionNotices>) {

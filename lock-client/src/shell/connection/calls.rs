@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_protocol::Refusal;
+use lock_protocol::{LockSet, Refusal, SessionId};
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::QueryError;
-use crate::shell::connection::dial::Server;
+use crate::shell::connection::dial::{Server, context};
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::AtomicU64;
@@ -89,6 +89,14 @@ impl Calls {
             *last.lock() = Some(failure);
             sleep(CALL_PAUSE).await;
         }
+    }
+
+    /// Asks the current primary once whether one of these locks is in use (L45). Every failure counts as "no".
+    pub(crate) async fn is_in_use(&self, session: SessionId, locks: LockSet) -> bool {
+        let server = self.server.borrow().clone();
+        let Some(Server { service, has_questions: true, .. }) = server else { return false };
+        let _permit = self.questions.acquire().await;
+        matches!(service.is_in_use(context(), session, locks).await, Ok(Ok(true)))
     }
 
     pub(crate) fn is_disconnected(&self) -> bool {

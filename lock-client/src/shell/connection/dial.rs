@@ -5,6 +5,7 @@ use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use lock_protocol::QUESTIONS_REVISION;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::task::JoinHandle;
@@ -58,7 +59,8 @@ impl Connected {
     }
 
     fn with_reader(peer: Peer, cluster: u128, line: Line) -> Self {
-        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into() };
+        let has_questions = peer.revision >= QUESTIONS_REVISION;
+        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), has_questions };
         let read = line.clone();
         // Without submissions, the only event is the end.
         let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
@@ -82,6 +84,8 @@ impl Drop for Connected {
 pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: Service,
+    /// Whether it has the calls `is_in_use` and `fetch_mail`, which a member of version 0.1.9 lacks.
+    pub(crate) has_questions: bool,
 }
 
 pub(crate) fn context() -> Context {

@@ -16,7 +16,7 @@ use std::task::Poll;
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_protocol::SessionProof;
+use lock_protocol::{Mail, SessionProof};
 use tarpc::client::RpcError;
 use wire::Endpoint;
 
@@ -75,11 +75,8 @@ impl Connection {
                 return self.on_spare(socket, happened);
             }
         };
-        match &event {
-            // The server sends notices only as an answer, so the next fetch follows at once.
-            ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
-            ClerkEvent::Members(Some(view)) => self.cluster.on_view(view),
-            _ => {}
+        if let ClerkEvent::Members(Some(view)) = &event {
+            self.cluster.on_view(view);
         }
         event
     }
@@ -137,6 +134,7 @@ impl Connection {
                 self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
             }
             ClerkEffect::Serve => self.begin_to_serve(),
+            ClerkEffect::FetchMail(in_use) => self.fetch_mail(in_use),
             ClerkEffect::Submit { batch, submission } => {
                 if let Some(line) = self.line() {
                     line.submit(batch, submission);
@@ -181,7 +179,7 @@ impl Connection {
         self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
         if !self.is_fetching {
             self.is_fetching = true;
-            self.fetch_notices();
+            self.fetch_mail(Vec::new());
         }
     }
 
@@ -200,8 +198,14 @@ impl Connection {
         });
     }
 
-    fn fetch_notices(&self) {
-        self.call(async |service| service.fetch_notices(context()).await.map(ClerkEvent::Notices));
+    fn fetch_mail(&self, in_use: Vec<u64>) {
+        if self.server.as_ref().is_some_and(|connected| connected.server.has_questions) {
+            return self.call(async |service| service.fetch_mail(context(), in_use).await.map(ClerkEvent::Mail));
+        }
+        self.call(async |service| {
+            let notices = service.fetch_notices(context()).await?;
+            Ok(ClerkEvent::Mail(notices.map(|notices| Mail { notices, questions: Vec::new() })))
+        });
     }
 
     fn call<Fut>(&self, call: impl FnOnce(Service) -> Fut)

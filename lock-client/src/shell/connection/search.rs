@@ -81,7 +81,7 @@ impl Search {
         let attempts = async {
             loop {
                 let server = primary.wait_for(Option::is_some).await.ok().and_then(|server| server.clone());
-                let Server { endpoint, service } = server.expect("`calls` keeps the channel open");
+                let Server { endpoint, service, .. } = server.expect("`calls` keeps the channel open");
                 last.get_or_insert_with(|| Tried::new(endpoint.clone(), UNANSWERED.to_owned()));
                 let permit = calls.questions.acquire().await;
                 let step = self.open(service).await.map(|answered| self.on_answer(answered));

@@ -7,7 +7,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{Either, select};
 use lock_protocol::Mode;
 
 use crate::core::cache::uses::CacheMode;
@@ -17,17 +16,10 @@ use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::shared::Shared;
-use crate::shell::sync::until;
 
-/// How long [`crate::LockClient::try_acquire`] waits after the server reports that the lock is in use.
-/// This is enough for another client to hand over a lock it has merely cached. One round trip to the
-/// server is added, to allow for that client's release.
-pub const TRY_WAIT: Duration = Duration::from_millis(100);
-/// Longest wait of a try for the server's report, which includes a search for a new primary. This
-/// limit and the next one grow if the cluster is slow, see [`Shared::timeout`].
-const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Longest round trip that is added to [`TRY_WAIT`]. A longer one was a search for the primary.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// Longest time that counts as a round trip. A longer one was a search for the primary. It grows if the cluster is
+/// slow, see [`Shared::timeout`].
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A shorter wait goes on until the first answer, for at most this time. It would otherwise report an
 /// outage whenever it is shorter than a round trip.
 const ANSWER_WAIT: Duration = Duration::from_millis(250);
@@ -75,7 +67,7 @@ impl Acquire<'_> {
     pub(crate) async fn unlimited(self) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
-            None => self.locks.shared.confine(AcquireError::SessionLost, self.wait()).await,
+            None => self.locks.shared.confine(AcquireError::SessionLost, self.wait_in_order()).await,
         }
     }
 
@@ -83,33 +75,25 @@ impl Acquire<'_> {
     pub(crate) async fn within(self, timeout: Duration) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
-            None => with_timeout(&self.locks.shared, &self.as_set(), timeout, self.wait()).await,
+            None => with_timeout(&self.locks.shared, &self.as_set(), timeout, self.wait_in_order()).await,
         }
-    }
-
-    /// Returns `None` if the lock is in use.
-    pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
-        match self.cached() {
-            Some(guard) => Ok(Some(guard)),
-            None => attempt(self.locks, &self.as_set(), self.wait()).await,
-        }
-    }
-
-    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock.
-    pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
-        if has_local_user(&self.locks.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
     }
 
     #[inline]
-    fn cached(self) -> Option<LockGuard> {
+    pub(super) fn cached(self) -> Option<LockGuard> {
         LockGuard::cached(self.local, self.mode, self.cache_mode)
     }
 
-    fn as_set(self) -> [(Arc<LocalLock>, Mode); 1] {
+    pub(super) fn as_set(self) -> [(Arc<LocalLock>, Mode); 1] {
         [(Arc::clone(self.local), self.mode)]
     }
 
-    async fn wait(self) -> Result<LockGuard, AcquireError> {
+    async fn wait_in_order(self) -> Result<LockGuard, AcquireError> {
+        self.local.first_questions.wait().await;
+        self.wait().await
+    }
+
+    pub(super) async fn wait(self) -> Result<LockGuard, AcquireError> {
         let Acquire { locks, local, mode, cache_mode } = self;
         let (_counted, (reply, waiting)) = (locks.count_waiters(1)?, Waiting::prepare(local, cache_mode));
         // The stage is read while the mutex is held, see `closing.rs`.
@@ -125,7 +109,7 @@ impl Acquire<'_> {
 }
 
 /// The locks of one acquire.
-type LocalLocks = [(Arc<LocalLock>, Mode)];
+pub(super) type LocalLocks = [(Arc<LocalLock>, Mode)];
 
 /// Runs an acquire of these locks for at most `timeout`.
 pub(crate) async fn with_timeout<T>(
@@ -165,54 +149,6 @@ pub(crate) async fn timed<T>(
     }
 }
 
-/// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
-pub(crate) async fn attempt<T>(
-    locks: &Locks,
-    locals: &LocalLocks,
-    acquire: impl Future<Output = Result<T, AcquireError>>,
-) -> Result<Option<T>, AcquireError> {
-    let shared = &*locks.shared;
-    let tried = async {
-        let asked = Instant::now();
-        match select(pin!(acquire), pin!(stays_in_use(locks, locals))).await {
-            Either::Left((acquired, _)) => acquired.map(Some),
-            Either::Right((is_in_use, _)) if is_in_use || has_local_user(shared, locals) => Ok(None),
-            Either::Right(_) => {
-                Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
-            }
-        }
-    };
-    shared.confine(AcquireError::SessionLost, tried).await
-}
-
-/// Returns true once one of the locks has been in use for [`TRY_WAIT`], or false if that is still unknown after
-/// [`REPORT_WAIT_MAX`].
-async fn stays_in_use(locks: &Locks, locals: &LocalLocks) -> bool {
-    let shared = &*locks.shared;
-    let deadline = Instant::now() + shared.timeout(REPORT_WAIT_MAX);
-    let time_left = || deadline.saturating_duration_since(Instant::now());
-    while !time_left().is_zero() {
-        let asked = Instant::now();
-        if !is_reported_in_use(locks, locals, time_left()).await {
-            return false;
-        }
-        let had_primary = outage(shared).is_none();
-        let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
-        shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
-        // The user may have stopped meanwhile, so that the lock depends on another answer.
-        if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
-            return false;
-        }
-
-        // Without a primary, no grant could have arrived during the wait, so the try waits again.
-        let was_reachable = had_primary && outage(shared).is_none();
-        if was_reachable || has_local_user(shared, locals) {
-            return true;
-        }
-    }
-    false
-}
-
 /// Whether a local user has one of the locks in a conflicting mode. A suspended user counts, too.
 pub(crate) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
     if shared.lease.origin.is_forked() {
@@ -224,14 +160,8 @@ pub(crate) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
         .any(|(local, mode)| local.look(|cache| (is_live || cache.has_graces()) && cache.is_used_against(*mode)))
 }
 
-fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
+pub(super) fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
     locals.iter().any(|(local, _)| local.look(|cache| cache.was_in_use_since(since_ns)))
-}
-
-/// Waits at most `limit` until one of the locks is known to be in use or to have earlier waiters.
-async fn is_reported_in_use(locks: &Locks, locals: &LocalLocks, limit: Duration) -> bool {
-    let since_ns = locks.shared.lease.clock.boot_ns();
-    locks.shared.within(limit, until(&locks.context.stepped, || was_in_use(locals, since_ns))).await.is_some()
 }
 
 /// The cause of a timeout. `is_in_use` says that the server or a local user has reported that.
@@ -240,7 +170,7 @@ pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
 }
 
 /// Why no server can report whether a lock is in use; `None` if one can.
-fn outage(shared: &Shared) -> Option<&'static str> {
+pub(super) fn outage(shared: &Shared) -> Option<&'static str> {
     match (shared.lease.live_term(), shared.calls.is_disconnected()) {
         (None, _) => Some("the session is suspended, no primary answers its keep-alives"),
         (Some(_), true) => Some("there is no connection to a primary"),

@@ -27,6 +27,7 @@ use crate::error::AcquireError;
 use crate::shell::drop_wait::DropWait;
 use crate::shell::lease::Lease;
 use crate::shell::locks::caching::{CachePolicy, Ended};
+use crate::shell::locks::first_question::FirstQuestions;
 use crate::shell::locks::loan::Loan;
 use crate::shell::locks::uses::Uses;
 use crate::shell::shared::Shared;
@@ -148,6 +149,9 @@ pub(crate) struct LocalLock {
     /// Greatest fencing token that the program has read. The read comes before the drop of its guard,
     /// so the loan or the mutex orders it before the next use.
     read: atomic::AtomicU64,
+    /// Number of [`Unused`](super::unused::Unused) marks.
+    pub(super) unused_marks: atomic::AtomicU32,
+    pub(super) first_questions: FirstQuestions,
     loan: Loan,
     pub(super) uses: Uses,
     cache: Mutex<CachedLock<Reply>>,
@@ -158,8 +162,22 @@ impl LocalLock {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (loan, uses) = Default::default();
-        LocalLock { name, name_hash, lease, context, forced, is_pinned, is_hot, read, loan, uses, cache }
+        let (unused_marks, first_questions, loan, uses) = Default::default();
+        LocalLock {
+            name,
+            name_hash,
+            lease,
+            context,
+            forced,
+            is_pinned,
+            is_hot,
+            read,
+            unused_marks,
+            first_questions,
+            loan,
+            uses,
+            cache,
+        }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -376,6 +394,13 @@ impl LocalLock {
     /// See [`CachedLock::end_grant`].
     pub(crate) fn end_grant(self: &Arc<Self>, token: FencingToken, is_last: impl Fn() -> bool) -> bool {
         self.step(|cache, step| cache.end_grant(token, &is_last, step)).unwrap_or_else(is_last)
+    }
+
+    /// Whether the application has a valid guard that conflicts with this mode (L45).
+    pub(super) fn is_in_use_against(&self, mode: Mode) -> bool {
+        let cache = self.lock();
+        let live_term = self.lease.live_term().map(|(term, _)| term);
+        cache.has_valid_user_against(mode, live_term) && self.unused_marks.load(Ordering::SeqCst) == 0
     }
 
     /// Reads the core.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::LockName;
+use lock_protocol::{LockName, Mode};
 
 use crate::core::cache::{CachedLock, Step};
 use crate::core::session_events::CacheLimits;
@@ -103,6 +103,13 @@ impl LockTable for Locks {
         let result = local.step(decide);
         self.table.remove_unknown(local);
         result
+    }
+
+    fn is_in_use_against(&self, name: &LockName, mode: Mode) -> bool {
+        let Some(local) = self.table.find(name.as_str()) else { return false };
+        let is_in_use = local.is_in_use_against(mode);
+        self.table.remove_unknown(local);
+        is_in_use
     }
 
     fn step_all(&self, mut decide: impl FnMut(&mut CachedLock<Reply>, &mut Step<'_, Reply>)) {

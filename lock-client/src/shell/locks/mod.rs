@@ -1,12 +1,13 @@
 //! The locks of a session.
 //!
 //! [`table`] finds a [`local_lock`] by its name. [`acquire`] and [`sets`] wait for locks, and return a
-//! [`guard`] for each. A [`loan`] is the fast path for a cached lock. [`caching`] decides whether a
-//! lock stays cached, and [`maintenance`] is the clerk's periodic work on the locks.
+//! [`guard`] for each, and [`tries`] ends that wait if a lock is in use. A [`loan`] is the fast path for a cached
+//! lock. [`caching`] decides whether a lock stays cached, and [`maintenance`] is the clerk's periodic work on the locks.
 
 pub(crate) mod acquire;
 pub(crate) mod blocks;
 pub(crate) mod caching;
+mod first_question;
 mod grace;
 pub(crate) mod guard;
 pub(crate) mod loan;
@@ -16,4 +17,6 @@ pub(crate) mod receipt;
 pub(crate) mod sets;
 pub(crate) mod table;
 pub(crate) mod transfer;
+pub(crate) mod tries;
+pub(crate) mod unused;
 mod uses;

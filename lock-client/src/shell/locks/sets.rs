@@ -15,6 +15,7 @@ use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::{Cells, LockContext};
 use crate::shell::locks::maintenance::Locks;
+use crate::shell::locks::tries;
 use crate::shell::shared::Shared;
 
 /// Acquires all of these locks. Returns the guards in the same order.
@@ -23,6 +24,20 @@ pub(crate) async fn acquire_all(
     locals: Cells,
     cache_mode: CacheMode,
 ) -> Result<Vec<LockGuard>, AcquireError> {
+    tries::wait_for_first_questions(&locals).await;
+    join_queues(locks, locals, cache_mode).await
+}
+
+/// Like [`acquire_all`], but returns `None` if one of the locks is in use.
+pub(crate) async fn attempt_all(
+    locks: &Locks,
+    locals: &Cells,
+    cache_mode: CacheMode,
+) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+    tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode)).await
+}
+
+async fn join_queues(locks: &Locks, locals: Cells, cache_mode: CacheMode) -> Result<Vec<LockGuard>, AcquireError> {
     let mut guards = loop {
         if let Some(guards) = take_cached(&locals, cache_mode)
             && guards.iter().all(LockGuard::is_valid)

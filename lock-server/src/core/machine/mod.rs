@@ -112,6 +112,7 @@ mod sweep;
 mod table;
 mod time;
 mod tokens;
+mod tries;
 mod values;
 mod versioned;
 mod waits;

@@ -11,6 +11,7 @@
 //!   grants             ─▶ Retryer ──▶ calls to waiters
 //!   machine's effects  ─▶ news() ───▶ Revoker, Retryer
 //!   machine's changes  ─▶ ChangeLog ▶ answers to watchers
+//!   tries              ─▶ Questions ▶ questions to holders
 //!   requests           ─▶ commands ─▶ the replica
 //!   replies, rejections ▶ answers ──▶ clients
 //! ```
@@ -25,6 +26,7 @@
 pub mod answers;
 mod change_log;
 pub mod commands;
+mod questions;
 mod raw_time;
 mod retryer;
 mod returns;
@@ -37,6 +39,7 @@ use lock_protocol::{LockName, Notice, SessionId};
 
 use crate::core::machine::{Effect, Revoke};
 pub use change_log::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
+pub use questions::Questions;
 pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};
 pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};

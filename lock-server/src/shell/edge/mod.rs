@@ -17,6 +17,7 @@ mod reservations;
 pub(crate) mod rounds;
 mod service;
 mod sessions;
+mod tries;
 
 use std::sync::Arc;
 

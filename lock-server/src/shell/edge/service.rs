@@ -12,8 +12,8 @@ use lock_protocol::history::HistoryQuery;
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupHeader, BackupRequest, BeginRun, Begun, Changes, Condition, DeletedMarks,
     EndRun, Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
-    Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith,
-    Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
+    Listing, LockName, LockService, LockSet, LocksPage, Mail, Mark, Marked, MemberChange, MemberStatus, Nesting, Open,
+    OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
     RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
     SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
@@ -78,10 +78,18 @@ impl LockService for Service {
     }
 
     async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
-        self.visitor
-            .while_present(self.next_notices())
-            .await
-            .map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
+        Ok(self.wait_for_mail().await?.notices)
+    }
+
+    async fn fetch_mail(self, _: Context, in_use: Vec<u64>) -> Result<Mail, Refusal> {
+        self.mailbox.on_answers(&in_use);
+        // The wait is long, and the list can have the size of a frame.
+        drop(in_use);
+        self.wait_for_mail().await
+    }
+
+    async fn is_in_use(self, _: Context, session: SessionId, locks: LockSet) -> Result<bool, Refusal> {
+        self.count(Request::IsInUse, self.on_is_in_use(session, locks)).await
     }
 
     async fn close(self, _: Context, session: SessionId) -> Result<(), Refusal> {
@@ -340,6 +348,11 @@ impl LockService for Service {
 }
 
 impl Service {
+    async fn wait_for_mail(&self) -> Result<Mail, Refusal> {
+        let mail = self.visitor.while_present(self.next_mail()).await;
+        mail.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
+    }
+
     /// Checks the caller's rights and the rules of a restore, and passes the change to the replica.
     async fn on_change_members(&self, change: MemberChange) -> Result<u64, Refusal> {
         self.caller.may_change(&change)?;

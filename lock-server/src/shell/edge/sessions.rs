@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_protocol::{
-    KeepAlive, Load, LockName, NOTICE_WAIT_MAX_MS, Refusal, RenewedSessions, RenewedWaits, SESSIONS_IN_CALL_MAX,
-    SessionId, SessionNotices, SessionProof, SessionWaits, WaitsVersion,
+    KeepAlive, Load, LockName, Mail, NOTICE_WAIT_MAX_MS, Refusal, RenewedSessions, RenewedWaits, SESSIONS_IN_CALL_MAX,
+    SessionId, SessionProof, SessionWaits, WaitsVersion,
 };
 use rsm_service::STUCK_AFTER;
 
@@ -222,9 +222,9 @@ impl Service {
         page
     }
 
-    /// Waits for notices while this member serves. A view change that keeps the primary does not end the
+    /// Waits for notices or questions while this member serves. A view change that keeps the primary does not end the
     /// wait.
-    pub(super) async fn next_notices(&self) -> Result<Vec<SessionNotices>, Refusal> {
+    pub(super) async fn next_mail(&self) -> Result<Mail, Refusal> {
         let (edge, mailbox) = (&self.edge, &self.visitor.mailbox);
         let arrived = async {
             let mut stops = edge.callbacks.stops();

@@ -39,6 +39,7 @@ label! {
         DeleteMark = "delete_mark",
         Attach = "attach",
         Reservation = "reservation",
+        IsInUse = "is_in_use",
     }
 }
 

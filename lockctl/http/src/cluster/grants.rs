@@ -1,10 +1,10 @@
 //! Locks, permits and runs that a caller's cluster session acquires.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, Shared, try_join_all};
-use lock_client::cores::{Hold, wait_before_run};
+use lock_client::cores::{Hold, Unused, unused, wait_before_run};
 use lock_client::{
     AcquireError, ClaimError, LockClient, LockValue, Mode, OnceError, Period, PermitError, PermitSize, PublishError,
     QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError,
@@ -29,6 +29,8 @@ struct Granted {
     item: Item,
     kind: Mutex<GrantKind>,
     guard: Guard,
+    /// Set by [`Held::give_up`]. It is dropped after the guard.
+    unused: OnceLock<Unused>,
     /// See [`SessionLink::reports`].
     reports: watch::Sender<()>,
     /// Locked by the task that reports the outcome of its run.
@@ -47,7 +49,18 @@ enum Guard {
 impl Held {
     fn new(item: Item, kind: &GrantKind, hold: Hold, link: &SessionLink) -> Self {
         let (kind, reports) = (Mutex::new(kind.clone()), link.reports.clone());
-        Held(Arc::new(Granted { item, kind, guard: Guard::Held(hold), reports, reporting: Arc::default() }))
+        let (unused, reporting) = Default::default();
+        Held(Arc::new(Granted { item, kind, guard: Guard::Held(hold), unused, reports, reporting }))
+    }
+
+    /// The caller has stopped using the lock. A task may keep the guard a little longer, and a try that follows the
+    /// caller's release has to wait for that instead of failing (L45).
+    pub(crate) fn give_up(&self) {
+        if let Guard::Held(hold) = &self.0.guard
+            && let Some(guard) = hold.lock()
+        {
+            self.0.unused.get_or_init(|| Unused::of(guard));
+        }
     }
 
     /// Publishes a value with a lock. Returns false if the lock is lost.
@@ -228,6 +241,8 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Re
         sleep(wait).await;
     }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
+    // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
+    let _unused = unused(client, name);
     let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
         // A lease that is nearly over must not use up the period.
         client.until_lease_is_fresh().await;

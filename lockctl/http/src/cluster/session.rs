@@ -66,7 +66,7 @@ impl SessionLink {
     }
 
     /// Waits until the session is open.
-    pub(super) async fn client(&self) -> LockClient {
+    pub(crate) async fn client(&self) -> LockClient {
         let mut changes = self.state.subscribe();
         loop {
             if let Ok(client) = self.current() {

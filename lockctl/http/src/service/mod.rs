@@ -95,8 +95,9 @@ impl Service {
                 }
                 Effect::Acquire(id, wanted) => self.acquire_for(id, wanted),
                 Effect::Over(id) => drop(self.acquiring.lock().remove(&id)),
-                Effect::Release(held) => drop(held),
+                Effect::Release(held) => held.give_up(),
                 Effect::End(key, ending, grants) => {
+                    grants.iter().for_each(Held::give_up);
                     if let Some(session) = self.cluster_sessions.lock().remove(&key) {
                         session.end(ending, grants);
                     }

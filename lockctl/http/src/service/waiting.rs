@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
-use lock_client::cores::wait_before_run;
+use lock_client::cores::{until_used_elsewhere, wait_before_run};
 use lock_client::{LockClient, QueryError};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -13,8 +13,8 @@ use crate::listed::{HolderOf, ListedLock, ListedPermit};
 use crate::requests::Acquire;
 use crate::sessions::{Asked, GrantKind, HeldLock, Item, Refusal, Sent, SessionKey, WaitId, Wanted};
 
-/// Time that even a request without `wait` waits. It is enough for another client to release a lock
-/// that it only has cached.
+/// Time that even a request without `wait` waits, unless a holder says that it uses the lock. It is enough for another
+/// client to release a lock that it only has cached.
 pub(crate) const TRY_WAIT: Duration = Duration::from_millis(250);
 /// Longest additional time in which the cluster grants the locks or reports them as in use.
 pub(super) const REPORT_WAIT: Duration = Duration::from_secs(5);
@@ -56,6 +56,7 @@ impl Service {
         let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
+        let mut has_reported = false;
         loop {
             let id = match self.decide(|sessions, now| sessions.ask(now, key, sent, &request.wanted, caller.id))? {
                 Asked::Held(locks) => return Ok(Acquired::Held(locks)),
@@ -70,13 +71,17 @@ impl Service {
             let task_end = self.acquiring.lock().get(&id).map(|acquiring| acquiring.over.subscribe());
             let mut task_end = task_end.ok_or(Refusal::Gone)?;
             let ask_cluster = async {
-                tokio::time::sleep_until(next_report).await;
+                tokio::select! {
+                    () = tokio::time::sleep_until(next_report) => {}
+                    () = self.until_try_has_failed(key, request), if !has_reported => {}
+                }
                 timeout_at(end, self.report(key, &request.wanted)).await
             };
             tokio::select! {
                 // The channel never has a message. It closes when the task has a result or is cancelled.
                 _ = task_end.changed() => {}
                 answer = ask_cluster => {
+                    has_reported = true;
                     report = match answer {
                         Ok(report) => report,
                         // The cluster was silent from `next_report` to `end`. That is an outage, which must not be
@@ -91,6 +96,16 @@ impl Service {
                 }
             }
         }
+    }
+
+    /// Resolves when a request for locks without `wait` need not wait any longer, because a holder uses one of them.
+    async fn until_try_has_failed(&self, key: SessionKey, request: &Acquire) {
+        let (None, GrantKind::Lock { mode, .. }, Some(link)) = (request.wait, &request.wanted.kind, self.link(key))
+        else {
+            return std::future::pending().await;
+        };
+        let locks: Vec<_> = request.wanted.items.iter().map(|item| (item.name().as_str(), *mode)).collect();
+        until_used_elsewhere(&link.client().await, &locks).await;
     }
 
     /// A lock is in use only if the cluster has put the session into its queue.

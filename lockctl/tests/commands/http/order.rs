@@ -62,6 +62,26 @@ fn a_waiting_acquire_gets_nothing_after_a_later_release() {
 }
 
 #[test]
+fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() {
+    const TURNS: usize = 40;
+    let server = Server::start();
+    let services = [Service::start(&server.endpoint), Service::start(&server.endpoint)];
+    let callers = services.each_ref().map(|service| (service, service.open("caller", 60_000)));
+    let mut failed = 0;
+    for turn in 0..TURNS {
+        let ((service, session), (other_service, other)) = (&callers[turn % 2], &callers[1 - turn % 2]);
+        if service.of(session, "POST", LOCK).0 == 409 {
+            failed += 1;
+            continue;
+        }
+        assert_eq!(other_service.of(other, "POST", LOCK).0, 409);
+        assert_eq!(service.of(session, "DELETE", LOCK).0, 200);
+    }
+    // A busy machine can need more than the time that a try waits for a release.
+    assert!(failed <= TURNS / 10, "{failed}");
+}
+
+#[test]
 fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
     let server = Server::start();
     let (service, other) = (Service::start(&server.endpoint), Service::start(&server.endpoint));

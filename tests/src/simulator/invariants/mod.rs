@@ -40,6 +40,7 @@
 //! - The client's lease ends before the service could end it (L2, L9): `lock_leases`.
 //! - An invalid guard is valid again only with an outage grace, and only if its grant has never ended (L10, C14):
 //!   `lock_guards`.
+//! - A client says that a lock is in use exactly if a user has a valid guard that conflicts (L45): `lock_questions`.
 //! - A release, a cancel and a revoke affect only the grant that they name (L12): `lock_grants`.
 //! - A lock taken by force stays blocked until its holder confirms or its lease ends (L23):
 //!   `lock_grants`.
@@ -83,6 +84,7 @@ mod lock_order;
 mod lock_permits;
 mod lock_promises;
 mod lock_queries;
+mod lock_questions;
 mod lock_quotas;
 mod lock_recovery;
 mod lock_requests;

@@ -177,7 +177,8 @@ impl Script {
     }
 
     fn notices(&mut self, notices: Vec<Notice>) {
-        self.event(ClerkEvent::Notices(Ok(vec![SessionNotices { session: SESSION, notices }])));
+        let notices = vec![SessionNotices { session: SESSION, notices }];
+        self.event(ClerkEvent::Mail(Ok(lock_protocol::Mail { notices, questions: Vec::new() })));
     }
 
     fn advance(&mut self, ms: u64) {

@@ -82,7 +82,7 @@ fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_serve
 #[test]
 fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
     script(|mut script| {
-        script.event(ClerkEvent::Notices(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
+        script.event(ClerkEvent::Mail(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
         assert_eq!(script.last_dial(), endpoint(3));
     });
 }

@@ -170,11 +170,11 @@ fn l32_a_first_attach_without_an_answer_leads_to_a_search_beside_it() {
 fn l32_members_that_accept_the_sessions_and_then_fail_are_tried_after_a_pause() {
     connected(|mut script| {
         for _ in 0..2 {
-            script.event(ClerkEvent::Notices(Err(Refusal::ViewChanging)));
+            script.event(ClerkEvent::Mail(Err(Refusal::ViewChanging)));
             script.run(13);
             script.attach();
         }
-        script.event(ClerkEvent::Notices(Err(Refusal::ViewChanging)));
+        script.event(ClerkEvent::Mail(Err(Refusal::ViewChanging)));
         script.run(24);
         assert!(!script.is_greeting());
         script.run(2);

@@ -120,10 +120,10 @@ fn l32_an_election_needs_no_dial() {
 #[test]
 fn l32_a_primary_that_steps_down_keeps_its_connection_and_can_get_the_sessions_back() {
     with_spares(|mut script, _| {
-        script.event(ClerkEvent::Notices(Err(not_primary("h:2"))));
+        script.event(ClerkEvent::Mail(Err(not_primary("h:2"))));
         script.answer_greeting(2, Ok(vec![true]));
         assert_eq!(script.spares(), [1, 3]);
-        script.event(ClerkEvent::Notices(Err(not_primary("h:1"))));
+        script.event(ClerkEvent::Mail(Err(not_primary("h:1"))));
         script.answer_greeting(1, Ok(vec![true]));
         assert_eq!((script.current.member, script.spares(), script.dialled.len()), (1, vec![2, 3], 0));
     });

@@ -2,7 +2,7 @@
 //! client.
 
 use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, HookCall, PoolEffect, SessionEvent, Stage};
-use lock_protocol::{Refusal, RenewedWaits, SessionNotices};
+use lock_protocol::{Mail, Refusal, RenewedWaits, SessionNotices};
 
 use super::client::{Opened, State};
 use super::line::{LineId, Packet};
@@ -59,7 +59,7 @@ impl World {
                 self.on_notices(client, notices.clone())?;
                 return self.client_goes_on(client);
             }
-            Packet::Notices(refused) => ClerkEvent::Notices(refused),
+            Packet::Notices(Err(refusal)) => ClerkEvent::Mail(Err(refusal)),
             Packet::End => ClerkEvent::Disconnected("the connection broke".to_owned()),
             _ => return Ok(()),
         };
@@ -101,7 +101,7 @@ impl World {
             conduct.callback_is_alive();
         }
         let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
-        session.on_event(clocks, ClerkEvent::Notices(Ok(all)));
+        session.on_event(clocks, ClerkEvent::Mail(Ok(Mail { notices: all, questions: Vec::new() })));
         is_paid(session, conduct, owed, None)
     }
 
@@ -187,6 +187,7 @@ impl World {
             }
         }
         self.look_at_guards(client);
+        self.check_answer_of(client)?;
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let run = it.run;
@@ -255,7 +256,8 @@ impl World {
                 }
                 self.send_up(service, Packet::Attach(proofs));
             }
-            ClerkEffect::Serve => {}
+            // The simulated members send notices without a fetch.
+            ClerkEffect::Serve | ClerkEffect::FetchMail(_) => {}
             ClerkEffect::Renew(keep_alives) => self.send_up(service, Packet::Renew(keep_alives)),
             ClerkEffect::ListWaits(session) => self.send_up(service, Packet::ListWaits(session)),
             ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),

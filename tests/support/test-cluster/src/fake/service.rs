@@ -246,6 +246,15 @@ impl LockService for Server {
         Ok(notices)
     }
 
+    async fn fetch_mail(self, context: Context, _: Vec<u64>) -> Result<lock_protocol::Mail, Refusal> {
+        Ok(lock_protocol::Mail { notices: self.fetch_notices(context).await?, questions: Vec::new() })
+    }
+
+    /// The fake asks no holder, so a try ends with its timer.
+    async fn is_in_use(self, _: Context, _: SessionId, _: lock_protocol::LockSet) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+
     async fn close(self, _: Context, session: SessionId) -> Result<(), Refusal> {
         self.check_primary()?;
         if self.control.freeze.load(Ordering::SeqCst) {

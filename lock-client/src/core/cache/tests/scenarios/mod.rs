@@ -26,6 +26,25 @@ fn a_cached_lock_is_acquired_again_without_a_request() {
 }
 
 #[test]
+pub(crate) fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
+    let mut script = Script::cached(Exclusive, 5);
+    let answers =
+        |script: &Script, term| [Shared, Exclusive].map(|mode| script.lock.has_valid_user_against(mode, term));
+    assert_eq!(answers(&script, Some(0)), [false, false], "only cached");
+    script.lock.start_cached(Shared, 0, 2).expect("it is cached");
+    assert_eq!(answers(&script, Some(0)), [false, true]);
+    script.end();
+
+    script.lock.start_cached(Exclusive, 0, 2).expect("it is cached");
+    script.revoke(5, None);
+    assert_eq!(answers(&script, Some(0)), [true, true]);
+    assert_eq!(answers(&script, None), [false, false], "the lease has run out");
+    assert_eq!(answers(&script, Some(1)), [false, false], "the guard is of an earlier term");
+    script.end();
+    assert_eq!(answers(&script, Some(0)), [false, false], "only the revoke hook has it");
+}
+
+#[test]
 pub(crate) fn a_revoked_free_lock_is_flushed_and_then_released() {
     let mut script = Script::cached(Exclusive, 5);
     assert!(script.revoke(5, None));

@@ -1,0 +1,160 @@
+//! A try: an acquire that ends when its lock is known to be in use (L18).
+//!
+//! The try first asks the primary, which asks the holders (L45). After a "no" it joins the queue, which revokes a cached
+//! lock, and asks again while it waits there. A timer ends the try if the holder gives no answer.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use futures::future::{Either, select};
+use lock_protocol::LockSet;
+use tokio::sync::RwLockReadGuard;
+
+use crate::core::cache::CachedLock;
+use crate::error::AcquireError;
+use crate::shell::locks::acquire::{
+    Acquire, LocalLocks, ROUND_TRIP_MAX, has_local_user, outage, timeout_reason, was_in_use,
+};
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::maintenance::Locks;
+use crate::shell::shared::Shared;
+use crate::shell::sync::until;
+
+/// How long [`crate::LockClient::try_acquire`] waits in the queue if no holder says that it uses the lock.
+/// This is enough for another client to hand over a lock it has merely cached. One round trip to the
+/// server is added, to allow for that client's release.
+pub const TRY_WAIT: Duration = Duration::from_millis(100);
+/// Longest wait of a try for the server's report, which includes a search for a new primary. It grows if the cluster is
+/// slow, see [`Shared::timeout`].
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Longest time for which the first question delays the acquire. Only the acquire can show that the primary hangs, and a
+/// silent holder must not double the time of a try.
+const FIRST_QUESTION_MAX: Duration = Duration::from_millis(10);
+/// First pause between the questions of a queued try. It doubles after each "no".
+const QUESTION_PAUSE: Duration = Duration::from_millis(1);
+
+impl Acquire<'_> {
+    /// Returns `None` if the lock is in use.
+    pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
+        match self.cached() {
+            Some(guard) => Ok(Some(guard)),
+            None => attempt(self.locks, &self.as_set(), self.wait()).await,
+        }
+    }
+
+    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock.
+    pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
+        if has_local_user(&self.locks.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
+    }
+}
+
+/// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
+pub(super) async fn attempt<T>(
+    locks: &Locks,
+    locals: &LocalLocks,
+    acquire: impl Future<Output = Result<T, AcquireError>>,
+) -> Result<Option<T>, AcquireError> {
+    let shared = &*locks.shared;
+    let tried = async {
+        let asked = Instant::now();
+        let mut first = Box::pin(is_used_elsewhere(shared, locals));
+        let first_answer = if let Some(_begun) = begin_first_question(locals) {
+            shared.within(FIRST_QUESTION_MAX, &mut first).await
+        } else {
+            wait_for_first_questions(locals).await;
+            Some(false)
+        };
+        if first_answer == Some(true) {
+            return Ok(None);
+        }
+
+        // A late answer to the first question still counts.
+        let answer = Box::pin(async {
+            if first_answer.is_some() || !first.await {
+                until_used_elsewhere(locks, locals).await;
+            }
+        });
+        let timer = pin!(stays_in_use(locks, locals));
+        match select(pin!(acquire), select(answer, timer)).await {
+            Either::Left((acquired, _)) => acquired.map(Some),
+            Either::Right((Either::Right((false, _)), _)) if !has_local_user(shared, locals) => {
+                Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
+            }
+            Either::Right(_) => Ok(None),
+        }
+    };
+    shared.confine(AcquireError::SessionLost, tried).await
+}
+
+/// Returns `None` if the client already has or wants one of the locks, so that a question would save no request.
+fn begin_first_question(locals: &LocalLocks) -> Option<Vec<RwLockReadGuard<'_, ()>>> {
+    let is_foreign = |local: &LocalLock| local.look(CachedLock::is_foreign);
+    locals.iter().map(|(local, _)| local.first_questions.begin().filter(|_| is_foreign(local))).collect()
+}
+
+pub(super) async fn wait_for_first_questions(locals: &LocalLocks) {
+    for (local, _) in locals {
+        local.first_questions.wait().await;
+    }
+}
+
+/// Resolves when the primary says that another session uses one of the locks. It asks only while their acquire waits.
+pub(crate) async fn until_used_elsewhere(locks: &Locks, locals: &LocalLocks) {
+    let mut pause = QUESTION_PAUSE;
+    loop {
+        until_reported_in_use(locks, locals).await;
+        if is_used_elsewhere(&locks.shared, locals).await {
+            return;
+        }
+        locks.shared.sleep(pause).await;
+        pause = TRY_WAIT.min(2 * pause);
+    }
+}
+
+async fn is_used_elsewhere(shared: &Shared, locals: &LocalLocks) -> bool {
+    // The connection can outlive the session, whose acquire has to report the end.
+    if shared.ending().is_some() {
+        return false;
+    }
+    let set = LockSet::new(locals.iter().map(|(local, mode)| (local.name().clone(), *mode)));
+    shared.calls.is_in_use(shared.session_id(), set.expect("one lock, or the locks of a set")).await
+}
+
+/// Returns true once one of the locks has been in use for [`TRY_WAIT`], or false if that is still unknown after
+/// [`REPORT_WAIT_MAX`].
+async fn stays_in_use(locks: &Locks, locals: &LocalLocks) -> bool {
+    let shared = &*locks.shared;
+    let deadline = Instant::now() + shared.timeout(REPORT_WAIT_MAX);
+    let time_left = || deadline.saturating_duration_since(Instant::now());
+    while !time_left().is_zero() {
+        let asked = Instant::now();
+        if !is_reported_in_use(locks, locals, time_left()).await {
+            return false;
+        }
+        let had_primary = outage(shared).is_none();
+        let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
+        shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
+        // The user may have stopped meanwhile, so that the lock depends on another answer.
+        if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
+            return false;
+        }
+
+        // Without a primary, no grant could have arrived during the wait, so the try waits again.
+        let was_reachable = had_primary && outage(shared).is_none();
+        if was_reachable || has_local_user(shared, locals) {
+            return true;
+        }
+    }
+    false
+}
+
+async fn is_reported_in_use(locks: &Locks, locals: &LocalLocks, limit: Duration) -> bool {
+    locks.shared.within(limit, until_reported_in_use(locks, locals)).await.is_some()
+}
+
+/// Waits until one of the locks is known to be in use or to have earlier waiters.
+async fn until_reported_in_use(locks: &Locks, locals: &LocalLocks) {
+    let since_ns = locks.shared.lease.clock.boot_ns();
+    until(&locks.context.stepped, || was_in_use(locals, since_ns)).await;
+}

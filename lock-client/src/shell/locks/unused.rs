@@ -1,0 +1,32 @@
+//! Guards that the library holds for itself, which do not make a lock "in use" (L45).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
+
+/// While this mark exists, the client tells no other client that the lock is in use, so that their tries wait for it.
+///
+/// It covers a guard that the application does not have yet, as during the check whether a job is due, or has given up.
+/// Drop it after that guard, or when the application gets the guard.
+#[derive(Debug)]
+pub struct Unused(Arc<LocalLock>);
+
+impl Unused {
+    /// Marks the lock of this guard.
+    pub fn of(guard: &LockGuard) -> Self {
+        Unused::new(&guard.local)
+    }
+
+    pub(crate) fn new(local: &Arc<LocalLock>) -> Self {
+        local.unused_marks.fetch_add(1, SeqCst);
+        Unused(Arc::clone(local))
+    }
+}
+
+impl Drop for Unused {
+    fn drop(&mut self) {
+        self.0.unused_marks.fetch_sub(1, SeqCst);
+    }
+}
