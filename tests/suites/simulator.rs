@@ -203,7 +203,7 @@ fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() 
 #[test]
 fn l32_clients_open_spare_connections_and_survive_late_answers_on_them() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
-    expect_branches(1..=30, &options, &["dials for spare connections", "greetings accepted in an earlier view"]);
+    expect_branches(1..=300, &options, &["dials for spare connections", "greetings accepted in an earlier view"]);
 }
 
 #[test]
