@@ -112,8 +112,9 @@ func (c *Client) Acquire(ctx context.Context, name string, given ...Option) (*Gu
 }
 
 // TryAcquire is like [Client.Acquire], but returns [ErrInUse] instead of waiting for the current holder. If another
-// client merely caches the lock, TryAcquire revokes it and waits up to 100 ms. It returns [ErrUnavailable] if no
-// primary reports the lock's state within 5 s, or within the [OutageGrace] if that is longer.
+// client merely caches the lock, TryAcquire revokes it. If the holder does not respond, or other requests are queued
+// first, the call fails after about 100 ms. It returns [ErrUnavailable] if no primary reports the lock's state within
+// 5 s, or within the [OutageGrace] if that is longer.
 func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
 	return c.acquireOne(ctx, name, given, options{isTry: true})
 }
@@ -276,6 +277,12 @@ func checkName(name string) error {
 
 // acquire claims the lock if secret is not nil. With the option [Ticket], it also waits for the lock.
 func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate, secret *wire.Secret) (*Guard, error) {
+	// A claim goes first, because only its outcome shows whether the ticket is valid.
+	if o.isTry && secret == nil {
+		if err := s.askBeforeQueueing(ctx, wanted); err != nil {
+			return nil, err
+		}
+	}
 	flushed := s.lockOfHook(ctx)
 	s.enter()
 	defer s.mu.Unlock()

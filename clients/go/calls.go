@@ -11,10 +11,22 @@ import (
 // Pause before a call is repeated.
 const callPause = 50 * time.Millisecond
 
+// callKind says whether a call may wait at the primary, and for what.
+type callKind uint8
+
+const (
+	// The answer is due at once, so a late one makes the link late.
+	queryCall callKind = iota
+	// It waits for changes.
+	fetchCall
+	// It waits for the holders of a lock.
+	questionCall
+)
+
 // call asks the primary until it answers, or until ctx or the session ends. The call must be safe to
 // repeat.
 func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
-	return callWith(ctx, s, false, func(bool) wire.Call[T] { return c })
+	return callWith(ctx, s, queryCall, func(bool) wire.Call[T] { return c })
 }
 
 // query is like call, but gives up if no primary answers for a while.
@@ -37,7 +49,7 @@ func (s *session) answerTimeout() time.Duration {
 
 // callWith is like call. A fetch may wait at the server, and learns whether other fetches need its
 // place on the connection.
-func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(isFull bool) wire.Call[T]) (T, error) {
+func callWith[T any](ctx context.Context, s *session, kind callKind, build func(isFull bool) wire.Call[T]) (T, error) {
 	var nothing T
 	for {
 		s.enter()
@@ -56,13 +68,13 @@ func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(i
 			}
 			continue
 		}
-		answer, err := callOnce(ctx, k, isFetch, build)
+		answer, err := callOnce(ctx, k, kind, build)
 		var refusal *wire.Refusal
 		if err == nil {
 			return answer, nil
 		} else if errors.As(err, &refusal) && finalError(refusal) != nil {
 			return nothing, finalError(refusal)
-		} else if refusal != nil && refusal.IsLimit() && !isFetch {
+		} else if refusal != nil && refusal.IsLimit() && kind != fetchCall {
 			// A fetch is repeated, because an earlier connection of its watch may still have the place.
 			return nothing, &Error{Kind: ErrLimit, Reason: refusal.Text}
 		}
@@ -96,9 +108,9 @@ type result[T any] struct {
 	refusal *wire.Refusal
 }
 
-func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool) wire.Call[T]) (answer T, err error) {
+func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(bool) wire.Call[T]) (answer T, err error) {
 	places := k.queries
-	if isFetch {
+	if kind == fetchCall {
 		places = k.fetches
 	}
 	select {
@@ -116,7 +128,7 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 		return answer, errInterrupted
 	}
 	sent := s.now.mono
-	if !isFetch {
+	if kind == queryCall {
 		k.calls = append(k.calls, &sent)
 	}
 	id := send(k, build(len(places) == cap(places)), func(answer T, refusal *wire.Refusal) {
@@ -138,7 +150,7 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 		if k.conn.Cancel(id) {
 			<-places
 			k.calls = without(k.calls, &sent)
-			if !isFetch && len(k.keepAlives) == 0 {
+			if kind == queryCall && len(k.keepAlives) == 0 {
 				// The server may be silent. A keep-alive finds that out in place of the call.
 				s.pace.lastKeepAlive = 0
 			}

@@ -30,6 +30,8 @@ type hold struct {
 	isBlock bool
 	// The user is a run-once job, which needs the grant to record its end.
 	isJob bool
+	// Only the library has the hold, for example before and after the work of a block. The lock is not in use (L45).
+	isUnused bool
 	// A ticket has obtained the grant.
 	isClaimed bool
 	// The program has read the token.
@@ -200,6 +202,7 @@ var errReleased error = &Error{Kind: ErrReleased}
 // use starts the use of a further lock. The first one gives the hold its name and token.
 func (h *hold) use(l *lock, mode Mode, caching Caching) {
 	l.startUse(mode, caching)
+	l.latestUser = h
 	h.add(l, mode)
 }
 
@@ -217,6 +220,7 @@ func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 func (s *session) begin(h *hold, o options) {
 	h.session, h.entry, h.allowed = s, s.holds.PushBack(h), o.allowed
 	h.caching, h.isHook, h.isBlock, h.grace = o.caching, o.isOfHook, o.isBlock, o.grace
+	h.isUnused = o.isBlock || o.isCancellation
 	if own := o.observation; own != nil {
 		h.observation, own.isGranted, own.granted = own, true, s.now.mono
 	}
@@ -267,6 +271,7 @@ func (h *hold) retire() {
 		}
 		for _, l := range h.locks {
 			l.users--
+			l.latestUser = nil
 			l.isExclusive = l.isExclusive && l.users > 0
 			s.onUsed(l)
 		}
@@ -344,8 +349,17 @@ func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
 	}
 }
 
+// workKind tells the work of a block from other work that depends on a hold.
+type workKind uint8
+
+const (
+	// The program has the block's lock from the start of this work to its end.
+	blockWork workKind = iota
+	otherWork
+)
+
 // run calls work with a context that ends with ctx or with the hold.
-func (h *hold) run(ctx context.Context, work func(context.Context) error) error {
+func (h *hold) run(ctx context.Context, kind workKind, work func(context.Context) error) error {
 	if ctx != context.Background() {
 		// A loss cancels with the mutex, and that calls methods of the parent. They must not be the program's (C12).
 		parent, stop := context.WithCancel(ctx)
@@ -357,11 +371,18 @@ func (h *hold) run(ctx context.Context, work func(context.Context) error) error 
 	s := h.session
 	s.enter()
 	h.cancelAtEnd(&cancel)
+	if kind == blockWork {
+		h.isUnused = false
+	}
 	s.mu.Unlock()
 	defer func() {
-		cancel()
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		if kind == blockWork {
+			h.isUnused = true
+		}
+		// With the mutex, so that no question gets a yes after the program has seen the context end.
+		cancel()
 		h.cancels = without(h.cancels, &cancel)
 	}()
 	return markStarted(callWork(h, leaseContext{ctx, h}, work))
@@ -375,7 +396,7 @@ func (h *hold) do(ctx context.Context, work func(context.Context) error) (err er
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if err = h.run(ctx, work); err == nil && h.grace > 0 {
+	if err = h.run(ctx, blockWork, work); err == nil && h.grace > 0 {
 		err, hasResult = h.confirmWork(ctx), true
 	}
 	return err
@@ -399,7 +420,7 @@ func withLoss(ctx context.Context, err, loss error) error {
 
 // ask makes a call about the grant. It ends with ctx or with the hold.
 func ask[T any](ctx context.Context, h *hold, c wire.Call[T]) (answer T, err error) {
-	err = h.run(ctx, func(ctx context.Context) error {
+	err = h.run(ctx, otherWork, func(ctx context.Context) error {
 		answer, err = call(ctx, h.session, c)
 		return err
 	})

@@ -23,7 +23,7 @@ type link struct {
 	keepAlives []*instant
 	// Monotonic times at which the program's unanswered calls were sent.
 	calls []*time.Duration
-	// A member accepts 256 calls on a connection. These limit queries and waiting watches.
+	// A member accepts 256 calls on a connection. These limit queries (including questions) and waiting watches.
 	queries, fetches chan struct{}
 	// Number of the view in which the server was the primary, or 0.
 	view uint64
@@ -88,7 +88,7 @@ func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
 		s.link = k
 		close(s.linked)
 		conn.BeforeWrite(k.submit)
-		k.fetchNotices()
+		k.fetchMail(nil)
 		s.keepTime()
 	}
 	return k
@@ -144,15 +144,18 @@ func (k *link) leave(refusal *wire.Refusal) {
 	}
 }
 
-// fetchNotices keeps one call for notices under way.
-func (k *link) fetchNotices() {
-	s := k.session
-	send(k, wire.FetchNotices(), func(all []wire.SessionNotices, refusal *wire.Refusal) {
+// fetchMail keeps one call for notices and questions under way. inUse answers the questions of the previous call.
+func (k *link) fetchMail(inUse []uint64) {
+	s, fetch := k.session, wire.FetchNotices()
+	if k.hasQuestions() {
+		fetch = wire.FetchMail(inUse)
+	}
+	send(k, fetch, func(mail wire.Mail, refusal *wire.Refusal) {
 		if refusal != nil {
 			k.leave(refusal)
 			return
 		}
-		for _, some := range all {
+		for _, some := range mail.Notices {
 			if some.Session == s.id {
 				k.noticeDue = 0
 				// An empty list says that notices may be lost.
@@ -160,7 +163,8 @@ func (k *link) fetchNotices() {
 				s.onNotices(some.Notices)
 			}
 		}
-		k.fetchNotices()
+		// A notice can make a guard invalid, so the answers come last.
+		k.fetchMail(s.answer(mail.Questions))
 	})
 }
 

@@ -32,6 +32,8 @@ type lock struct {
 	inUseUpTo uint64
 	// Number of holds that rely on the grant, including invalid ones with a promise (L28).
 	users int
+	// The user that started last, or nil once any user has stopped. With it, most questions need no search of all holds.
+	latestUser *hold
 	// Whether one of the users is exclusive.
 	isExclusive bool
 	// Whether the revoke hook runs, or pauses after a failure.
@@ -157,6 +159,7 @@ func (l *lock) settle() {
 	if w := l.front(); w != nil && (l.isBusy() || w.isSet() && w.hasSeenUse()) {
 		for _, w := range l.tries {
 			w.onInUse()
+			w.beginAsking()
 		}
 		l.tries, l.inUseUpTo = nil, s.waiters
 	}

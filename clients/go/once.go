@@ -196,7 +196,8 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 		}
 	}
 	once.Ran = true
-	if err = guard.run(ctx, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) }); err != nil {
+	err = guard.run(ctx, blockWork, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
+	if err != nil {
 		return once, err
 	}
 	hasResult = true

@@ -15,8 +15,8 @@ import (
 )
 
 // counted counts the answers to each call.
-func counted(n *network) *[waitsCall + 1]atomic.Int64 {
-	var counts [waitsCall + 1]atomic.Int64
+func counted(n *network) *[256]atomic.Int64 {
+	var counts [256]atomic.Int64
 	n.setFilter(func(method byte, answer []byte) []byte {
 		counts[method].Add(1)
 		return answer

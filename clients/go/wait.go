@@ -6,7 +6,8 @@ import (
 )
 
 const (
-	// Wait of a try after the server has queued it. A lock that is only cached arrives in this time.
+	// Wait of a try after the server has queued it, unless a holder says that it uses the lock. A lock that is
+	// only cached arrives in this time.
 	tryWait = 100 * time.Millisecond
 	// Longest wait of a try or query for a primary. It grows in a slow cluster.
 	answerWait = 5 * time.Second

@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"container/list"
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -27,6 +28,8 @@ type waiter struct {
 	mayPass bool
 	// The latest claim of a waiter with a [Ticket], or nil.
 	claim *claim
+	// Ends the questions of a queued try. Nil until they begin.
+	stopAsking context.CancelFunc
 	wait
 }
 
@@ -54,6 +57,14 @@ func (w *waiter) join() {
 
 func (w *waiter) isSet() bool { return len(w.wants) > 1 }
 
+func (w *waiter) wanted() []wantedLock {
+	wanted := make([]wantedLock, len(w.wants))
+	for i, want := range w.wants {
+		wanted[i] = wantedLock{want.lock.name, want.mode}
+	}
+	return wanted
+}
+
 // hasSeenUse reports whether a local user or the server has kept one of the locks from this waiter (C6).
 func (w *waiter) hasSeenUse() bool {
 	for _, want := range w.wants {
@@ -70,18 +81,34 @@ func (w *waiter) explain(err error) error {
 	if !isOwn || !errors.Is(err, ErrInUse) {
 		return err
 	}
-	explained, names := *own, []string{}
+	explained := *own
 	for _, want := range w.wants {
 		if want.lock.isUsedAgainst(want.mode) {
 			explained.Name, explained.Reason = want.lock.name, "this client uses it"
 			return &explained
 		}
-		names = append(names, want.lock.name)
 	}
-	if w.isSet() {
-		explained.set, explained.Reason = fmt.Sprintf("%q", names), "one of these locks has a holder or an earlier waiter"
-	}
+	explained.nameSet(w.wanted())
 	return &explained
+}
+
+// inUseElsewhere is the error for a holder's yes.
+func inUseElsewhere(wanted []wantedLock) error {
+	err := &Error{Name: wanted[0].name, Kind: ErrInUse}
+	err.nameSet(wanted)
+	return err
+}
+
+// nameSet makes an "in use" list all locks, if there are several.
+func (e *Error) nameSet(wanted []wantedLock) {
+	if len(wanted) == 1 {
+		return
+	}
+	names := make([]string, len(wanted))
+	for i, one := range wanted {
+		names[i] = one.name
+	}
+	e.set, e.Reason = fmt.Sprintf("%q", names), "one of these locks has a holder or an earlier waiter"
 }
 
 // isGathered reports whether the request for the set can be sent.
@@ -132,6 +159,9 @@ func (w *waiter) finish(err error) {
 	}
 	if w.claim != nil {
 		w.claim.finish(errInterrupted)
+	}
+	if w.stopAsking != nil {
+		w.stopAsking()
 	}
 	for _, want := range w.wants {
 		want.lock.waiters.Remove(want.entry)

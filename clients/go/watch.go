@@ -240,7 +240,7 @@ func (w *Watch) ask(ctx context.Context, from *position) watchAnswer {
 func (w *Watch) covers(name string) bool { return !w.isExact || name == w.prefix }
 
 func (w *Watch) fetch(ctx context.Context, s *session, from wire.Position, wait time.Duration) (wire.Changes, error) {
-	changes, err := callWith(ctx, s, true, func(isFull bool) wire.Call[wire.Changes] {
+	changes, err := callWith(ctx, s, fetchCall, func(isFull bool) wire.Call[wire.Changes] {
 		if w.isSilent.Load() {
 			wait = shorter(wait, callPause)
 		} else if isFull {

@@ -68,6 +68,14 @@ type Wanted struct {
 	Mode Mode
 }
 
+func (e *encoder) set(locks []Wanted) {
+	e.uint(uint64(len(locks)))
+	for _, wanted := range locks {
+		e.string(wanted.Name)
+		e.uint(uint64(wanted.Mode))
+	}
+}
+
 // Request is a numbered command.
 type Request struct {
 	Number  uint64
@@ -92,11 +100,7 @@ func (c *Command) write(e *encoder) {
 	case Downgrade:
 		e.uint(c.Token)
 	case AcquireAll:
-		e.uint(uint64(len(c.Set)))
-		for _, wanted := range c.Set {
-			e.string(wanted.Name)
-			e.uint(uint64(wanted.Mode))
-		}
+		e.set(c.Set)
 	case AcquirePermit:
 		e.uint(uint64(c.Limit))
 		e.uint(uint64(c.Weight))

@@ -22,6 +22,8 @@ const (
 	methodBeginRun     = 28
 	methodEndRun       = 29
 	methodListWaits    = 38
+	methodIsInUse      = 39
+	methodFetchMail    = 40
 	methodAuxiliary    = 100
 )
 
@@ -197,12 +199,14 @@ type SessionNotices struct {
 	Notices []Notice
 }
 
-// FetchNotices waits for notices to the attached sessions.
-func FetchNotices() Call[[]SessionNotices] {
-	decode := func(d *decoder) []SessionNotices {
-		return list(d, func(d *decoder) SessionNotices { return SessionNotices{d.uint(), list(d, readNotice)} })
-	}
-	return Call[[]SessionNotices]{method: methodFetchNotices, decode: decode}
+func readSessionNotices(d *decoder) SessionNotices {
+	return SessionNotices{d.uint(), list(d, readNotice)}
+}
+
+// FetchNotices replaces FetchMail below RevisionQuestions.
+func FetchNotices() Call[Mail] {
+	decode := func(d *decoder) Mail { return Mail{Notices: list(d, readSessionNotices)} }
+	return Call[Mail]{method: methodFetchNotices, decode: decode}
 }
 
 // Status is the part of a member's status that a client needs.

@@ -1,0 +1,42 @@
+package wire
+
+// RevisionQuestions is the first revision whose members know IsInUse and FetchMail. An older member closes the
+// connection when it receives one of them.
+const RevisionQuestions = 11
+
+// IsInUse asks whether another session uses one of the locks, which are ordered by name. False also means "unknown".
+func IsInUse(session uint64, locks []Wanted) Call[bool] {
+	encode := func(e *encoder) {
+		e.uint(session)
+		e.set(locks)
+	}
+	return Call[bool]{method: methodIsInUse, encode: encode, decode: (*decoder).bool}
+}
+
+// Question asks whether the application of a session uses a lock in a mode that conflicts with Mode.
+type Question struct {
+	Number, Session uint64
+	Name            string
+	Mode            Mode
+}
+
+// Mail is what the primary has for the attached sessions.
+type Mail struct {
+	Notices   []SessionNotices
+	Questions []Question
+}
+
+// FetchMail answers the questions of the previous fetch on this connection, and waits for more mail. inUse has the
+// numbers of the questions whose answer is yes.
+func FetchMail(inUse []uint64) Call[Mail] {
+	encode := func(e *encoder) {
+		e.uint(uint64(len(inUse)))
+		for _, number := range inUse {
+			e.uint(number)
+		}
+	}
+	decode := func(d *decoder) Mail { return Mail{list(d, readSessionNotices), list(d, readQuestion)} }
+	return Call[Mail]{method: methodFetchMail, encode: encode, decode: decode}
+}
+
+func readQuestion(d *decoder) Question { return Question{d.uint(), d.uint(), d.string(), readMode(d)} }

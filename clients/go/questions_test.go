@@ -1,0 +1,164 @@
+package plumeria
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// saysYes returns the client's answer to a try of this mode.
+func saysYes(client *Client, name string, mode Mode) bool {
+	s := client.current.Load()
+	s.enter()
+	defer s.mu.Unlock()
+	return len(s.answer([]wire.Question{{Number: 1, Session: s.id, Name: name, Mode: mode.wire()}})) == 1
+}
+
+func TestL45ATryOfALockInUseMakesNoRequest(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
+	for _, locks := range []map[string]Mode{{name: Shared}, {name: Exclusive, name + "/free": Exclusive}} {
+		client, counts := c.connect(t, Config{Dial: n.dial}), counted(n)
+		// On a busy machine, the answer can take longer than the try waits for it.
+		eventually(t, "a try without a request", func() bool {
+			submissions := counts[submitCall].Load()
+			expect(t, errorOf(client.TryAcquireAll(limited(t), locks)), ErrInUse, name)
+			return counts[submitCall].Load() == submissions
+		})
+	}
+}
+
+func TestL45AQueuedTryAsksUntilTheAnswerIsYes(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
+	client := c.connect(t, Config{Dial: n.dial})
+	var answers atomic.Int32
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == inUseCall && answers.Add(1) < 3 {
+			return []byte{0, 0}
+		}
+		return answer
+	})
+	eventually(t, "a try that ends with its third answer", func() bool {
+		answers.Store(0)
+		expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, name)
+		untilState(t, client, name, 1, 0)
+		return answers.Load() == 3
+	})
+}
+
+func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
+	clock, name := new(shiftedClock), t.Name()
+	client := commonCluster(t).connect(t, Config{Caching: AlwaysCache, Lease: time.Hour, clock: clock.read})
+	use(t, client, name)
+	equal(t, saysYes(client, name, Exclusive), false)
+
+	first := must(client.Acquire(limited(t), name, Shared, MaxHold(time.Minute)))(t)
+	use(t, client, name, Shared)
+	equal(t, saysYes(client, name, Exclusive), true)
+	equal(t, saysYes(client, name, Shared), false)
+
+	// The timer of the maximum hold has not fired.
+	clock.mono.Add(int64(time.Minute))
+	equal(t, saysYes(client, name, Exclusive), false)
+	expect(t, first.Release(), ErrLost, "maximum hold")
+
+	must(client.Acquire(limited(t), name))(t).ValidFor()
+	equal(t, saysYes(client, name, Shared), true)
+	clock.wall.Add(int64(2 * time.Hour))
+	equal(t, saysYes(client, name, Shared), false)
+	// Otherwise Close would wait for the promise.
+	clock.mono.Add(int64(2 * time.Hour))
+}
+
+func TestL45AJobUsesItsLockOnlyWhileItsWorkRuns(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	client, answers := c.connect(t, Config{Dial: n.dial}), make(chan bool, 4)
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == beginRunCall || method == endRunCall {
+			answers <- saysYes(client, name, Exclusive)
+		}
+		return answer
+	})
+	failure := errors.New("the job has failed")
+	_, err := client.RunOnce(limited(t), name, Schedule{Period: periodMax}, func(context.Context, Run) error {
+		answers <- saysYes(client, name, Exclusive)
+		return failure
+	})
+	equal(t, errors.Is(err, failure), true)
+	equal(t, fmt.Sprint(<-answers, <-answers, <-answers), "false true false")
+}
+
+func TestL45ALockIsNotInUseWhileItsRevokeHookRuns(t *testing.T) {
+	c, name, answers := commonCluster(t), t.Name(), make(chan bool, 1)
+	var holder atomic.Pointer[Client]
+	holder.Store(c.connect(t, Config{Caching: AlwaysCache, OnRevoke: func(context.Context, *Revocation) error {
+		answers <- saysYes(holder.Load(), name, Exclusive)
+		return nil
+	}}))
+	use(t, holder.Load(), name)
+	use(t, c.connect(t, Config{}), name)
+	equal(t, <-answers, false)
+}
+
+func TestL45ATryAfterAReleaseGetsNoYes(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	client := c.connect(t, Config{Dial: n.dial, Caching: NeverCache})
+	var yeses atomic.Int32
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == inUseCall && bytes.Equal(answer, []byte{0, 1}) {
+			yeses.Add(1)
+		}
+		return answer
+	})
+	for _, caching := range []Caching{AlwaysCache, NeverCache} {
+		holder := c.connect(t, Config{Caching: caching})
+		// On a busy machine, the hand-over can take longer than the try waits for it.
+		eventually(t, "a try that succeeds", func() bool {
+			check(t, holder.Do(limited(t), name, func(context.Context, *Guard) error { return nil }))
+			guard, err := client.TryAcquire(limited(t), name)
+			equal(t, yeses.Load(), 0)
+			return err == nil && guard.Release() == nil
+		})
+	}
+}
+
+func TestL45ATryEndsAlthoughTheHolderIsSilent(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), &network{filter: withoutNotices}
+	must(c.connect(t, Config{Dial: n.dial}).Acquire(limited(t), name))(t)
+	client := c.connect(t, Config{})
+	err := errorOf(client.TryAcquire(limited(t), name))
+	expect(t, err, ErrInUse, name)
+	equal(t, errors.Is(err, context.DeadlineExceeded), false)
+	untilState(t, client, name, 1, 0)
+}
+
+func TestL45AClaimAsksNoQuestion(t *testing.T) {
+	c, n := commonCluster(t), new(network)
+	client, counts := c.connect(t, Config{Dial: n.dial}), counted(n)
+	ticket := park(t, client)
+	holder := c.connect(t, Config{})
+	equal(t, must(holder.TryAcquire(limited(t), t.Name(), Ticket(ticket)))(t).IsClaimed(), true)
+	expect(t, errorOf(client.Claim(limited(t), ticket, MaxWait(0))), ErrTicketSpent, "")
+	equal(t, counts[inUseCall].Load(), 0)
+}
+
+func TestAMemberOfRevision10GetsOnlyCallsThatItKnows(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), &network{revision: 10}
+	counts := counted(n)
+	client, other := c.connect(t, Config{Dial: n.dial}), c.connect(t, Config{})
+	guard := must(other.Acquire(limited(t), name))(t)
+	expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, name)
+	check(t, guard.Release())
+
+	use(t, client, name, AlwaysCache)
+	use(t, other, name)
+	eventually(t, "a notice", func() bool { return counts[noticesCall].Load()+counts[mailCall].Load() > 0 })
+	equal(t, counts[inUseCall].Load()+counts[mailCall].Load(), 0)
+}
