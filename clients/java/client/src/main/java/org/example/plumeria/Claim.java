@@ -39,6 +39,12 @@ final class Claim extends LockWaiter implements Outbox.Handler {
         return Math.max(super.searchTimeout(), hasTimeout ? 0 : TRANSFER_MAX);
     }
 
+    /** Only the claim can tell whether the ticket is valid. */
+    @Override
+    boolean asksBeforeAcquire() {
+        return false;
+    }
+
     @Override
     void enqueue() {
         locks.clear();

@@ -385,6 +385,21 @@ final class Clerk {
         return all;
     }
 
+    /** Whether the application has a valid guard that conflicts with this mode (L45). */
+    boolean isInUseAgainst(String name, Mode mode) {
+        LocalLock lock = locks.get(name);
+        if (lock == null || !lock.isUsedAgainst(mode)) {
+            return false;
+        }
+        Grant grant = lock.heldGrant();
+        if (grant.lastUser != null && grant.lastUser.isInUse()) {
+            return true;
+        }
+        // Only a shared grant can have further users. A list of them would slow down each use of a cached lock.
+        return grant.mode == Mode.SHARED
+                && holds().stream().anyMatch(hold -> hold.grants.contains(grant) && hold.isInUse());
+    }
+
     /** The primary blocks a forced lock for the current lease, so its users get that time to stop (L23). */
     void force(Predicate<HoldState> isForced) {
         for (HoldState hold : holds()) {

@@ -39,6 +39,8 @@ final class HoldState {
     Usage usage;
     /** Whether the work has ended under a valid hold. The release then reports only a forced release. */
     volatile boolean isFinished;
+    /** Whether only the library has the hold, because the application has not received it yet or is done with it. */
+    volatile boolean isUnused;
 
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
@@ -171,6 +173,11 @@ final class HoldState {
             outage.wasSeenInvalid = true;
         }
         return isValid;
+    }
+
+    /** Whether a try of another client may fail at once because of this hold (L45). Call it in a step. */
+    boolean isInUse() {
+        return !isUnused && loss == null && !isSuspended() && clerk.now < deadline;
     }
 
     boolean isSuspended() {

@@ -239,7 +239,7 @@ public final class Job {
         try (turn) {
             if (turn.status() == Turn.Status.RUNS) {
                 try {
-                    work.run(turn.guard());
+                    runWork(turn.guard(), work);
                 } catch (Throwable e) {
                     turn.failed();
                     throw e;
@@ -247,6 +247,15 @@ public final class Job {
                 turn.succeeded();
             }
             return turn;
+        }
+    }
+
+    private static <E extends Exception> void runWork(Guard guard, Work<E> work) throws E {
+        try {
+            work.run(guard);
+        } finally {
+            // The library keeps the guard for another round trip, to report the outcome.
+            guard.state.isUnused = true;
         }
     }
 
@@ -291,7 +300,9 @@ public final class Job {
             Answers.Mark other = run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
             runs = other == null;
-            if (!runs) {
+            if (runs) {
+                guard.state.isUnused = false;
+            } else {
                 guard.state.reportNoRun(null);
             }
             return turn;

@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.net.ProtocolException;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -12,6 +13,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
+import org.example.plumeria.wire.Answers.Mail;
+import org.example.plumeria.wire.Answers.Question;
 import org.example.plumeria.wire.Answers.Renewed;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
@@ -26,6 +29,8 @@ final class Link {
     private static final int SUBMISSIONS_MAX = 4;
     /** The client gives up a connection on which this many keep-alives are unanswered. Its lease is over by then. */
     private static final int KEEP_ALIVES_MAX = 8;
+    /** Most unanswered questions of tries. They must fit in a member's limit on calls beside the {@link Queries}. */
+    private static final int QUESTIONS_MAX = 32;
     /** The clients of a JVM renew in this many groups, because the first renewal after a sleep costs the most. */
     private static final int RENEWAL_GROUPS = 4;
 
@@ -58,6 +63,9 @@ final class Link {
 
     private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
+    /** Ids of the unanswered questions of tries. */
+    private final Set<Long> questions = new HashSet<>();
+
     private long batchesTaken;
     private long batchesWritten;
     /** Id of the call in the last frame, or 0 if that frame was a cancel. */
@@ -93,7 +101,7 @@ final class Link {
     /** Also wakes the writer, which repeats the calls that the previous link has left unanswered. */
     private void sendFirstCalls() {
         if (isCurrent()) {
-            fetchNotices();
+            fetchMail(List.of());
             onTick();
             clerk.ticker.plan();
         }
@@ -271,6 +279,7 @@ final class Link {
     private @Nullable Pending<?> forget(long id) {
         awaited.remove(id);
         keepAlives.remove(id);
+        questions.remove(id);
         return pending.remove(id);
     }
 
@@ -332,19 +341,37 @@ final class Link {
         }
     }
 
-    private void fetchNotices() {
-        send(
-                Call.fetchNotices(),
-                false,
-                notices -> {
-                    noticeDue = notices.isEmpty() ? noticeDue : Long.MAX_VALUE;
-                    notices.forEach(clerk::onNotices);
-                    if (notices.contains(List.of())) {
-                        waits.onNoticesLost();
-                    }
-                    fetchNotices();
-                },
-                this::leave);
+    private void fetchMail(List<Long> inUse) {
+        send(connection.hasQuestions() ? Call.fetchMail(inUse) : Call.fetchNotices(), false, this::onMail, this::leave);
+    }
+
+    private void onMail(Mail mail) {
+        // A notice can make a guard invalid, so the notices come before the questions.
+        noticeDue = mail.notices().isEmpty() ? noticeDue : Long.MAX_VALUE;
+        mail.notices().forEach(clerk::onNotices);
+        if (mail.notices().contains(List.of())) {
+            waits.onNoticesLost();
+        }
+        fetchMail(mail.questions().stream()
+                .filter(this::isInUse)
+                .map(Question::number)
+                .toList());
+    }
+
+    private boolean isInUse(Question question) {
+        return question.session() == session.id
+                && clerk.isInUseAgainst(question.name(), question.isExclusive() ? Mode.EXCLUSIVE : Mode.SHARED);
+    }
+
+    boolean acceptsQuestion() {
+        return connection.hasQuestions() && questions.size() < QUESTIONS_MAX;
+    }
+
+    /** The answer depends on another client, so its delay says nothing about the member. A rejection means "no". */
+    long sendQuestion(Call<Boolean> call, Consumer<Boolean> onAnswer) {
+        long id = send(call, false, onAnswer, refusal -> onAnswer.accept(false));
+        questions.add(id);
+        return id;
     }
 
     private long oldestAge(Map<Long, Long> sent) {

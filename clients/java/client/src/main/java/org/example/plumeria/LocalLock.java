@@ -421,7 +421,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             return isPlaceStale ? Step.REPEAT : Step.NONE;
         }
 
-        if (first == null) {
+        if (first == null || first.awaitsFirstAnswer()) {
             return Step.NONE;
         }
         if (!first.isSet()) {

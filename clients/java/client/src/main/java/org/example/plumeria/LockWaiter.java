@@ -29,6 +29,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     private boolean isNested;
 
     private boolean hasWarnedOfLostBlock;
+    /** Null unless this is a try that asks the holders. */
+    private @Nullable Inquiry inquiry;
 
     LockWaiter(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold) {
         super(clerk, modes.firstKey(), maxHold);
@@ -70,6 +72,13 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
                 && use != Use.TASK
                 && lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
         enqueue();
+        // A task needs no questions, because it fails as soon as it is queued.
+        if (isTry && use != Use.TASK && !result.isDone()) {
+            inquiry = new Inquiry(this);
+            if (asksBeforeAcquire()) {
+                inquiry.askBeforeAcquire();
+            }
+        }
         if (blocksCaller) {
             locks.forEach(this::warnOfOwnBlock);
         }
@@ -80,6 +89,15 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (lost.stream().allMatch(block -> block.use == Use.ASYNC_BLOCK)) {
             clerk.after(clerk.settings.lease().toNanos(), this::failIfStuck);
         }
+    }
+
+    /** A grant that the session already has may serve the try without any call. */
+    boolean asksBeforeAcquire() {
+        return isSet() || locks.get(0).grant == null;
+    }
+
+    boolean awaitsFirstAnswer() {
+        return inquiry != null && inquiry.delaysAcquire;
     }
 
     /** This is no error, because a maximum hold or another thread can end the enclosing use. */
@@ -162,6 +180,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (isSet() && !isKnownInUse) {
             locks.forEach(clerk::touch);
         }
+        if (inquiry != null && !isKnownInUse) {
+            inquiry.onQueued();
+        }
         super.onInUse();
         if (use == Use.TASK && !locks.get(0).isInHook) {
             fail(inUse());
@@ -170,6 +191,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     @Override
     void leave() {
+        if (inquiry != null) {
+            inquiry.end();
+        }
         clerk.blocks.forget(this);
         for (LocalLock lock : locks) {
             lock.waiters.remove(this);
@@ -206,12 +230,15 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return locks.stream().allMatch(lock -> this == lock.front() && lock.isBlank());
     }
 
-    Outbox.Entry askForSet(Outbox outbox) {
-        locks.forEach(lock -> lock.isPending = true);
-        List<Command.Wanted> wanted = locks.stream()
+    List<Command.Wanted> wanted() {
+        return locks.stream()
                 .map(lock -> new Command.Wanted(lock.name, mode(lock) == Mode.EXCLUSIVE))
                 .toList();
-        Outbox.Entry entry = outbox.number(Command.acquireAll(wanted), (asked, outcome) -> {
+    }
+
+    Outbox.Entry askForSet(Outbox outbox) {
+        locks.forEach(lock -> lock.isPending = true);
+        Outbox.Entry entry = outbox.number(Command.acquireAll(wanted()), (asked, outcome) -> {
             for (LocalLock lock : locks) {
                 lock.isPending = false;
                 lock.onAcquire(new LocalLock.Place(asked, mode(lock), true), outcome);

@@ -111,6 +111,9 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * Acquires the lock or permit if it is free, and gives up as soon as it is known to be in use. During an outage,
      * the call throws after about 5 s, or after the grace period.
      *
+     * <p>A lock that another client has merely cached counts as free, and is handed over. If that client does not
+     * respond, or other requests are queued first, the call gives up after about 0.1 s.
+     *
      * @return the hold, or empty if the lock or semaphore is in use
      * @throws InterruptedException if the thread is interrupted
      */
@@ -305,6 +308,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             CompletableFuture<R> stage = CompletableFuture.completedFuture(hold).thenCompose(work);
             clerk.step(() -> hold.state.runner = null);
             stage.whenCompleteAsync(end, clerk.callbacks);
+            // Another thread releases the hold, but a try that starts after the work must not fail because of it (L45).
+            stage.whenComplete((value, failure) -> hold.state.isUnused = true);
         } catch (Error e) {
             // The work may be running, and nothing would release its lock.
             clerk.failure = e;
@@ -428,6 +433,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Headroom.require(Headroom.CALL_FRAMES);
         Waiter<T> waiter = waiter();
         waiter.use = use;
+        waiter.isForRun = kind == Listener.Kind.RUN;
         waiter.allowed = allowed;
         waiter.outageGrace = outageGrace;
         waiter.outageWait = outageWait;

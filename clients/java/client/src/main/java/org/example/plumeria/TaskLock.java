@@ -76,6 +76,7 @@ public final class TaskLock implements AutoCloseable {
                 if (atLeast.toMillis() == 0 ? lock.isUnmarked(start) : lock.mark(start, start.plus(atLeast))) {
                     guard.state.confirm();
                     lock.limit(longest);
+                    guard.state.isUnused = false;
                     taken = Optional.of(lock);
                 } else {
                     guard.state.reportNoRun(null);

@@ -91,6 +91,7 @@ public final class Turn implements AutoCloseable {
     @Override
     public void close() {
         if (run != null) {
+            run.guard.state.isUnused = true;
             try (run.guard) {
                 run.report(RunOutcome.UNKNOWN);
             }

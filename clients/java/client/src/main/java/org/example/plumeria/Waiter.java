@@ -9,7 +9,7 @@ import org.jspecify.annotations.Nullable;
 
 /** A local user that waits for locks or a permit. A wait goes on in the next session. */
 abstract class Waiter<T extends Hold> {
-    /** Wait of a try after the primary has queued it. A lock that is only cached arrives in this time. */
+    /** Wait of a queued try if no holder says that it uses the lock. A lock that is only cached arrives in this time. */
     private static final long TRY_WAIT = 100 * Clerk.MS;
     /** Interval at which a wait that is past its timeout checks for an outage. */
     private static final long OUTAGE_CHECK = 20 * Clerk.MS;
@@ -43,6 +43,9 @@ abstract class Waiter<T extends Hold> {
     Usage usage;
 
     private volatile Listener.@Nullable Span span;
+
+    /** Whether the hold is for a job or task, whose work starts only if the primary confirms that it is due. */
+    boolean isForRun;
 
     boolean isTry;
     /** Whether the caller has set a timeout. That of a try is zero. */
@@ -169,6 +172,7 @@ abstract class Waiter<T extends Hold> {
         granted = hold;
         hold.state.begin(hold, use, runner);
         hold.state.allowed = allowed;
+        hold.state.isUnused = true;
         clerk.longWaits.onObtained(names());
         if (usage != null) {
             usage.onGranted();
@@ -190,6 +194,7 @@ abstract class Waiter<T extends Hold> {
         result.get();
         T hold = Objects.requireNonNull(granted);
         granted = null;
+        hold.state.isUnused = isForRun;
         return hold;
     }
 

@@ -40,6 +40,23 @@ public final class Answers {
         }
     }
 
+    /** A connection carries one session, so all groups of notices belong to it. An empty group reports lost ones. */
+    public record Mail(List<List<Notice>> notices, List<Question> questions) {
+        static List<List<Notice>> readNotices(Decoder in) throws ProtocolException {
+            return in.list(group -> {
+                group.number();
+                return group.list(Notice::read);
+            });
+        }
+    }
+
+    /** Asks whether the application uses a lock in a mode that conflicts with the one that another session wants. */
+    public record Question(long number, long session, String name, boolean isExclusive) {
+        static Question read(Decoder in) throws ProtocolException {
+            return new Question(in.number(), in.number(), in.text(), in.flag());
+        }
+    }
+
     /** The allowed acquires of a session that wait and have a number below {@code below}, in ascending order. */
     public record SessionWaits(long version, long below, List<Long> waiting) {
         /** Whether the client must repeat this queued acquire. */

@@ -7,9 +7,11 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.function.Consumer;
 import org.example.plumeria.wire.Answers.Changes;
+import org.example.plumeria.wire.Answers.Mail;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Answers.Position;
+import org.example.plumeria.wire.Answers.Question;
 import org.example.plumeria.wire.Answers.Renewed;
 import org.example.plumeria.wire.Answers.SessionWaits;
 import org.example.plumeria.wire.Answers.Status;
@@ -122,13 +124,25 @@ public final class Call<T> {
                 in -> new SessionWaits(in.number(), in.number(), in.list(Decoder::number)));
     }
 
-    /** A connection carries one session, so the answer has only its notices. An empty group reports lost ones. */
-    public static Call<List<List<Notice>>> fetchNotices() {
-        Decoder.Reader<List<Notice>> ofSession = in -> {
-            in.number();
-            return in.list(Notice::read);
-        };
-        return new Call<>(26, out -> {}, in -> in.list(ofSession));
+    /** Also answers the questions of the previous fetch: {@code inUse} has the number of each "yes". */
+    public static Call<Mail> fetchMail(List<Long> inUse) {
+        return new Call<>(
+                40,
+                out -> {
+                    out.number(inUse.size());
+                    inUse.forEach(out::number);
+                },
+                in -> new Mail(Mail.readNotices(in), in.list(Question::read)));
+    }
+
+    /** Replaces {@link #fetchMail} unless the connection {@linkplain Connection#hasQuestions has questions}. */
+    public static Call<Mail> fetchNotices() {
+        return new Call<>(26, out -> {}, in -> new Mail(Mail.readNotices(in), List.of()));
+    }
+
+    /** The locks must be ordered by the bytes of their names. The answer is also false if it is unknown (L45). */
+    public static Call<Boolean> isInUse(long session, List<Command.Wanted> locks) {
+        return new Call<>(39, out -> Command.writeSet(out.number(session), locks), Decoder::flag);
     }
 
     public static Call<List<Outcome>> submit(long session, long floor, List<Request> requests) {

@@ -64,10 +64,12 @@ public final class Command {
 
     /** The locks must be ordered by the bytes of their names. */
     public static Command acquireAll(List<Wanted> locks) {
-        return new Command(out -> {
-            out.number(5).number(locks.size());
-            locks.forEach(lock -> out.text(lock.name()).flag(lock.isExclusive()));
-        });
+        return new Command(out -> writeSet(out.number(5), locks));
+    }
+
+    static void writeSet(Encoder out, List<Wanted> locks) {
+        out.number(locks.size());
+        locks.forEach(lock -> out.text(lock.name()).flag(lock.isExclusive()));
     }
 
     public static Command acquirePermit(String name, long limit, long weight, boolean waits) {

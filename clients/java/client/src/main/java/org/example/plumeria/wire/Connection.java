@@ -41,6 +41,8 @@ public final class Connection {
     private static final int REVISION_MIN = 10;
     /** The first revision that understands a {@link MemberSet}. */
     private static final int WANTED_REVISION = 11;
+    /** The first revision that has {@link Call#isInUse} and {@link Call#fetchMail}. */
+    private static final int QUESTIONS_REVISION = 11;
 
     private static final int BODY_MAX_BYTES = 4 << 20;
 
@@ -131,6 +133,11 @@ public final class Connection {
     /** Whether the member declines a dial that wants others. Otherwise it would forward the dial to the primary. */
     public boolean declinesUnwantedDials() {
         return revision >= WANTED_REVISION;
+    }
+
+    /** Whether the member passes questions to holders. Otherwise it closes the connection on those calls. */
+    public boolean hasQuestions() {
+        return revision >= QUESTIONS_REVISION;
     }
 
     /** Time since the member last sent anything, even a part of a frame, in ns. */

@@ -26,11 +26,13 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.FutureTask;
 import org.example.plumeria.wire.Answers.Changes;
+import org.example.plumeria.wire.Answers.Mail;
 import org.example.plumeria.wire.Answers.Mark;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Answers.Party;
 import org.example.plumeria.wire.Answers.Position;
+import org.example.plumeria.wire.Answers.Question;
 import org.example.plumeria.wire.Answers.Renewed;
 import org.example.plumeria.wire.Answers.Row;
 import org.example.plumeria.wire.Answers.Status;
@@ -64,6 +66,10 @@ class VectorsTest {
             Map.entry("transfer", alone(Command.transfer("a", TOKEN, SECRET, 600_000))),
             Map.entry("claim", alone(Command.claim("a", SECRET))),
             Map.entry("fetch_notices", Call.fetchNotices()),
+            Map.entry("fetch_mail", Call.fetchMail(List.of(5L, 128L))),
+            Map.entry(
+                    "is_in_use",
+                    Call.isInUse(7, List.of(new Command.Wanted("a", true), new Command.Wanted("b", false)))),
             Map.entry("publish", Call.publish(WRITE, "10.0.0.7:80")),
             Map.entry("set_mark", Call.setMark(WRITE, 1800000000000L, 1800003600000L, 1800000000123L, true)),
             Map.entry("read_locks", Call.readLocks("a", "a/1", 1000, true)),
@@ -181,9 +187,13 @@ class VectorsTest {
                         new Notice(Notice.Kind.RECOVER, "", 0, 0, false, 0),
                         new Notice(Notice.Kind.PERMIT_GRANTED, "", 127, TOKEN, false, 130),
                         new Notice(Notice.Kind.PERMIT_FORCED, "a", 127, 0, false, 0)),
-                ((List<?>) answer("fetch_notices")).get(0));
-        assertEquals(List.of(List.of()), answer("fetch_notices/lost"));
-        assertEquals(List.of(), answer("fetch_notices/none"));
+                ((Mail) answer("fetch_notices")).notices().get(0));
+        assertEquals(new Mail(List.of(List.of()), List.of()), answer("fetch_notices/lost"));
+        assertEquals(new Mail(List.of(), List.of()), answer("fetch_notices/none"));
+        Notice revoke = new Notice(Notice.Kind.REVOKE, "a", 0, TOKEN, false, 0);
+        assertEquals(
+                new Mail(List.of(List.of(revoke)), List.of(new Question(130, 7, "b", false))), answer("fetch_mail"));
+        assertEquals(true, answer("is_in_use"));
 
         for (String call : List.of("publish", "set_mark")) {
             assertEquals(new Written(true, null, null), answer(call));
