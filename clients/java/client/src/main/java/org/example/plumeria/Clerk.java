@@ -60,8 +60,11 @@ final class Clerk {
 
     final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     final Set<PermitWaiter> permits = new LinkedHashSet<>();
-    /** The permits whose release has no answer yet. */
-    final Set<PermitWaiter> leavingPermits = new LinkedHashSet<>();
+    /**
+     * A try must not fail because of the client's own releases, so it waits for the earlier ones. A semaphore's line has
+     * the permits whose release has no answer yet, and the tries behind them. No line is empty.
+     */
+    final Map<String, Set<PermitWaiter>> permitLines = new HashMap<>();
     /** Callers that wait for a session. */
     final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
 

@@ -1,8 +1,10 @@
 package org.example.plumeria;
 
 import java.time.Duration;
-import java.util.ArrayList;
+import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Objects;
+import java.util.Set;
 import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
@@ -13,10 +15,8 @@ import org.jspecify.annotations.Nullable;
 /** One permit, from the wait until the primary has confirmed its release. It has at most one unanswered request. */
 final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, WaitCheck.Acquire {
     private final Semaphore semaphore;
-    /** Tries that wait for this permit's release. A try must not fail because of the client's own release. */
-    private final List<PermitWaiter> triesBehind = new ArrayList<>();
-
-    private int releasesAhead;
+    /** See {@link Clerk#permitLines}. */
+    private boolean isInLine;
     /** Number of the acquire, or 0 if the primary knows nothing of this permit. */
     private long number;
 
@@ -36,13 +36,8 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
 
     @Override
     void join() {
-        if (isTry) {
-            for (PermitWaiter other : clerk.leavingPermits) {
-                if (other.name.equals(name)) {
-                    other.triesBehind.add(this);
-                    releasesAhead++;
-                }
-            }
+        if (isTry && clerk.permitLines.containsKey(name)) {
+            enterLine();
         }
         clerk.permits.add(this);
         settle();
@@ -52,8 +47,33 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     @Override
     void leave() {
         mustRelease = true;
-        clerk.leavingPermits.add(this);
+        enterLine();
         settle();
+    }
+
+    private void enterLine() {
+        isInLine = true;
+        clerk.permitLines.computeIfAbsent(name, unused -> new LinkedHashSet<>()).add(this);
+    }
+
+    /** Also starts the tries that have no release ahead of them any more. */
+    private void leaveLine() {
+        if (!isInLine) {
+            return;
+        }
+        isInLine = false;
+        Set<PermitWaiter> line = Objects.requireNonNull(clerk.permitLines.get(name));
+        line.remove(this);
+        while (!line.isEmpty()) {
+            PermitWaiter first = line.iterator().next();
+            if (first.result.isDone()) {
+                return;
+            }
+            line.remove(first);
+            first.isInLine = false;
+            first.settle();
+        }
+        clerk.permitLines.remove(name);
     }
 
     @Override
@@ -101,20 +121,14 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         }
         if (result.isDone() && number == 0) {
             clerk.permits.remove(this);
-            clerk.leavingPermits.remove(this);
-            for (PermitWaiter waiter : triesBehind) {
-                waiter.releasesAhead--;
-                waiter.settle();
-            }
-            triesBehind.clear();
+            leaveLine();
         }
         Due kind = number == 0 ? Due.ASKING : mustRelease ? Due.FREEING : Due.REPEATING;
         due = clerk.setDue(this, due, needsRequest() ? kind : Due.NONE);
     }
 
     private boolean needsRequest() {
-        return !isPending
-                && (number == 0 ? !result.isDone() && releasesAhead == 0 : mustRelease || (token == 0 && isStale));
+        return !isPending && (number == 0 ? !result.isDone() && !isInLine : mustRelease || (token == 0 && isStale));
     }
 
     @Override

@@ -42,6 +42,12 @@ class WaitsTest {
 
     private static final Duration SHORTEST = Duration.ofNanos(1);
 
+    private static long askingPermits(Clerk clerk) {
+        return clerk.permits.stream()
+                .filter(permit -> permit.due == Outbox.Due.ASKING)
+                .count();
+    }
+
     private static Throwable failureOf(Future<?> future) {
         return assertThrows(ExecutionException.class, () -> get(future)).getCause();
     }
@@ -336,5 +342,36 @@ class WaitsTest {
             assertEquals(1, client.clerk.get(client.clerk.queries::size));
         }
         assertEquals(0, client.clerk.get(client.clerk.queries::size));
+    }
+
+    @Test
+    void triesOfASemaphoreWaitForItsReleasesAndNeedOnePlaceEach(Plumeria client) throws Exception {
+        int count = 30;
+        Clerk clerk = client.clerk;
+        Semaphore pool = client.semaphore("line", count);
+        List<Permit> held = new ArrayList<>();
+        for (int i = 0; i < count; i++) {
+            held.add(pool.acquire());
+        }
+
+        // No request leaves during a step.
+        List<Future<Permit>> tries = new ArrayList<>();
+        List<Number> placesAndAsks = clerk.get(() -> {
+            held.forEach(permit -> permit.state.release(false));
+            for (int i = 0; i < count; i++) {
+                pool.acquireAsync(Duration.ZERO).cancel(false);
+                tries.add(pool.acquireAsync(Duration.ZERO));
+            }
+            tries.add(client.semaphore("other line", 1).acquireAsync(Duration.ZERO));
+            return List.of(clerk.permitLines.get("line").size(), askingPermits(clerk));
+        });
+        assertEquals(List.of(2 * count, 1L), placesAndAsks);
+
+        held.clear();
+        for (Future<Permit> attempt : tries) {
+            held.add(get(attempt));
+        }
+        held.forEach(Permit::close);
+        waitUntil(() -> clerk.get(() -> clerk.permits.isEmpty() && clerk.permitLines.isEmpty()));
     }
 }
