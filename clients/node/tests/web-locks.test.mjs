@@ -76,6 +76,7 @@ test('ifAvailable calls the callback with null if the lock is in use', async ({ 
 });
 
 test('a request with ifAvailable keeps its place before later requests', async ({ locks, name }) => {
+  /** @type {string[]} */
   const order = [];
   await Promise.all([
     locks.request(name, { ifAvailable: true }, (lock) => order.push(lock ? 'try' : 'failed')),
