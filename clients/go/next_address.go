@@ -102,7 +102,9 @@ func (s *search) isCovered(endpoint string) bool {
 		return true
 	}
 	for _, m := range s.liveSpares() {
-		if index(m.endpoints, endpoint) >= 0 && (m.refusals == 0 || route.isMember(endpoint) || s.reachesAllSuccessors()) {
+		// A load balancer may have chosen a backup before the search, and that backup may hang.
+		maySucceed := m.refusals == 0 && (m.isDialled || !route.mayBeShared(endpoint))
+		if index(m.endpoints, endpoint) >= 0 && (maySucceed || route.isMember(endpoint) || s.reachesAllSuccessors()) {
 			return true
 		}
 	}

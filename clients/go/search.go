@@ -41,6 +41,8 @@ type search struct {
 
 // progress is what a search knows about one spare connection.
 type progress struct {
+	// Whether a dial of this search has reached its member.
+	isDialled bool
 	refusals  int
 	nextGreet time.Time
 }
@@ -247,6 +249,7 @@ func (s *search) onDialled(d *dial, err error) {
 	} else {
 		s.pool.add(d.conn)
 	}
+	s.pool.of(d.conn.Member).isDialled = true
 }
 
 // endRound follows a round over all addresses. It fails if another cluster has replaced that of the session.

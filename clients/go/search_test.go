@@ -116,7 +116,8 @@ func TestL32TheSearchDialsTheAddressesOfTheSharedCases(t *testing.T) {
 			case "spare":
 				m := s.pool.add(conn)
 				m.refusals = map[string]int{"rejected": 1, "exhausted": 32}[words[3]]
-				m.asked = map[string]time.Time{"waiting": time.Now(), "expired": time.Unix(1, 0)}[words[3]]
+				m.asked = map[string]time.Time{"waiting": time.Now(), "kept": time.Now(), "expired": time.Unix(1, 0)}[words[3]]
+				m.isDialled = words[3] != "kept"
 			case "running":
 				s.pool.dials = append(s.pool.dials, &dial{endpoint: addresses(words[1])[0]})
 			case "lead":

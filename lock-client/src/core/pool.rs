@@ -111,6 +111,8 @@ pub(crate) enum Call {
 pub(crate) struct Progress {
     /// When the last greeting was sent.
     pub(crate) greeted_ns: Option<u64>,
+    /// Whether a dial of this search has reached its member.
+    pub(crate) is_dialled: bool,
     pub(crate) rejections: u32,
     pub(crate) next_greeting_ns: u64,
 }

@@ -244,11 +244,16 @@ impl Search {
 
         // Two aliases of one slow primary must not replace each other forever.
         let live = pool.live_spares(now_ns).find(|spare| spare.peer.member == peer.member).map(|spare| spare.socket);
-        let Some(earlier) = live.and_then(|live| pool.spare(live)) else { return pool.add(socket, peer) };
-        if !earlier.endpoints.contains(&peer.endpoint) {
-            earlier.endpoints.push(peer.endpoint);
+        let endpoint = peer.endpoint.clone();
+        match live {
+            Some(_) => pool.close(socket),
+            None => pool.add(socket, peer),
         }
-        pool.close(socket);
+        let spare = pool.spare(live.unwrap_or(socket)).expect("it was found or added");
+        spare.progress.is_dialled = true;
+        if !spare.endpoints.contains(&endpoint) {
+            spare.endpoints.push(endpoint);
+        }
     }
 
     /// A member has rejected the greeting, or the last call of the connection that the client has left.

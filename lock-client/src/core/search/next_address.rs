@@ -5,7 +5,7 @@ use wire::Endpoint;
 use super::Search;
 use crate::core::clock::after;
 use crate::core::pace::REJECTIONS_MAX;
-use crate::core::pool::{Pool, SocketId, Spare};
+use crate::core::pool::{Pool, Progress, SocketId, Spare};
 
 /// The member that the latest rejection has named as the primary.
 #[derive(Debug)]
@@ -84,10 +84,13 @@ impl Search {
             return true;
         }
 
-        // After a rejection, the same address may still lead to a member that the client lacks.
+        // After a rejection, the same address may still lead to a member that the client lacks. So may a load balancer
+        // that has chosen a backup before the search, because that backup may hang.
+        let is_shared = pool.addresses.may_be_shared(endpoint);
+        let may_succeed = |it: &Progress| it.rejections == 0 && (it.is_dialled || !is_shared);
         let offers_no_other = pool.addresses.is_reported(endpoint) || self.reaches_all_successors(pool, now_ns);
         let mut spares = pool.live_spares(now_ns).filter(|spare| spare.endpoints.contains(endpoint));
-        spares.any(|spare| spare.progress.rejections == 0 || offers_no_other)
+        spares.any(|spare| may_succeed(&spare.progress) || offers_no_other)
     }
 
     /// Whether each member that can replace the one that was left has a live connection.
@@ -151,8 +154,9 @@ mod tests {
                 ["spare", id, word, state] => {
                     pool.add(socket, peer(id, word));
                     let spare = pool.spare(socket).expect("it was added");
+                    spare.progress.is_dialled = state != "kept";
                     match state {
-                        "waiting" => spare.call = Some((Call::Greeting, NOW_NS)),
+                        "waiting" | "kept" => spare.call = Some((Call::Greeting, NOW_NS)),
                         "expired" => spare.call = Some((Call::Greeting, 0)),
                         "rejected" => spare.progress.rejections = 1,
                         "exhausted" => spare.progress.rejections = 32,

@@ -140,8 +140,10 @@ final class DialChoice {
             return true;
         }
         for (Spare spare : liveSpares()) {
+            // A load balancer may have chosen a backup before the search, and that backup may hang.
+            boolean maySucceed = spare.rejections == 0 && (spare.isDialled || !route.mayBeShared(endpoint));
             if (spare.endpoints.contains(endpoint)
-                    && (spare.rejections == 0 || route.isMember(endpoint) || reachesAllSuccessors())) {
+                    && (maySucceed || route.isMember(endpoint) || reachesAllSuccessors())) {
                 return true;
             }
         }

@@ -140,6 +140,7 @@ final class Search {
         } else {
             pool.add(connection);
         }
+        pool.of(connection.member()).ifPresent(spare -> spare.isDialled = true);
     }
 
     void onDialFailed(Dial dial, IOException failure) {

@@ -13,6 +13,8 @@ final class Spare {
     /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
     long asked = Long.MAX_VALUE;
 
+    /** Whether a dial of the current search has reached its member. */
+    boolean isDialled;
     /** Number of its rejections in the current search. */
     int rejections;
 
@@ -32,6 +34,7 @@ final class Spare {
     }
 
     void onSearchBegun() {
+        isDialled = false;
         rejections = 0;
         nextGreeting = 0;
     }

@@ -56,8 +56,9 @@ class DialChoiceTest {
     }
 
     private static void setState(Spare spare, String state, long now) {
+        spare.isDialled = !state.equals("kept");
         switch (state) {
-            case "waiting" -> spare.asked = now;
+            case "waiting", "kept" -> spare.asked = now;
             case "expired" -> spare.asked = Long.MIN_VALUE;
             case "rejected" -> spare.rejections = 1;
             case "exhausted" -> spare.rejections = DialChoice.REJECTIONS_MAX;
