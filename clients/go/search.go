@@ -287,7 +287,17 @@ func (s *search) noteUnfinished() {
 
 func (s *search) dialTimeout() time.Duration {
 	c := s.pool.client
-	return c.dialTimeout(len(c.route.endpoints()), s.silences) + s.pace.spread
+	timeout := c.dialTimeout(len(c.route.endpoints()), s.silences) + s.pace.spread
+	if s.hasLostForwarder() {
+		return timeout / 2
+	}
+	return timeout
+}
+
+// hasLostForwarder reports whether the others still follow the primary that was left, but give no address for it. Then
+// a member that forwards has probably failed, and a load balancer can choose that member several times in a row.
+func (s *search) hasLostForwarder() bool {
+	return s.left != nil && s.lead.member == s.left.Member && s.lead.endpoint == ""
 }
 
 func (s *search) patience() time.Duration { return s.pace.patience(s.pool.client.config.Lease) }

@@ -164,7 +164,15 @@ impl Search {
     }
 
     pub(crate) fn dial_timeout(&self, pool: &Pool) -> Duration {
-        pool.dial_timeout(self.silences)
+        let timeout = pool.dial_timeout(self.silences);
+        if self.has_lost_forwarder() { timeout / 2 } else { timeout }
+    }
+
+    /// Whether the others still follow the primary that was left, but give no address for it. Then a member that
+    /// forwards has probably failed, and a load balancer can choose that member several times in a row.
+    fn has_lost_forwarder(&self) -> bool {
+        let (Some(left), Some(lead)) = (&self.left, &self.lead) else { return false };
+        lead.member == Some(left.member) && lead.endpoint.is_none()
     }
 
     fn end_step_if_over(&mut self, pool: &mut Pool, now_ns: u64) {

@@ -115,6 +115,14 @@ final class DialChoice {
                 .orElse(Long.MIN_VALUE);
     }
 
+    /**
+     * Whether the others still follow the primary that was left, but give no address for it. Then a member that forwards
+     * has probably failed, and a load balancer can choose that member several times in a row.
+     */
+    boolean hasLostForwarder() {
+        return left != null && lead.member() == left.member() && lead.endpoint() == null;
+    }
+
     /** Returns the address to dial, unless none is left in this round. */
     Optional<Endpoint> next() {
         List<Endpoint> endpoints = route.endpointsAfter(left);

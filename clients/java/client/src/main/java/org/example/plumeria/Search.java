@@ -216,7 +216,8 @@ final class Search {
     }
 
     private long dialTimeout() {
-        return clerk.pace.dialTimeout(route.endpoints().size(), silences);
+        long timeout = clerk.pace.dialTimeout(route.endpoints().size(), silences);
+        return choice.hasLostForwarder() ? timeout / 2 : timeout;
     }
 
     /** The pause after this many rejections or rounds. */
