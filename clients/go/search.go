@@ -243,13 +243,14 @@ func (s *search) onDialled(d *dial, err error) {
 	// The greeting gets a step of its own, and further dials of this address are of no use for now.
 	s.stepDial, s.stepBegan = nil, time.Now()
 	s.pool.cancelDials(func(other *dial) bool { return other.endpoint == d.endpoint })
-	if m := s.pool.of(d.conn.Member); m != nil && s.isLive(m) {
+	m := s.pool.of(d.conn.Member)
+	if m != nil && s.isLive(m) {
 		d.conn.Close(errReplaced)
 		m.endpoints = append(without(m.endpoints, d.endpoint), d.endpoint)
 	} else {
-		s.pool.add(d.conn)
+		m = s.pool.add(d.conn)
 	}
-	s.pool.of(d.conn.Member).isDialled = true
+	m.isDialled = true
 }
 
 // endRound follows a round over all addresses. It fails if another cluster has replaced that of the session.
