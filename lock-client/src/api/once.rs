@@ -145,7 +145,7 @@ impl LockClient {
     /// See [`OnceError`]. The caller must not run the job.
     pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
         let name = name.as_ref();
-        // If the period turns out to be done, no job runs, so another caller must not take this guard for an active run.
+        // If the period is already done, no job runs, so another caller must not take this guard for an active run.
         let wanted = self.wanted(name)?;
         let _unused = Unused::new(wanted.local());
         while let Some(mut guard) = self.try_acquire(name, Mode::Exclusive).await? {

@@ -2,7 +2,7 @@
 //!
 //! [`table`] finds a [`local_lock`] by its name. [`acquire`] and [`sets`] wait for locks, and return a
 //! [`guard`] for each, and [`tries`] ends that wait if a lock is in use. A [`loan`] is the fast path for a cached
-//! lock. [`caching`] decides whether a lock stays cached, and [`maintenance`] is the clerk's periodic work on the locks.
+//! lock. [`caching`] decides whether a lock stays cached, and [`maintenance`] is the clerk's periodic work.
 
 pub(crate) mod acquire;
 pub(crate) mod blocks;

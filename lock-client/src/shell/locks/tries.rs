@@ -1,7 +1,7 @@
 //! A try: an acquire that ends when its lock is known to be in use (L18).
 //!
-//! The try first asks the primary, which asks the holders (L45). After a "no" it joins the queue, which revokes a cached
-//! lock, and asks again while it waits there. A timer ends the try if the holder gives no answer.
+//! The try first asks the primary, which asks the holders (L45). After a "no" it joins the queue, which revokes a
+//! cached lock, and asks again while it waits there. A timer ends the try if the holder gives no answer.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -28,8 +28,8 @@ pub const TRY_WAIT: Duration = Duration::from_millis(100);
 /// Longest wait of a try for the server's report, which includes a search for a new primary. It grows if the cluster is
 /// slow, see [`Shared::timeout`].
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Longest time for which the first question delays the acquire. Only the acquire can show that the primary hangs, and a
-/// silent holder must not double the time of a try.
+/// Longest time for which the first question delays the acquire. Only the acquire can show that the primary hangs,
+/// and a silent holder must not double the time of a try.
 const FIRST_QUESTION_MAX: Duration = Duration::from_millis(10);
 /// First pause between the questions of a queued try. It doubles after each "no".
 const QUESTION_PAUSE: Duration = Duration::from_millis(1);
