@@ -1,0 +1,50 @@
+//! Durations as messages show them.
+
+use std::time::Duration;
+
+const DAY_S: u64 = 24 * 3600;
+
+/// Returns a duration in the form that messages use, such as "30 ms", "1.5 s", "2 min 30 s" or "366 days".
+///
+/// It has at most one decimal or two units, so it is not exact.
+pub fn readable(duration: Duration) -> String {
+    if duration.is_zero() {
+        return "0 s".to_owned();
+    }
+    // Rounding comes first, so that 999.96 ms becomes "1 s" and not "1000 ms".
+    for (unit, unit_ns, limit) in
+        [("ns", 1, 1000), ("µs", 1000, 1000), ("ms", 1_000_000, 1000), ("s", 1_000_000_000, 60)]
+    {
+        let tenths = (duration.as_nanos() * 10 + unit_ns / 2) / unit_ns;
+        if tenths < limit * 10 {
+            let decimal = if tenths % 10 == 0 { String::new() } else { format!(".{}", tenths % 10) };
+            return format!("{}{decimal} {unit}", tenths / 10);
+        }
+    }
+    let seconds = duration.saturating_add(Duration::from_millis(500)).as_secs();
+    let days = if seconds / DAY_S == 1 { "day" } else { "days" };
+    let (first, second) = match seconds {
+        ..3600 => ((seconds / 60, "min"), (seconds % 60, "s")),
+        3600..DAY_S => ((seconds / 3600, "h"), (seconds % 3600 / 60, "min")),
+        DAY_S.. => ((seconds / DAY_S, days), (seconds % DAY_S / 3600, "h")),
+    };
+    if second.0 == 0 {
+        format!("{} {}", first.0, first.1)
+    } else {
+        format!("{} {} {} {}", first.0, first.1, second.0, second.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_read_as_in_the_shared_table() {
+        let rows = include_str!("../../../spec/durations.txt").lines();
+        for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
+            let (nanoseconds, text) = row.split_once(' ').unwrap();
+            assert_eq!(readable(Duration::from_nanos(nanoseconds.parse().unwrap())), text);
+        }
+    }
+}
