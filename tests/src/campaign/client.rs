@@ -330,7 +330,8 @@ async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(),
 
 fn draw_timeout_ms(dice: &mut Dice) -> Option<u64> {
     match dice.below(10) {
-        0 => Some(lock_client::TRY_WAIT.as_millis() as u64),
+        // A try.
+        0 => Some(0),
         1..=2 => Some(dice.spread((20, 3000))),
         _ => None,
     }

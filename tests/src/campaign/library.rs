@@ -49,7 +49,7 @@ pub(super) trait Library {
 /// How long a use waits.
 #[derive(Clone, Copy)]
 pub(super) struct WaitLimits {
-    /// Longest wait for the grant.
+    /// Longest wait for the grant. Zero makes the call a try.
     pub(super) timeout: Option<Duration>,
     /// Outage grace, or zero.
     pub(super) grace: Duration,
@@ -85,6 +85,10 @@ impl From<AcquireError> for Refused {
             other => Refused::Wrongly(format!("an acquire was answered '{other}'")),
         }
     }
+}
+
+fn in_use() -> Refused {
+    Refused::ForNow("it is in use".to_owned())
 }
 
 impl From<PermitError> for Refused {
@@ -123,6 +127,7 @@ impl Library for LockClient {
     ) -> Result<Granted<Hold>, Refused> {
         let mut guard = match timeout {
             None => self.acquire(name, mode).await?,
+            Some(Duration::ZERO) => self.try_acquire(name, mode).await?.ok_or_else(in_use)?,
             Some(timeout) => self.acquire_timeout(name, mode, timeout).await?,
         };
         guard.set_outage_grace(grace);
@@ -155,6 +160,7 @@ impl Library for LockClient {
         let semaphore = self.semaphore(name, limit)?.with_weight(weight)?;
         let mut permit = match timeout {
             None => semaphore.acquire().await?,
+            Some(Duration::ZERO) => semaphore.try_acquire().await?.ok_or_else(in_use)?,
             Some(timeout) => semaphore.acquire_timeout(timeout).await?,
         };
         permit.set_outage_grace(grace);
