@@ -32,4 +32,4 @@ pub use crate::client::Client;
 pub use crate::events::Events;
 pub use crate::once::{Turn, between, every};
 pub use crate::revocations::{PendingRevocation, Revocations};
-pub use crate::watch::{Update, Watch};
+pub use crate::watch::{Edit, Update, Watch};

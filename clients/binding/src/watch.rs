@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use lock_client::{LockChange, WatchedLock};
-use plumeria::engine::{self, Watching};
+use lock_client::{LockChange, LockEvent, LockName, Waiter, WatchedHolder, WatchedLock};
+use plumeria::engine::{Places, Step, Watching};
 use tokio::sync::Mutex;
 
 use crate::{Error, ErrorKind, ProcessLocal};
@@ -13,17 +13,38 @@ use crate::{Error, ErrorKind, ProcessLocal};
 pub enum Update {
     /// All watched locks that have holders or waiters. They replace what was reported before.
     State(Vec<WatchedLock>),
-    /// One lock has changed.
+    /// One lock has changed. Only the difference is passed, because converting a long queue would be slow.
     Change {
         /// `granted`, `downgraded`, `published`, `released`, `lost`, `waiting` or `left`.
         kind: &'static str,
-        /// The lock after the change.
-        lock: WatchedLock,
+        /// The lock.
+        name: LockName,
+        /// The difference in its holders.
+        holders: Edit<WatchedHolder>,
+        /// The difference in its waiters.
+        waiters: Edit<Waiter>,
     },
     /// No primary answers, so the reported state may be out of date.
     Silent,
     /// The reported state is current again.
     Resumed,
+}
+
+/// Turns a list of a lock into its new version: first remove, and then insert, each in the given order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edit<T> {
+    /// Positions to remove.
+    pub remove: Vec<usize>,
+    /// Entries to insert, with their positions.
+    pub insert: Vec<(usize, T)>,
+}
+
+impl<T: Clone> Edit<T> {
+    fn new(mut before: Vec<usize>, after: Vec<usize>, list: &[T]) -> Self {
+        // A removal moves the entries behind it.
+        before.reverse();
+        Edit { remove: before, insert: after.into_iter().map(|at| (at, list[at].clone())).collect() }
+    }
 }
 
 /// A watch of one lock or of a prefix.
@@ -39,14 +60,25 @@ impl Watch {
         let watching = self.0.get().cloned();
         async move {
             let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
-            Ok(match watching.ok_or_else(forked)?.lock().await.next().await? {
-                engine::Update::State(locks) => Update::State(locks),
-                engine::Update::Change { change, lock } => Update::Change { kind: kind(&change), lock },
-                engine::Update::Silent => Update::Silent,
-                engine::Update::Resumed => Update::Resumed,
+            let watching = watching.ok_or_else(forked)?;
+            let mut watching = watching.lock().await;
+            Ok(match watching.next().await? {
+                Step::State => Update::State(watching.locks().cloned().collect()),
+                Step::Change { event, before } => change(&watching, event, before),
+                Step::Silent => Update::Silent,
+                Step::Resumed => Update::Resumed,
             })
         }
     }
+}
+
+fn change(watching: &Watching, event: LockEvent, before: Places) -> Update {
+    let free = WatchedLock::free(event.name.clone());
+    let lock = watching.lock(&event.name).unwrap_or(&free);
+    let after = Places::of(event.session(), lock);
+    let holders = Edit::new(before.holders, after.holders, &lock.holders);
+    let waiters = Edit::new(before.waiters, after.waiters, &lock.waiters);
+    Update::Change { kind: kind(&event.change), name: event.name, holders, waiters }
 }
 
 fn kind(change: &LockChange) -> &'static str {

@@ -131,7 +131,7 @@ export class Client {
   holdsLocks(): boolean;
   inspect(name: string): Operation<LockState>;
   watch(name: string, isPrefix: boolean): number;
-  nextChange(key: number): Operation<{ kind: WatchEvent['kind']; locks: LockState[] }>;
+  nextChange(key: number): Operation<{ kind: WatchEvent['kind']; locks?: LockState[]; name?: string; splices?: Splice[] }>;
   endWatch(key: number): void;
   nextRevocation(): Operation<Revoked | null>;
   revocationValidFor(): number;
@@ -140,4 +140,11 @@ export class Client {
   loseLocks(): Operation<void>;
   endSession(): Operation<void>;
   exit(): void;
+}
+
+/** Removes the entry at a position of a lock's holders or waiters, or inserts `entry` there. */
+export interface Splice {
+  list: 'holders' | 'waiters';
+  at: number;
+  entry?: LockState['holders' | 'waiters'][number];
 }

@@ -5,6 +5,7 @@ const { typed } = require('./errors.js');
 const { offAbort, onAbort, wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
+/** @typedef {{ holders: api.Holder[], waiters: api.Waiter[] }} Lists */
 
 /** Reason of the abort with which `return` and `throw` end a wait for the next event. */
 const LEFT = Symbol('left');
@@ -45,17 +46,42 @@ async function* follow(client, name, { prefix = false, signal }, ending) {
   };
   /** @type {Map<string, api.LockState>} */
   const locks = new Map();
+  /**
+   * Changes apply to these lists. The application gets copies, so it cannot disturb them by sorting, for example.
+   * @type {Map<string, Lists>}
+   */
+  const lists = new Map();
+  /** @type {(name: string, own: Lists) => api.LockState} */
+  const keep = (name, own) => {
+    const lock = snapshot(name, own);
+    if (own.holders.length > 0 || own.waiters.length > 0) {
+      locks.set(name, lock);
+      lists.set(name, own);
+    } else {
+      locks.delete(name);
+      lists.delete(name);
+    }
+    return lock;
+  };
   try {
     if (signal) onAbort(signal, abort);
     for (;;) {
-      const { kind, locks: changed } = await wait(() => client.nextChange(key), ending.signal);
-      if (kind === 'state') locks.clear();
-      for (const lock of changed) {
-        if (lock.holders.length > 0 || lock.waiters.length > 0) locks.set(lock.name, lock);
-        else locks.delete(lock.name);
+      const update = await wait(() => client.nextChange(key), ending.signal);
+      let lock = null;
+      if (update.locks) {
+        locks.clear();
+        lists.clear();
+        for (const it of update.locks) keep(it.name, { holders: [...it.holders], waiters: [...it.waiters] });
+      } else if (update.name && update.splices) {
+        const own = lists.get(update.name) ?? { holders: [], waiters: [] };
+        for (const { list, at, entry } of update.splices) {
+          if (entry) /** @type {api.Waiter[]} */ (own[list]).splice(at, 0, entry);
+          else own[list].splice(at, 1);
+        }
+        lock = keep(update.name, own);
       }
-      if (prefix) yield { kind, lock: kind === 'state' ? null : (changed[0] ?? null), locks };
-      else yield { kind, lock: locks.get(name) ?? { name, value: null, holders: [], waiters: [] }, locks };
+      if (!prefix) lock = locks.get(name) ?? snapshot(name, { holders: [], waiters: [] });
+      yield { kind: update.kind, lock, locks };
     }
   } catch (error) {
     if (error !== LEFT) throw error;
@@ -63,6 +89,15 @@ async function* follow(client, name, { prefix = false, signal }, ending) {
     client.endWatch(key);
     if (signal) offAbort(signal, abort);
   }
+}
+
+/**
+ * @param {string} name
+ * @param {Lists} lists
+ * @returns {api.LockState}
+ */
+function snapshot(name, { holders, waiters }) {
+  return { name, value: holders[0]?.value ?? null, holders: holders.slice(), waiters: waiters.slice() };
 }
 
 module.exports = { watch };

@@ -2,8 +2,9 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::{Error, Event, Held, Turn, Update, listener};
+use lock_binding::{Edit, Error, Event, Held, Turn, Update, listener};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
+use napi::Either;
 use napi_derive::napi;
 
 use crate::errors::message;
@@ -194,21 +195,46 @@ impl From<WatchedLock> for LockState {
     }
 }
 
+/// Removes the entry at a position of a lock's holders or waiters, or inserts one there.
+#[napi(object, object_from_js = false)]
+pub struct Splice {
+    pub list: &'static str,
+    pub at: u32,
+    pub entry: Option<Either<Holder, Waiter>>,
+}
+
+impl Splice {
+    fn all<T>(list: &'static str, edit: Edit<T>, row: fn(T) -> Either<Holder, Waiter>) -> impl Iterator<Item = Self> {
+        let removals = edit.remove.into_iter().map(|at| (at, None));
+        let insertions = edit.insert.into_iter().map(move |(at, entry)| (at, Some(row(entry))));
+        removals.chain(insertions).map(move |(at, entry)| Splice { list, at: at as u32, entry })
+    }
+}
+
+#[derive(Default)]
 #[napi(object, object_from_js = false)]
 pub struct Change {
     pub kind: &'static str,
-    pub locks: Vec<LockState>,
+    pub locks: Option<Vec<LockState>>,
+    pub name: Option<String>,
+    pub splices: Option<Vec<Splice>>,
 }
 
 impl From<Update> for Change {
     fn from(update: Update) -> Self {
-        let (kind, locks) = match update {
-            Update::State(locks) => ("state", locks),
-            Update::Change { kind, lock } => (kind, vec![lock]),
-            Update::Silent => ("silent", Vec::new()),
-            Update::Resumed => ("resumed", Vec::new()),
-        };
-        Change { kind, locks: locks.into_iter().map(Into::into).collect() }
+        match update {
+            Update::State(locks) => {
+                Change { kind: "state", locks: Some(locks.into_iter().map(Into::into).collect()), ..Change::default() }
+            }
+            Update::Change { kind, name, holders, waiters } => {
+                let holders = Splice::all("holders", holders, |holder| Either::A(holder.into()));
+                let waiters = Splice::all("waiters", waiters, |waiter| Either::B(waiter.into()));
+                let splices = Some(holders.chain(waiters).collect());
+                Change { kind, locks: None, name: Some(name.to_string()), splices }
+            }
+            Update::Silent => Change { kind: "silent", ..Change::default() },
+            Update::Resumed => Change { kind: "resumed", ..Change::default() },
+        }
     }
 }
 

@@ -20,6 +20,28 @@ test('a watch follows the leaders of exactly one name', async ({ locks, other, n
   assert.deepEqual(events, [['granted', null], ['published', '10.0.0.7:8080'], ['released', null]]);
 });
 
+test('a change leaves the other waiters and earlier events as they are', async ({ locks, open, name }) => {
+  const [held, watch] = [await locks.acquire(name, { cache: false }), locks.watch(name)];
+  const next = async () => (await watch.next()).value?.lock ?? assert.fail('the watch has ended');
+  await next();
+  const states = [await locks.inspect(name)];
+  const waits = [];
+  for (const client of ['a', 'b', 'c']) {
+    waits.push((await open({ name: client })).request(name, { cache: false }, () => {}));
+    states.push(await next());
+  }
+  assert.deepEqual(states[3], await locks.inspect(name));
+  assert.equal(states[3].waiters[0], states[1].waiters[0]);
+  /** @type {unknown[]} */ (states[3].waiters).reverse();
+  await held.release();
+  await Promise.all(waits);
+  while (states.length < 11) states.push(await next());
+  const names = states.map(({ holders, waiters }) => [holders, waiters].map((it) => it.map((one) => one.client)).join('|'));
+  assert.deepEqual(names, [
+    'first|', 'first|a', 'first|a,b', 'first|c,b,a', '|a,b,c', 'a|b,c', '|b,c', 'b|c', '|c', 'c|', '|',
+  ]);
+});
+
 test('a watch of a prefix keeps the state', async ({ locks, name }) => {
   const [a, b] = [`${name}/a`, `${name}/b`];
   const first = await locks.acquire(a, { cache: false });

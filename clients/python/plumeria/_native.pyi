@@ -27,6 +27,10 @@ LockRow: TypeAlias = tuple[
     list[tuple[str, str, int, bool, int, str | None]],
     list[tuple[str, str, int, bool]],
 ]
+# Positions to remove from a list, and then rows to insert with their positions.
+Edit: TypeAlias = tuple[list[int], list[tuple[int, tuple[Any, ...]]]]
+# Number, kind, the locks of a state, and the name, holders and waiters of a change.
+Update: TypeAlias = tuple[int, Kind, list[LockRow], tuple[str, Edit, Edit] | None]
 Turn: TypeAlias = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
 # Kind, whether it is a warning, and message.
 Event: TypeAlias = tuple[str, bool, str]
@@ -212,7 +216,7 @@ class Revocations:
 
 @final
 class Watch:
-    def next(self) -> Operation[tuple[Kind, list[LockRow]]]: ...
+    def next(self) -> Operation[Update]: ...
 
 class Client:
     def __new__(cls, settings: Settings) -> Self: ...

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import types
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, TypeVar
 
 from plumeria._waiting import wait, wait_async, wait_at_most
 
 if TYPE_CHECKING:
-    from plumeria._native import Kind, LockRow
+    from plumeria._native import Edit, Kind, LockRow, Update
     from plumeria._session import Session
+
+_Entry = TypeVar("_Entry")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,6 +62,17 @@ def lock_state(row: LockRow) -> LockState:
     )
 
 
+def _edited(
+    entries: tuple[_Entry, ...], edit: Edit, entry: Callable[..., _Entry]
+) -> tuple[_Entry, ...]:
+    remove, insert = edit
+    for at in remove:
+        entries = entries[:at] + entries[at + 1 :]
+    for at, row in insert:
+        entries = entries[:at] + (entry(*row),) + entries[at:]  # noqa: RUF005 (faster)
+    return entries
+
+
 @dataclasses.dataclass(frozen=True)
 class WatchEvent:
     """An event reported by a watch.
@@ -80,27 +93,47 @@ class WatchEvent:
 class _Watching:
     def __init__(self, session: Session, name: str, prefix: bool) -> None:
         self._session = session
-        self._native = session.watch(name, prefix)
-        self._only = None if prefix else name
+        self._name, self._prefix = name, prefix
         self._locks: dict[str, LockState] = {}
+        self._start()
+
+    def _start(self) -> None:
+        self._native = self._session.watch(self._name, self._prefix)
+        self._next_number = 0
 
     @property
     def locks(self) -> Mapping[str, LockState]:
         """The watched locks that have holders or waiters, as of the last event."""
         return types.MappingProxyType(self._locks)
 
-    def _apply(self, kind: Kind, rows: list[LockRow]) -> WatchEvent:
+    def _apply(self, update: Update) -> WatchEvent | None:
+        """Returns None if the watch has started over and has no event yet."""
+        number, kind, rows, change = update
+        # A KeyboardInterrupt can drop an update, and the later edits depend on it.
+        if number != self._next_number:
+            self._start()
+            return None
+        lock = None
         if kind == "state":
             self._locks.clear()
-        lock = None
-        for lock in map(lock_state, rows):
+            self._locks.update((row[0], lock_state(row)) for row in rows)
+        elif change is not None:
+            name, holders, waiters = change
+            old = self._lock(name)
+            lock = LockState(
+                name,
+                _edited(old.holders, holders, Holder),
+                _edited(old.waiters, waiters, Waiter),
+            )
             if lock.holders or lock.waiters:
-                self._locks[lock.name] = lock
+                self._locks[name] = lock
             else:
-                self._locks.pop(lock.name, None)
-        if self._only is not None:
-            return WatchEvent(kind, self._locks.get(self._only, LockState(self._only)))
-        return WatchEvent(kind, None if kind == "state" else lock)
+                self._locks.pop(name, None)
+        self._next_number += 1
+        return WatchEvent(kind, lock if self._prefix else self._lock(self._name))
+
+    def _lock(self, name: str) -> LockState:
+        return self._locks.get(name) or LockState(name)
 
 
 class Watch(_Watching):
@@ -111,13 +144,15 @@ class Watch(_Watching):
 
     def __next__(self) -> WatchEvent:
         self._session.prepare()
-        return self._apply(*wait(self._native.next()))
+        return self._apply(wait(self._native.next())) or next(self)
 
     def poll(self, timeout: float) -> WatchEvent | None:
         """Returns the next event, or None after `timeout` seconds, which may be 0."""
         self._session.prepare()
         update = wait_at_most(self._native.next(), timeout)
-        return None if update is None else self._apply(*update[0])
+        if update is None:
+            return None
+        return self._apply(update[0]) or self.poll(timeout)
 
 
 class AsyncWatch(_Watching):
@@ -128,4 +163,4 @@ class AsyncWatch(_Watching):
 
     async def __anext__(self) -> WatchEvent:
         self._session.prepare()
-        return self._apply(*await wait_async(self._native.next()))
+        return self._apply(await wait_async(self._native.next())) or await anext(self)

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::RemoteHandle;
 use futures::lock::Mutex;
-use lock_binding::{self as binding, Error, ProcessLocal, Update};
+use lock_binding::{self as binding, Edit, Error, ProcessLocal, Update};
 use lock_client::{Mode, Waiter, WatchedHolder, WatchedLock};
 use pyo3::prelude::*;
 
@@ -18,30 +19,39 @@ type WaiterRow = (String, String, u32, bool);
 /// The same, then token and value.
 type HolderRow = (String, String, u32, bool, u64, Option<String>);
 type LockRow = (String, Vec<HolderRow>, Vec<WaiterRow>);
+/// See [`Edit`].
+type EditRow<Row> = (Vec<usize>, Vec<(usize, Row)>);
+type ChangeRow = (String, EditRow<HolderRow>, EditRow<WaiterRow>);
 
 #[pyclass(frozen, module = "plumeria._native")]
 pub(crate) struct Watch(ProcessLocal<Arc<Updates>>);
 
 impl Watch {
     pub(crate) fn new(watch: binding::Watch) -> io::Result<Self> {
-        let updates = Updates { watch, request: Mutex::default(), executor: Executor::shared()? };
+        let updates =
+            Updates { watch, request: Mutex::default(), next_number: AtomicU64::new(0), executor: Executor::shared()? };
         Ok(Watch(ProcessLocal::new(Arc::new(updates))))
     }
 }
 
 #[pymethods]
 impl Watch {
-    /// The result is the kind of the update and its locks.
+    /// The result is the number of the update, its kind, the locks of a state, and the edits of a change.
     fn next(&self) -> PyResult<Operation> {
         let forked = || Class::Closed.new_err("the watch belongs to the process that forked this one");
         let updates = Arc::clone(self.0.get().ok_or_else(forked)?);
         Ok(Operation::new(async move {
-            Ok(match updates.next().await? {
-                Update::State(locks) => ("state", locks.into_iter().map(lock_row).collect()),
-                Update::Change { kind, lock } => (kind, vec![lock_row(lock)]),
-                Update::Silent => ("silent", Vec::new()),
-                Update::Resumed => ("resumed", Vec::new()),
-            })
+            let (number, update) = updates.next().await?;
+            let (kind, locks, change): (_, Vec<LockRow>, Option<ChangeRow>) = match update {
+                Update::State(locks) => ("state", locks.into_iter().map(lock_row).collect(), None),
+                Update::Change { kind, name, holders, waiters } => {
+                    let change = (name.to_string(), edit_row(holders, holder_row), edit_row(waiters, waiter_row));
+                    (kind, Vec::new(), Some(change))
+                }
+                Update::Silent => ("silent", Vec::new(), None),
+                Update::Resumed => ("resumed", Vec::new(), None),
+            };
+            Ok((number, kind, locks, change))
         }))
     }
 }
@@ -51,25 +61,34 @@ struct Updates {
     /// The request for the next update. It outlives a cancelled wait, or waits that are shorter than a round trip
     /// would never get an answer.
     request: Mutex<Option<RemoteHandle<Result<Update, Error>>>>,
+    next_number: AtomicU64,
     /// A request that nobody polled would keep one of the connection's few slots from the other watches.
     executor: Arc<Executor>,
 }
 
 impl Updates {
-    async fn next(&self) -> Result<Update, Error> {
+    async fn next(&self) -> Result<(u64, Update), Error> {
         let mut request = self.request.lock().await;
         let update = request.get_or_insert_with(|| self.executor.spawn(self.watch.next())).await;
         *request = None;
-        update
+        update.map(|update| (self.next_number.fetch_add(1, Ordering::Relaxed), update))
     }
 }
 
 pub(crate) fn lock_row(lock: WatchedLock) -> LockRow {
-    let holder = |WatchedHolder { holder, value }| {
-        let value = value.map(|value| value.as_str().to_owned());
-        (holder.client, holder.host, holder.pid, holder.mode == Mode::Shared, holder.token.0, value)
-    };
-    let waiter = |waiter: Waiter| (waiter.client, waiter.host, waiter.pid, waiter.mode == Mode::Shared);
-    let (holders, waiters) = (lock.holders.into_iter().map(holder), lock.waiters.into_iter().map(waiter));
+    let (holders, waiters) = (lock.holders.into_iter().map(holder_row), lock.waiters.into_iter().map(waiter_row));
     (lock.name.to_string(), holders.collect(), waiters.collect())
+}
+
+fn edit_row<T, Row>(edit: Edit<T>, row: fn(T) -> Row) -> EditRow<Row> {
+    (edit.remove, edit.insert.into_iter().map(|(at, entry)| (at, row(entry))).collect())
+}
+
+fn holder_row(WatchedHolder { holder, value }: WatchedHolder) -> HolderRow {
+    let value = value.map(|value| value.as_str().to_owned());
+    (holder.client, holder.host, holder.pid, holder.mode == Mode::Shared, holder.token.0, value)
+}
+
+fn waiter_row(waiter: Waiter) -> WaiterRow {
+    (waiter.client, waiter.host, waiter.pid, waiter.mode == Mode::Shared)
 }

@@ -88,13 +88,45 @@ def test_cancelled_waits_of_an_asynchronous_watch_get_the_state(distant, name):
 
 
 def test_watches_that_nobody_polls_do_not_block_another_one(client, other, name):
-    # A connection has 128 slots for the requests of its watches.
     *idle, watch = (client.watch(f"{name}/{number}") for number in range(140))
     for it in idle:
         assert next(it).kind == "state" and it.poll(0) is None
     assert next(watch).kind == "state"
     with other.lock(f"{name}/139"):
         assert watch.poll(TIMEOUT).kind == "granted"
+
+
+def test_a_change_leaves_the_other_waiters_and_earlier_events_as_they_are(client, name):
+    def wait_in_queue(number, timeout):
+        with (
+            plumeria.Client(name=str(number)) as waiter,
+            waiter.lock(name, timeout=timeout, shared=True),
+        ):
+            pass
+
+    watch, events = client.watch(name), []
+    with client.lock(name):
+        assert next(watch).lock.holders
+        for number in range(3):
+            in_thread(functools.partial(wait_in_queue, number, TIMEOUT))
+            events.append(next(watch))
+        assert events[-1].lock == client.inspect(name)
+    assert events[2].lock.waiters[0] is events[0].lock.waiters[0]
+    while events[-1].lock.holders or events[-1].lock.waiters:
+        events.append(next(watch))
+    queues = ["".join(it.client for it in event.lock.waiters) for event in events]
+    assert queues[:7] == ["0", "01", "012", "012", "12", "2", ""]
+    assert [it.client for it in events[6].lock.holders] == ["0", "1", "2"]
+
+
+def test_a_watch_reads_the_state_again_if_an_interrupt_drops_a_change(client, name):
+    watch = client.watch(name)
+    assert next(watch).kind == "state"
+    with client.lock(name) as held:
+        held.publish("here")
+        plumeria._waiting.wait(watch._native.next())
+        event = next(watch)
+        assert (event.kind, event.lock.value) == ("state", "here")
 
 
 def test_a_watch_of_a_prefix_keeps_the_state(client, name):

@@ -47,11 +47,11 @@ mod watch;
 
 pub use builder::Builder;
 pub use client::Client;
-pub use engine::{Error, ErrorKind, Loss, State, Update};
+pub use engine::{Error, ErrorKind, Loss, State};
 pub use guard::{Async, Form, Guard, GuardSet};
 pub use lock_client::{
     Holder, LockChange, LockName, LockValue, Mark, Mode, Period, Revocation, Waiter, WatchedHolder, WatchedLock,
 };
 pub use once::{Job, Outcome};
 pub use request::{Claim, Lock, LockSet, Request, Semaphore, Warning};
-pub use watch::Watch;
+pub use watch::{Update, Watch};

@@ -3,17 +3,33 @@
 use std::fmt;
 use std::sync::Arc;
 
-use lock_client::WatchedLock;
+use lock_client::{LockChange, WatchedLock};
 
-use crate::engine::{ProcessLocal, Sessions, Watching};
-use crate::{Error, ErrorKind, Update};
+use crate::engine::{ProcessLocal, Sessions, Step, Watching};
+use crate::{Error, ErrorKind};
+
+/// An update from a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// All watched locks that have holders or waiters. This replaces any previously reported state.
+    State(Vec<WatchedLock>),
+    /// One lock has changed.
+    Change {
+        /// What has changed.
+        change: LockChange,
+        /// The lock after the change.
+        lock: WatchedLock,
+    },
+    /// No primary is responding, so the reported state may be out of date.
+    Silent,
+    /// The reported state is current again.
+    Resumed,
+}
 
 /// A stream of lock changes. It survives failovers and lost sessions, and stops when dropped.
 pub struct Watch {
     watching: ProcessLocal<Watching>,
     is_prefix: bool,
-    /// The value in the last update with a lock.
-    value: Option<String>,
     /// The last result of [`Watch::next_value`].
     reported: Option<Option<String>>,
 }
@@ -21,22 +37,31 @@ pub struct Watch {
 impl Watch {
     pub(crate) fn new(sessions: &Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
         let watching = ProcessLocal::new(Watching::new(Arc::clone(sessions), name, is_prefix)?);
-        Ok(Watch { watching, is_prefix, value: None, reported: None })
+        Ok(Watch { watching, is_prefix, reported: None })
     }
 
     /// Waits for the next update, starting with the current state. Dropping the future never loses an update.
     ///
+    /// Each update has a copy of the lock's queue. If you only need the leader, [`Watch::next_value`] is cheaper.
+    ///
     /// # Errors
     /// No primary reported the initial state, the access rules deny the watch, or the client is closed.
     pub async fn next(&mut self) -> Result<Update, Error> {
+        let watching = self.watching()?;
+        Ok(match watching.next().await? {
+            Step::State => Update::State(watching.locks().cloned().collect()),
+            Step::Change { event, .. } => {
+                let lock = watching.lock(&event.name).cloned().unwrap_or(WatchedLock::free(event.name));
+                Update::Change { change: event.change, lock }
+            }
+            Step::Silent => Update::Silent,
+            Step::Resumed => Update::Resumed,
+        })
+    }
+
+    fn watching(&mut self) -> Result<&mut Watching, Error> {
         let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
-        let update = self.watching.get_mut().ok_or_else(forked)?.next().await?;
-        match &update {
-            Update::State(locks) => self.value = locks.first().and_then(value_of),
-            Update::Change { lock, .. } => self.value = value_of(lock),
-            Update::Silent | Update::Resumed => {}
-        }
-        Ok(update)
+        self.watching.get_mut().ok_or_else(forked)
     }
 
     /// Returns the value published by the lock's first holder. Later calls wait until it changes. The result is `None`
@@ -49,8 +74,11 @@ impl Watch {
             return Err(Error::invalid("a watch of a prefix has no single value; call next()"));
         }
         loop {
-            let is_silent = self.next().await? == Update::Silent;
-            let value = self.value.clone().filter(|_| !is_silent);
+            let watching = self.watching()?;
+            let value = match watching.next().await? {
+                Step::Silent => None,
+                _ => watching.locks().next().and_then(value_of),
+            };
             if self.reported.as_ref() != Some(&value) {
                 return Ok(self.reported.insert(value).clone());
             }

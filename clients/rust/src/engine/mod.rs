@@ -47,4 +47,4 @@ pub use sessions::{Hook, Sessions};
 pub(crate) use settings::OF_TEST_CLUSTER;
 pub use settings::{Options, Settings, duration};
 pub use status::{Event, EventKind, Listener, State};
-pub use watch::{Update, Watching};
+pub use watch::{Places, Step, Watching};

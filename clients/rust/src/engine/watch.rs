@@ -2,28 +2,48 @@
 
 use std::sync::Arc;
 
-use lock_client::{LockChange, LockName, WatchEvent, WatchedLock, WatchedState};
+use lock_client::{LockEvent, LockName, SessionId, WatchEvent, WatchedLock, WatchedState};
 
 use super::session::Session;
 use super::sessions::is_end_of_session;
 use super::{Error, Sessions};
 
-/// An update from a watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Update {
-    /// All watched locks that have holders or waiters. This replaces any previously reported state.
-    State(Vec<WatchedLock>),
-    /// One lock has changed.
+/// What a watch has to report. It copies no lock, because that would take longer with each waiter.
+#[derive(Debug)]
+pub enum Step {
+    /// [`Watching::locks`] replaces the state that was reported before.
+    State,
+    /// A lock has changed, and is now [`Watching::lock`].
     Change {
-        /// What has changed.
-        change: LockChange,
-        /// The lock after the change.
-        lock: WatchedLock,
+        /// The change.
+        event: LockEvent,
+        /// Where the session of the change was listed before it. No change affects the entries of another session.
+        before: Places,
     },
-    /// No primary is responding, so the reported state may be out of date.
+    /// No primary is responding.
     Silent,
-    /// The reported state is current again.
+    /// The state is current again.
     Resumed,
+}
+
+/// The positions of one session in the lists of a lock.
+#[derive(Debug, Default)]
+pub struct Places {
+    /// Among the holders.
+    pub holders: Vec<usize>,
+    /// Among the waiters.
+    pub waiters: Vec<usize>,
+}
+
+impl Places {
+    /// Finds the session in the lock.
+    pub fn of(session: SessionId, lock: &WatchedLock) -> Self {
+        let (holders, waiters) = (lock.holders.iter().enumerate(), lock.waiters.iter().enumerate());
+        Places {
+            holders: holders.filter(|(_, held)| held.holder.session == session).map(|(at, _)| at).collect(),
+            waiters: waiters.filter(|(_, waiter)| waiter.session == session).map(|(at, _)| at).collect(),
+        }
+    }
 }
 
 /// A watch of one lock or of a prefix.
@@ -38,7 +58,7 @@ pub struct Watching {
     is_silent: bool,
     /// Whether a state was reported. Before that, an outage is an error.
     has_begun: bool,
-    /// Whether `Resumed` is the next update.
+    /// Whether `Resumed` is the next step.
     has_resumed: bool,
 }
 
@@ -56,24 +76,34 @@ impl Watching {
         Ok(Watching { sessions, name, is_prefix, current, state, is_silent, has_begun, has_resumed })
     }
 
-    /// Waits for the next update. The first one is the state. Dropping the future loses no update.
+    /// Waits for the next step. The first one is the state. Dropping the future loses no step.
     ///
     /// # Errors
     /// No primary has reported the first state, the access rules do not allow the watch, the cluster has lost data,
     /// or the client is closed.
-    pub async fn next(&mut self) -> Result<Update, Error> {
-        // The first state after an outage causes two updates, and this is the second one.
+    pub async fn next(&mut self) -> Result<Step, Error> {
+        // The first state after an outage causes two steps, and this is the second one.
         if self.has_resumed {
             self.has_resumed = false;
-            return Ok(Update::Resumed);
+            return Ok(Step::Resumed);
         }
 
         loop {
             let event = self.next_event().await?;
-            if let Some(update) = self.on_event(event) {
-                return Ok(update);
+            if let Some(step) = self.on_event(event) {
+                return Ok(step);
             }
         }
+    }
+
+    /// The locks that have holders or waiters as of the last step, ordered by name.
+    pub fn locks(&self) -> impl Iterator<Item = &WatchedLock> {
+        self.state.locks.values()
+    }
+
+    /// One lock as of the last step, or `None` if it is free.
+    pub fn lock(&self, name: &LockName) -> Option<&WatchedLock> {
+        self.state.locks.get(name)
     }
 
     /// Waits for the next event, and first starts a watch if none runs. The end of a session appears as `Silent`, and
@@ -110,26 +140,26 @@ impl Watching {
     }
 
     /// Applies an event. Returns `None` if it tells the program nothing new, such as a repeated `Silent`.
-    fn on_event(&mut self, event: WatchEvent) -> Option<Update> {
+    fn on_event(&mut self, event: WatchEvent) -> Option<Step> {
         match event {
             WatchEvent::State(state) => {
                 self.has_begun = true;
                 self.has_resumed = std::mem::take(&mut self.is_silent);
                 self.state = state;
-                Some(Update::State(self.state.locks.values().cloned().collect()))
+                Some(Step::State)
             }
             WatchEvent::Change(event) => {
+                let before = self.lock(&event.name).map(|lock| Places::of(event.session(), lock)).unwrap_or_default();
                 self.state.apply(&event);
-                let lock = self.state.locks.get(&event.name).cloned();
-                Some(Update::Change { change: event.change, lock: lock.unwrap_or(WatchedLock::free(event.name)) })
+                Some(Step::Change { event, before })
             }
             WatchEvent::Silent if !self.is_silent => {
                 self.is_silent = true;
-                Some(Update::Silent)
+                Some(Step::Silent)
             }
             WatchEvent::Resumed if self.is_silent => {
                 self.is_silent = false;
-                Some(Update::Resumed)
+                Some(Step::Resumed)
             }
             _ => None,
         }
