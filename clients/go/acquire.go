@@ -330,6 +330,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		switch l := s.locks[one.name]; {
 		case l == nil:
 		case o.isTry && l.isUsedAgainst(one.mode) && (s.isLive || l.hasSuspendedUser()):
+			s.successfulTries.Store(0)
 			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "this client uses it"}
 		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
 			return nil, &Error{Name: one.name, Kind: ErrInvalid, Reason: fmt.Sprintf(
@@ -349,6 +350,11 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	}
 	w.join()
 	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)
+	if o.isTry && w.err == nil {
+		s.successfulTries.Add(1)
+	} else if o.isTry {
+		s.successfulTries.Store(0)
+	}
 	return w.hold, w.explain(w.err)
 }
 

@@ -16,6 +16,8 @@ const (
 	firstQuestionMax = 10 * time.Millisecond
 	// First pause between the questions of a queued try. It doubles after each no, up to tryWait.
 	questionPause = time.Millisecond
+	// The first question only delays a try that succeeds, so a session skips it after this many successes in a row.
+	successesToSkip = 8
 )
 
 // askBeforeQueueing returns an error if another session uses one of the locks. It takes the mutex.
@@ -27,13 +29,14 @@ func (s *session) askBeforeQueueing(ctx context.Context, wanted []wantedLock) er
 	limited, cancel := context.WithTimeout(s.context, firstQuestionMax)
 	defer cancel()
 	if s.isUsedElsewhere(limited, wanted) {
+		s.successfulTries.Store(0)
 		return inUseElsewhere(wanted)
 	}
 	return nil
 }
 
-// skipsFirstQuestion reports whether a question would save no request, because the session is closing, or already has
-// or wants one of the locks. It takes the mutex.
+// skipsFirstQuestion reports whether a question would save no request, because the session is closing, already has
+// or wants one of the locks, or expects the try to succeed. It takes the mutex.
 func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -43,7 +46,7 @@ func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 			return true
 		}
 	}
-	return s.refusesUsers != nil
+	return s.refusesUsers != nil || s.successfulTries.Load() >= successesToSkip
 }
 
 // beginAsking makes a queued try ask until its wait is over, because the lock can pass to an earlier waiter, and a

@@ -34,6 +34,22 @@ func TestL45ATryOfALockInUseMakesNoRequest(t *testing.T) {
 	}
 }
 
+func TestAClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(t *testing.T) {
+	n := new(network)
+	client, counts := commonCluster(t).connect(t, Config{Dial: n.dial}), counted(n)
+	tryFreeLocks := func(from, to int) {
+		for i := from; i < to; i++ {
+			must(client.TryAcquire(limited(t), fmt.Sprint(t.Name(), i)))(t)
+		}
+	}
+	tryFreeLocks(0, 20)
+	before := counts[inUseCall].Load()
+	equal(t, before <= successesToSkip, true)
+	expect(t, errorOf(client.TryAcquire(limited(t), t.Name()+"0")), ErrInUse, t.Name())
+	tryFreeLocks(20, 28)
+	equal(t, counts[inUseCall].Load() > before, true)
+}
+
 func TestL45AQueuedTryAsksUntilTheAnswerIsYes(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
 	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -53,6 +54,8 @@ type session struct {
 	holds list.List
 	// Number of waiters so far, and of values and marks.
 	waiters, writes uint64
+	// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
+	successfulTries atomic.Int64
 	// Locks whose grants other sessions have demanded.
 	yielding map[*lock]struct{}
 	// Locks whose facts have changed.

@@ -37,6 +37,8 @@ pub(crate) struct Locks {
     /// Number of local users that wait for a lock.
     waiters: AtomicUsize,
     pub(super) next_set: AtomicU64,
+    /// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
+    pub(super) successful_tries: AtomicU64,
     limits: CacheLimits,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
@@ -61,9 +63,20 @@ impl Locks {
             drop_wait,
         });
         let table = Table::new(Arc::clone(&shared.lease), Arc::downgrade(&context));
-        let (waiters, next_set, is_sweeping, is_crowded) = Default::default();
+        let (waiters, next_set, successful_tries, is_sweeping, is_crowded) = Default::default();
         let (shared, next_shard) = (Arc::clone(shared), AtomicUsize::new(usize::MAX));
-        Locks { shared, context, table, waiters, next_set, limits, is_sweeping, is_crowded, next_shard }
+        Locks {
+            shared,
+            context,
+            table,
+            waiters,
+            next_set,
+            successful_tries,
+            limits,
+            is_sweeping,
+            is_crowded,
+            next_shard,
+        }
     }
 
     /// Counts waiters until the result is dropped. Returns an error if they exceed [`WAITERS_MAX`].

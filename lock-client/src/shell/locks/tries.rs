@@ -2,8 +2,11 @@
 //!
 //! The try first asks the primary, which asks the holders (L45). After a "no" it joins the queue, which revokes a
 //! cached lock, and asks again while it waits there. A timer ends the try if the holder gives no answer.
+//!
+//! The first question only delays a try that succeeds, so a session whose tries keep succeeding skips it.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures::future::{Either, select};
@@ -34,6 +37,9 @@ const FIRST_QUESTION_MAX: Duration = Duration::from_millis(10);
 /// First pause between the questions of a queued try. It doubles after each "no".
 const QUESTION_PAUSE: Duration = Duration::from_millis(1);
 
+/// A session skips the first question after this many successful tries in a row.
+const SUCCESSES_TO_SKIP: u64 = 8;
+
 impl Acquire<'_> {
     /// Returns `None` if the lock is in use.
     pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
@@ -59,7 +65,8 @@ pub(super) async fn attempt<T>(
     let tried = async {
         let asked = Instant::now();
         let mut first = Box::pin(is_used_elsewhere(shared, locals));
-        let first_answer = if let Some(_begun) = begin_first_question(locals) {
+        let expects_success = locks.successful_tries.load(Relaxed) >= SUCCESSES_TO_SKIP;
+        let first_answer = if !expects_success && let Some(_begun) = begin_first_question(locals) {
             shared.within(FIRST_QUESTION_MAX, &mut first).await
         } else {
             wait_for_first_questions(locals).await;
@@ -84,7 +91,13 @@ pub(super) async fn attempt<T>(
             Either::Right(_) => Ok(None),
         }
     };
-    shared.confine(AcquireError::SessionLost, tried).await
+    let outcome = shared.confine(AcquireError::SessionLost, tried).await?;
+    if outcome.is_some() {
+        locks.successful_tries.fetch_add(1, Relaxed);
+    } else {
+        locks.successful_tries.store(0, Relaxed);
+    }
+    Ok(outcome)
 }
 
 /// Returns `None` if the client already has or wants one of the locks, so that a question would save no request.

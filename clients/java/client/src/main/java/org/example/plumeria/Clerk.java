@@ -68,6 +68,9 @@ final class Clerk {
     /** Callers that wait for a session. */
     final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
 
+    /** Number of tries that have succeeded since the last one failed, apart from those of cached locks. */
+    long successfulTries;
+
     final Queries queries = new Queries(this);
     final Cache cache = new Cache(this);
     final Blocks blocks = new Blocks(this);

@@ -12,6 +12,8 @@ import org.jspecify.annotations.Nullable;
 final class Inquiry {
     /** Longest time for which the first question delays the acquire. Only the acquire shows that the primary hangs. */
     private static final long FIRST_ANSWER_WAIT = 10 * Clerk.MS;
+    /** The first question only delays a try that succeeds, so it is skipped after this many successes in a row. */
+    private static final int SUCCESSES_TO_SKIP = 8;
     /** The pause between the questions of a queued try doubles after each "no". */
     private static final long PAUSE_MIN = Clerk.MS;
 
@@ -24,6 +26,7 @@ final class Inquiry {
     boolean delaysAcquire;
 
     private boolean isQueued;
+    private boolean isAcquired;
     private boolean isOver;
     private int pauses;
     private @Nullable Timer timer;
@@ -38,7 +41,7 @@ final class Inquiry {
     }
 
     void askBeforeAcquire() {
-        delaysAcquire = send();
+        delaysAcquire = clerk.successfulTries < SUCCESSES_TO_SKIP && send();
         if (delaysAcquire) {
             timer = clerk.after(FIRST_ANSWER_WAIT, this::allowAcquire);
         }
@@ -52,7 +55,15 @@ final class Inquiry {
         }
     }
 
+    /** Call it before {@link #end} if the try has succeeded. */
+    void onAcquired() {
+        isAcquired = true;
+    }
+
     void end() {
+        if (!isOver) {
+            clerk.successfulTries = isAcquired ? clerk.successfulTries + 1 : 0;
+        }
         isOver = true;
         delaysAcquire = false;
         cancel();

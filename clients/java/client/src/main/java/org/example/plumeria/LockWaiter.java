@@ -213,6 +213,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             lock.onStarted(caching);
             lock.heldGrant().waited = clerk.now - began;
         }
+        if (inquiry != null) {
+            inquiry.onAcquired();
+        }
         leave();
         Guard guard = new Guard(clerk, locks, caching);
         guard.isClaimed = hasClaimed();

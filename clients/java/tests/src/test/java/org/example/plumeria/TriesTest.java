@@ -102,6 +102,25 @@ class TriesTest {
     }
 
     @Test
+    void aClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(Plumeria holder) throws Exception {
+        try (Relay relay = relay(11);
+                Plumeria client = connect(relay)) {
+            for (int i = 0; i < 20; i++) {
+                client.tryAcquire("streak/" + i).orElseThrow().close();
+            }
+            assertTrue(relay.count(Relay.IS_IN_USE) <= 8);
+            Guard held = holder.acquire("streak/busy");
+            assertTrue(client.tryAcquire("streak/busy").isEmpty());
+            held.close();
+            int before = relay.count(Relay.IS_IN_USE);
+            for (int i = 20; i < 28; i++) {
+                client.tryAcquire("streak/" + i).orElseThrow().close();
+            }
+            assertTrue(relay.count(Relay.IS_IN_USE) > before + 1);
+        }
+    }
+
+    @Test
     void aHolderSaysYesOnlyUntilItsGuardIsClosed(Plumeria holder, Plumeria asker) throws Exception {
         try (Guard guard = holder.request("cached").cache(true).acquire()) {
             waitUntil(() -> isInUse(asker, "cached", Mode.EXCLUSIVE) && isInUse(asker, "cached", Mode.SHARED));
