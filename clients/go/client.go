@@ -21,6 +21,8 @@ type Client struct {
 	events       events
 	lineage      lineage
 	warned       warned
+	// Notified at each change of the session's state.
+	changes broadcast
 	// Nil while the client has no session.
 	current atomic.Pointer[session]
 	// Ends when the client is closed.

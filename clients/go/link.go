@@ -23,7 +23,7 @@ type link struct {
 	keepAlives []*instant
 	// Monotonic times at which the program's unanswered calls were sent.
 	calls []*time.Duration
-	// A member accepts 256 calls on a connection. These limit queries (including questions) and waiting watches.
+	// A member limits the calls on a connection. These limit queries (including questions) and waiting watches.
 	queries, fetches chan struct{}
 	// Number of the view in which the server was the primary, or 0.
 	view uint64
@@ -72,7 +72,7 @@ func (s *session) attach(conn *wire.Conn, isReconnect bool) *link {
 	s.enter()
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, isReconnect: isReconnect}
-	k.queries, k.fetches = make(chan struct{}, 64), make(chan struct{}, 128)
+	k.queries, k.fetches = make(chan struct{}, 64), make(chan struct{}, conn.FetchesMax())
 	k.lot, k.changed, k.done = random(time.Second).Seconds(), make(chan struct{}, 1), make(chan struct{})
 	s.onToken(s.id)
 	if s.ended != nil {

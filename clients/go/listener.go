@@ -127,6 +127,7 @@ type events struct {
 }
 
 func (c *Client) onChange(change Change) {
+	c.changes.notify()
 	if listener := c.config.Listener; listener != nil {
 		c.emit(func() {
 			defer c.recoverListener()

@@ -52,7 +52,7 @@ type Event struct {
 
 // How long the server may wait for a change, and the same while watches take turns.
 const (
-	watchWait       = 5 * time.Second
+	watchWait       = 10 * time.Second
 	watchWaitInTurn = 250 * time.Millisecond
 )
 
@@ -144,8 +144,8 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			return Event{}, err
 		}
 	}
-	ticker := time.NewTicker(w.client.config.Lease / 20)
-	defer ticker.Stop()
+	// It runs only during an outage, so that thousands of idle watches cost no wake-ups.
+	var outage *time.Timer
 	for {
 		if len(w.changes) > 0 {
 			change := w.changes[0]
@@ -157,7 +157,18 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.resumes = false
 			return Event{Kind: EventResumed}, nil
 		}
-		q := w.currentQuestion()
+		q, changed := w.currentQuestion(), w.client.changes.next()
+		var outageLasts <-chan time.Time
+		if !w.isSilent.Load() && w.client.isCutOff() {
+			if outage == nil {
+				// The first session, or the one after a loss, usually opens within this time.
+				outage = time.NewTimer(w.client.config.Lease / 20)
+				defer outage.Stop()
+			}
+			outageLasts = outage.C
+		} else {
+			outage = nil
+		}
 		select {
 		case answer := <-q.answers:
 			if w.question = nil; answer.err != nil {
@@ -171,7 +182,10 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 				w.locks = answer.locks
 				return Event{Kind: EventState, Op: answer.op}, nil
 			}
-		case <-ticker.C:
+		case <-changed:
+			continue
+		case <-outageLasts:
+			outage = nil
 		case <-ctx.Done():
 			grace := fetchGrace
 			if w.position == nil {

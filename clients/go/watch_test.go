@@ -96,7 +96,7 @@ func TestL26AWatchReadsTheStateAgainAfterARestartOfTheServer(t *testing.T) {
 	equal(t, watch.Lock("lock").Holders[0].Token, guard.Token())
 }
 
-func TestMoreWatchesThanCallsOnAConnectionAllGetTheChange(t *testing.T) {
+func TestHundredsOfWatchesAllWaitAtThePrimaryAndGetTheChange(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	var events []*future[Event]
 	var watches [300]*Watch
@@ -109,6 +109,7 @@ func TestMoreWatchesThanCallsOnAConnectionAllGetTheChange(t *testing.T) {
 		equal(t, must(events[i].get())(t).Kind, EventState)
 		events[i] = next(watch)
 	}
+	until(t, "all fetches", client, func(s *session) bool { return s.link != nil && len(s.link.fetches) == len(watches) })
 	use(t, client, t.Name())
 	for _, event := range events {
 		equal(t, must(event.get())(t).Kind, EventGranted)

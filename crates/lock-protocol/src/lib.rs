@@ -219,7 +219,7 @@ pub use usage::{
 pub use value::{LockValue, Publish, Published, ValueError};
 pub use waits::*;
 pub use watch::{
-    Changes, FetchChanges, LockChange, LockEvent, LocksPage, ReadLocks, WATCH_WAIT_MAX_MS, WatchPosition,
-    WatchedHolder, WatchedLock,
+    Changes, FETCHES_MAX, FetchChanges, LockChange, LockEvent, LocksPage, ReadLocks, WATCH_WAIT_MAX_MS, WatchPosition,
+    WatchedHolder, WatchedLock, fetches_max,
 };
 pub use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};

@@ -4,18 +4,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{FetchChanges, Listed, Listing, LockName, PermitChanges};
+use lock_protocol::{FetchChanges, Listed, Listing, LockName, PermitChanges, WATCH_WAIT_MAX_MS};
 
 use crate::api::client::LockClient;
 use crate::api::operator::{Operator, Via, another_answer};
-use crate::core::follower::{Follower, Question, WAIT_MS, Watched};
+use crate::core::follower::{Follower, Question, Watched};
 use crate::core::permit_watch::{PermitWatching, SemaphoreEvent, WatchedPermits};
 use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
 use crate::error::QueryError;
+use crate::shell::connection::calls::{CallKind, QUERY_TIMEOUT};
 use crate::shell::connection::dial::context;
-use crate::shell::connection::line::Service;
+use crate::shell::connection::line::{Answer, Service};
 
-/// Timeout of a request with its retries while the watches of the client take turns.
+/// Timeout of a request with its retries while the calls of the client take turns.
 const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server may wait for a change while other watches of the client wait for their turn,
 /// in ms. A server forgets a watch that has not asked for a minute. With this limit, 10,000 watches
@@ -65,7 +66,7 @@ trait Asks {
     fn follower(&mut self) -> &mut Follower<Self::State>;
 
     /// Asks the next question, and takes in its answer.
-    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError>;
+    async fn ask(&mut self, operator: &Operator) -> Result<(), QueryError>;
 }
 
 /// Asks the primary until the watch has an event, and returns it. An outage becomes an event, not an error.
@@ -85,7 +86,7 @@ async fn next_event<W: Asks>(
             }
             let silence = pin!(until_silence_is(true, operator));
             // `Left` is the outage, and `Right` is the result of the question.
-            let is_answered = match select(silence, pin!(watching.ask(operator, timeout(operator)))).await {
+            let is_answered = match select(silence, pin!(watching.ask(operator))).await {
                 Either::Right((Ok(()), _)) => true,
                 Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
                 Either::Right((Err(error), _)) => return Err(error),
@@ -125,24 +126,30 @@ async fn until_silence_is(wanted: bool, operator: &Operator) {
     }
 }
 
-/// The timeout matters only if the primary serves and refuses the watch.
-fn timeout(operator: &Operator) -> Duration {
-    let least = 2 * Duration::from_millis(WAIT_MS.into());
-    match &operator.0 {
-        _ if takes_turns(operator) => IN_TURN_TIMEOUT,
-        Via::Session(client) => client.shared().lease_length().max(least),
-        Via::Sessionless(_) => least,
+/// Makes a call of a watch. Its timeout matters only if the primary serves and refuses the watch.
+async fn call<R, Fut: Answer<R>>(
+    operator: &Operator,
+    kind: CallKind,
+    ask: impl Fn(Service) -> Fut,
+) -> Result<R, QueryError> {
+    let wait = Duration::from_millis(WATCH_WAIT_MAX_MS.into());
+    let mut timeout = match kind {
+        CallKind::Query => wait,
+        CallKind::Fetch => wait + QUERY_TIMEOUT,
+    };
+    if let Via::Session(client) = &operator.0 {
+        timeout = timeout.max(client.shared().lease_length());
     }
-}
-
-fn takes_turns(operator: &Operator) -> bool {
-    operator.calls().fetches.available_permits() == 0
+    if operator.calls().is_full(kind) {
+        timeout = timeout.max(IN_TURN_TIMEOUT);
+    }
+    operator.call_within(kind, timeout, ask).await
 }
 
 /// The fetch, with a shorter wait if other watches wait for their turn.
 fn in_turn(operator: &Operator, fetch: &FetchChanges) -> FetchChanges {
-    let wait_ms = if takes_turns(operator) { fetch.wait_ms.min(WAIT_IN_TURN_MS) } else { fetch.wait_ms };
-    FetchChanges { wait_ms, ..fetch.clone() }
+    let limit_ms = if operator.calls().is_full(CallKind::Fetch) { WAIT_IN_TURN_MS } else { WATCH_WAIT_MAX_MS };
+    FetchChanges { wait_ms: fetch.wait_ms.min(limit_ms), ..fetch.clone() }
 }
 
 impl Asks for Watching {
@@ -152,15 +159,15 @@ impl Asks for Watching {
         &mut self.follower
     }
 
-    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
+    async fn ask(&mut self, operator: &Operator) -> Result<(), QueryError> {
         match self.question() {
             WatchQuestion::Read(read) => {
                 let ask = async |service: Service| service.read_locks(context(), read.clone()).await;
-                self.on_page(operator.call_within(&operator.calls().questions, timeout, ask).await?);
+                self.on_page(call(operator, CallKind::Query, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
                 let ask = async |service: Service| service.fetch_changes(context(), in_turn(operator, &fetch)).await;
-                self.on_changes(operator.call_within(&operator.calls().fetches, timeout, ask).await?);
+                self.on_changes(call(operator, CallKind::Fetch, ask).await?);
             }
         }
         Ok(())
@@ -174,12 +181,12 @@ impl Asks for PermitWatching {
         self
     }
 
-    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
+    async fn ask(&mut self, operator: &Operator) -> Result<(), QueryError> {
         match self.question() {
             Question::Read(after) => {
                 let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
                 let ask = async |service: Service| service.list(context(), listing.clone()).await;
-                let page = operator.call_within(&operator.calls().questions, timeout, ask).await?;
+                let page = call(operator, CallKind::Query, ask).await?;
                 let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
                     return Err(another_answer());
                 };
@@ -188,7 +195,7 @@ impl Asks for PermitWatching {
             Question::Fetch(fetch) => {
                 let ask =
                     async |service: Service| service.fetch_permit_changes(context(), in_turn(operator, &fetch)).await;
-                match operator.call_within(&operator.calls().fetches, timeout, ask).await? {
+                match call(operator, CallKind::Fetch, ask).await? {
                     PermitChanges::Next { events, position } => self.on_changes(events, position),
                     PermitChanges::Lost => self.read_again(),
                 }
@@ -256,9 +263,6 @@ impl LockClient {
     /// The state lists at most 1000 holders and 1000 waiters per lock. A lock with more holders can
     /// therefore look free while the unlisted ones still hold it. Use [`LockClient::inspect`] to get the
     /// current holders.
-    ///
-    /// A client polls up to 128 watches at a time. Beyond that, watches take turns, and each additional 128
-    /// delay changes by about 250 ms.
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
         self.operator().watch(prefix)
     }

@@ -8,10 +8,7 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
-use lock_protocol::{FetchChanges, WatchPosition};
-
-/// How long the server may wait for a change, in ms.
-pub(crate) const WAIT_MS: u32 = 5_000;
+use lock_protocol::{FetchChanges, WATCH_WAIT_MAX_MS, WatchPosition};
 
 /// The state that a watch reads.
 pub(crate) trait Watched: Debug + Default {
@@ -117,7 +114,7 @@ impl<W: Watched> Follower<W> {
         let Some(position) = self.position else { return Question::Read(None) };
 
         // The report of the state, or of the end of a silence, must not wait for the next change.
-        let wait_ms = if self.is_silent || self.unreported.is_some() { 0 } else { WAIT_MS };
+        let wait_ms = if self.is_silent || self.unreported.is_some() { 0 } else { WATCH_WAIT_MAX_MS };
         Question::Fetch(FetchChanges { prefix: self.prefix.clone(), position, wait_ms })
     }
 

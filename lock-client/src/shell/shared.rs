@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use lock_protocol::{FencingToken, Opened, SessionId};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::core::outbox::Outbox;
 use crate::core::session::Session;
 use crate::core::session_events::Stage;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::clock::Clock;
-use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
+use crate::shell::connection::calls::{CallKind, Calls, QUERY_TIMEOUT};
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::inbox::Inbox;
@@ -192,19 +192,19 @@ impl Shared {
 
     /// [`Shared::call`] with the limits of a query.
     pub(crate) async fn ask<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
-        self.call(&self.calls.questions, QUERY_TIMEOUT, ask).await
+        self.call(CallKind::Query, QUERY_TIMEOUT, ask).await
     }
 
     /// Asks the primary until it answers or the time is over. If the primary changes, the new one
-    /// is asked. Each call takes one of `permits`.
+    /// is asked.
     pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
-        permits: &Semaphore,
+        kind: CallKind,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
         let last = Mutex::new(None);
-        let asking = Box::pin(self.calls.repeat(permits, ask, |pause| self.sleep(pause), &last));
+        let asking = Box::pin(self.calls.repeat(kind, ask, |pause| self.sleep(pause), &last));
         let limited = async {
             let limit = self.timeout(limit);
             let ended = std::pin::pin!(self.ended());

@@ -318,9 +318,31 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
 }
 
 #[tokio::test]
-async fn a_client_with_hundreds_of_questions_and_watches_keeps_its_connection() {
+async fn a_client_asks_before_a_try_unless_its_last_tries_have_succeeded() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 600_000).await;
+    let questions = || cluster.control.questions.load(Ordering::SeqCst);
+    let try_lock = async |name: &str| soon("an answer", client.try_acquire(name, Exclusive)).await.expect("it serves");
+    let mut guards = Vec::new();
+    for number in 0..20 {
+        guards.push(try_lock(&number.to_string()).await.expect("it is free"));
+    }
+    // A question that was given up after its time may never have been sent.
+    assert!(questions() <= 8, "{}", questions());
+
+    assert!(try_lock("0").await.is_none());
+    let before = questions();
+    for number in 20..28 {
+        guards.push(try_lock(&number.to_string()).await.expect("it is free"));
+    }
+    assert!(questions() > before);
+}
+
+#[tokio::test]
+async fn hundreds_of_questions_and_watches_take_turns_at_a_member_of_the_previous_version() {
     const EACH: usize = 270;
     let cluster = Cluster::start(1);
+    cluster.control.is_previous_version.store(true, Ordering::SeqCst);
     let client = connect(&cluster, 4000).await;
     cluster.control.page_ms.store(100, Ordering::SeqCst);
     let mut questions = tokio::task::JoinSet::new();

@@ -34,24 +34,33 @@ impl<T> Prefixes<T> {
         self.0.iter().map(|(prefix, value)| (prefix.as_str(), value))
     }
 
-    /// The prefixes with which this name begins, the longest first.
+    /// Whether the name begins with one of the prefixes.
+    pub(crate) fn covers(&self, name: &str) -> bool {
+        self.longest(name).is_some()
+    }
+
+    /// Visits the value of each prefix with which this name begins, the longest first.
+    pub(crate) fn for_each_matching(&mut self, mut name: &str, mut visit: impl FnMut(&mut T)) {
+        while let Some(prefix) = self.longest(name) {
+            visit(self.0.get_mut(prefix).expect("it was just found"));
+            let Some((last, _)) = prefix.char_indices().next_back() else { return };
+            name = &prefix[..last];
+        }
+    }
+
+    /// The longest prefix with which this name begins.
     ///
     /// The search takes the greatest key that is less than or equal to the name. If this key is a
     /// prefix of the name, it is the longest one. Otherwise, every prefix of the name in the set is
     /// also a prefix of this key. So the search continues with the common beginning of both.
-    pub(crate) fn matching<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a T)> {
-        let mut rest = Some(name);
-        std::iter::from_fn(move || {
-            loop {
-                let begin = rest?;
-                let (prefix, value) = self.0.range::<str, _>((Unbounded, Included(begin))).next_back()?;
-                if begin.starts_with(prefix.as_str()) {
-                    rest = prefix.char_indices().next_back().map(|(last, _)| &begin[..last]);
-                    return Some((prefix.as_str(), value));
-                }
-                rest = Some(common_beginning(begin, prefix));
+    fn longest<'a>(&self, mut name: &'a str) -> Option<&'a str> {
+        loop {
+            let (prefix, _) = self.0.range::<str, _>((Unbounded, Included(name))).next_back()?;
+            if name.starts_with(prefix.as_str()) {
+                return Some(&name[..prefix.len()]);
             }
-        })
+            name = common_beginning(name, prefix);
+        }
     }
 }
 
@@ -73,8 +82,10 @@ mod tests {
             name in "[abé]{1,8}",
         ) {
             let mut set = Prefixes::default();
-            prefixes.iter().for_each(|prefix| set.insert(prefix, ()));
-            let found: Vec<&str> = set.matching(&name).map(|(prefix, ())| prefix).collect();
+            prefixes.iter().for_each(|prefix| set.insert(prefix, prefix.as_str()));
+            let mut found = Vec::new();
+            set.for_each_matching(&name, |prefix| found.push(*prefix));
+            prop_assert_eq!(set.covers(&name), !found.is_empty());
             let mut expected: Vec<&str> =
                 prefixes.iter().map(String::as_str).filter(|prefix| name.starts_with(prefix)).collect();
             expected.reverse();

@@ -1,5 +1,6 @@
 //! Several teams share a cluster: identities, quotas, removed rules and the bounds on watches.
 
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use lock_protocol::{
     Amounts, Changes, ClientIdentity, Command, FetchChanges, Listing, LockValue, Marked, Mode, Open, Outcome, Period,
@@ -191,6 +192,20 @@ fn the_rules_of_the_guide_allow_its_first_example() {
         for entry in client.usage().await.resources {
             assert!(bounds.contains(&format!("| `{}` |", entry.resource)), "bounds.md lacks {entry:?}");
         }
+    });
+}
+
+#[test]
+fn waiting_fetches_do_not_count_for_the_limit_on_calls() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let mail = secured.client("mail").await;
+        let fetch = mail.watch("a/").await.expect("there is room");
+        let fetches = join_all((0..600).map(|_| mail.service.fetch_changes(context(), fetch.clone())));
+        let acquire = async { mail.acquire(mail.open(1).await, 1, "a/1").await };
+        let (answers, outcome) = tokio::join!(fetches, acquire);
+        token(&outcome.expect("an outcome"));
+        assert!(answers.iter().all(|answer| matches!(answer, Ok(Ok(Changes::Next { .. })))));
     });
 }
 

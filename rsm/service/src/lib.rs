@@ -60,7 +60,7 @@ mod telemetry;
 pub use daemon::families;
 pub use daemon::metrics::{Family, Page};
 
-pub use crate::calls::{Arrival, Call, LargePlace, Responder, Shortcut, no_shortcut, serve_calls};
+pub use crate::calls::{Arrival, Call, LargePlace, LongPolls, Responder, Shortcut, no_shortcut, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 pub use crate::certificate_files::client_name;
 pub use crate::connections::{Clients, STUCK_WELCOME_MAX, connections_max};

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use rsm::limits::COMMAND_MAX_BYTES;
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, SlotState, StartError};
 use rsm_service::{
-    BootstrapPolicy, Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, no_shortcut,
-    serve_calls,
+    BootstrapPolicy, Clients, ConnectionCounters, Families, LongPolls, Member, MemberSettings, Page, ServeError,
+    no_shortcut, serve_calls,
 };
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -118,8 +118,16 @@ struct Mounts {
 impl Clients for Mounts {
     async fn serve(self: &Arc<Self>, connection: Connection) {
         let answer = |context, request, _| self.service.clone().serve().serve(context, request);
-        serve_calls(connection, receipts::sending, &self.connections, watch::Sender::new(()), no_shortcut, answer)
-            .await;
+        serve_calls(
+            connection,
+            receipts::sending,
+            &self.connections,
+            watch::Sender::new(()),
+            LongPolls::NONE,
+            no_shortcut,
+            answer,
+        )
+        .await;
     }
 }
 

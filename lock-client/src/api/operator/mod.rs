@@ -13,11 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall};
-use tokio::sync::Semaphore;
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
-use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
+use crate::shell::connection::calls::{CallKind, Calls, QUERY_TIMEOUT};
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::connection::sessionless::Sessionless;
@@ -60,7 +59,7 @@ impl Operator {
 
     /// Asks the primary. The call must be safe to repeat.
     pub(super) async fn call<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
-        self.call_within(&self.calls().questions, QUERY_TIMEOUT, ask).await
+        self.call_within(CallKind::Query, QUERY_TIMEOUT, ask).await
     }
 
     /// Like [`Operator::call`], for a call outside of the tarpc service.
@@ -69,16 +68,16 @@ impl Operator {
         self.call(|service| async move { service.auxiliary(context(), call.clone()).await }).await
     }
 
-    /// Like [`Operator::call`], with another timeout. The call takes one of `permits`.
+    /// Like [`Operator::call`], for any kind of call and with another timeout.
     pub(super) async fn call_within<R, Fut: Answer<R>>(
         &self,
-        permits: &Semaphore,
+        kind: CallKind,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
         match &self.0 {
-            Via::Session(client) => client.shared().call(permits, limit, ask).await,
-            Via::Sessionless(connection) => connection.call(permits, limit, ask).await,
+            Via::Session(client) => client.shared().call(kind, limit, ask).await,
+            Via::Sessionless(connection) => connection.call(kind, limit, ask).await,
         }
     }
 

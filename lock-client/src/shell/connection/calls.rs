@@ -19,9 +19,15 @@ const CALL_PAUSE: Duration = Duration::from_millis(50);
 /// Most queries to the primary that are under way at the same time. Others wait. A server accepts 256
 /// calls on one connection, and the clerk needs some of them to keep the session.
 const QUESTIONS_MAX: usize = 64;
-/// Maximum number of watch calls that are under way at the same time. These calls wait at the
-/// server for changes.
-const FETCHES_MAX: usize = 128;
+
+/// The limit for which a call counts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CallKind {
+    /// The primary answers it at once.
+    Query,
+    /// It waits at the primary for changes.
+    Fetch,
+}
 
 /// What the calls on one connection share.
 #[derive(Debug)]
@@ -35,8 +41,6 @@ pub(crate) struct Calls {
     is_disconnected: AtomicBool,
     /// Permits for queries, at most [`QUESTIONS_MAX`].
     pub(crate) questions: Semaphore,
-    /// Permits for watches that wait for changes, at most [`FETCHES_MAX`].
-    pub(crate) fetches: Semaphore,
     /// Number of the next value that the program publishes.
     pub(crate) next_value: AtomicU64,
 }
@@ -48,7 +52,6 @@ impl Calls {
             server: watch::Sender::new(None),
             is_disconnected: AtomicBool::new(false),
             questions: Semaphore::new(QUESTIONS_MAX),
-            fetches: Semaphore::new(FETCHES_MAX),
             next_value: AtomicU64::new(1),
         }
     }
@@ -66,7 +69,7 @@ impl Calls {
     /// failure. See `Shared::call`.
     pub(crate) async fn repeat<R, Fut: Answer<R>>(
         &self,
-        permits: &Semaphore,
+        kind: CallKind,
         ask: impl Fn(Service) -> Fut,
         sleep: impl Fn(Duration) -> tokio::time::Sleep,
         last: &Mutex<Option<String>>,
@@ -75,7 +78,10 @@ impl Calls {
         loop {
             let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
             let Ok(Some(current)) = current else { return Err(QueryError::Closed) };
-            let permit = permits.acquire().await;
+            let permit = match kind {
+                CallKind::Query => self.questions.acquire().await,
+                CallKind::Fetch => current.fetches.acquire().await,
+            };
             let answer = ask(current.service).await;
             drop(permit);
             let failure = match answer {
@@ -97,6 +103,14 @@ impl Calls {
         let Some(Server { service, has_questions: true, .. }) = server else { return false };
         let _permit = self.questions.acquire().await;
         matches!(service.is_in_use(context(), session, locks).await, Ok(Ok(true)))
+    }
+
+    /// Whether a further call of this kind would have to wait for its turn.
+    pub(crate) fn is_full(&self, kind: CallKind) -> bool {
+        match kind {
+            CallKind::Query => self.questions.available_permits() == 0,
+            CallKind::Fetch => self.server.borrow().as_ref().is_some_and(|it| it.fetches.available_permits() == 0),
+        }
     }
 
     pub(crate) fn is_disconnected(&self) -> bool {

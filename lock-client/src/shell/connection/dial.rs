@@ -1,13 +1,15 @@
 //! Dials a server.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use lock_protocol::QUESTIONS_REVISION;
+use lock_protocol::{QUESTIONS_REVISION, fetches_max};
 use tarpc::client::RpcError;
 use tarpc::context::Context;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use wire::{Endpoint, Expected, Hello, Role, Tls};
 
@@ -60,7 +62,8 @@ impl Connected {
 
     fn with_reader(peer: Peer, cluster: u128, line: Line) -> Self {
         let has_questions = peer.revision >= QUESTIONS_REVISION;
-        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), has_questions };
+        let fetches = Arc::new(Semaphore::new(fetches_max(peer.revision)));
+        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), has_questions, fetches };
         let read = line.clone();
         // Without submissions, the only event is the end.
         let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
@@ -86,6 +89,8 @@ pub(crate) struct Server {
     pub(crate) service: Service,
     /// Whether it has the calls `is_in_use` and `fetch_mail`, which a member of version 0.1.9 lacks.
     pub(crate) has_questions: bool,
+    /// Permits for the calls that wait there for changes.
+    pub(crate) fetches: Arc<Semaphore>,
 }
 
 pub(crate) fn context() -> Context {

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use lock_protocol::{LockName, Query, Refusal, Role, ViewSummary};
 use tarpc::client::RpcError;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::core::addresses::Peer;
 use crate::core::search::{Named, Rejection};
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
-use crate::shell::connection::calls::Calls;
+use crate::shell::connection::calls::{CallKind, Calls};
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, Task, broke, context};
 use crate::shell::connection::finder::Finder;
@@ -76,12 +76,12 @@ impl Sessionless {
     /// Like `Shared::call`. The time to notice a primary that hangs is added to `limit`.
     pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
-        permits: &Semaphore,
+        kind: CallKind,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
         let (last, waited) = (Mutex::new(None), limit + self.prober.timeout());
-        let answer = timeout(waited, Box::pin(self.calls().repeat(permits, ask, sleep, &last))).await;
+        let answer = timeout(waited, Box::pin(self.calls().repeat(kind, ask, sleep, &last))).await;
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }))
     }
 

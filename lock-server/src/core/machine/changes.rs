@@ -30,7 +30,7 @@ impl<E> Default for Watched<E> {
 
 impl<E> Watched<E> {
     pub(super) fn covers(&self, name: &LockName) -> bool {
-        self.prefixes.len() > 0 && self.prefixes.matching(name.as_str()).next().is_some()
+        self.prefixes.len() > 0 && self.prefixes.covers(name.as_str())
     }
 }
 

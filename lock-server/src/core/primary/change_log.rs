@@ -1,11 +1,14 @@
 //! The latest changes of watched locks, for the clients that watch them (L26).
 //!
 //! One log serves all watchers. Each of them fetches what follows its position. So a slow watcher
-//! needs no additional memory and does not delay others. If the log does not have all changes since
-//! a position, the watcher is told so and reads the state again. This happens in these cases:
+//! needs no additional memory and does not delay others. Each prefix has an index of its changes, so the cost of a
+//! fetch does not depend on the changes of other prefixes.
+//!
+//! If the log does not have all changes since a position, the watcher is told so and reads the state again. This
+//! happens in these cases:
 //!
 //! - The position is from another primary, or from an earlier term of this one.
-//! - The log has dropped changes, because it has more than [`LOG_MAX_BYTES`].
+//! - The log has dropped a change of the prefix, because it has more than [`LOG_MAX_BYTES`].
 //! - The prefix was forgotten, because its last watch has ended or no client has fetched its changes
 //!   for [`IDLE_MAX`]. A new watch of the same prefix has another number, because the log lacks the
 //!   changes in between.
@@ -29,9 +32,6 @@ const LOG_MAX_BYTES: usize = 64 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Most prefixes that are watched at a time.
 pub const PREFIXES_MAX: usize = 40_000;
-/// Most changes that one step of a fetch looks at. The replica thread may have to wait for such a
-/// step.
-const SCAN_MAX: usize = 4096;
 /// An answer ends with the change that reaches this size.
 const ANSWER_BYTES: usize = 128 << 10;
 
@@ -44,7 +44,9 @@ pub struct ChangeLog<N, E = LockEvent> {
     /// Number of the first change in the log. The first change after this member begins to serve
     /// has number 0.
     first: u64,
-    events: VecDeque<E>,
+    /// Each change, with its share of `bytes`.
+    events: VecDeque<(E, usize)>,
+    /// Memory of the changes and of their entries in the indexes.
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
     /// See [`ChangeLog::take_ended`].
@@ -57,21 +59,31 @@ struct Watch<N> {
     number: u64,
     /// The log has all changes of the prefix from this number on.
     from: u64,
+    /// Numbers of the prefix's changes in the log, in order.
+    index: VecDeque<u64>,
     /// When a client last fetched the changes.
     fetched: Duration,
     notifier: N,
 }
 
-/// The result of one step of a fetch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fetched<N, A = Changes> {
-    /// The fetch can be answered now.
-    Answer(A),
-    /// No change of the prefix up to this position. The log has more changes to look at.
-    More(WatchPosition),
-    /// No further change of the prefix in the log. The notifier tells when to look again from this
-    /// position.
-    Nothing(WatchPosition, N),
+impl<N> Watch<N> {
+    /// Whether the log has all changes of the prefix from this position up to `next`.
+    fn continues(&self, position: WatchPosition, next: u64) -> bool {
+        // A prefix gets a new watch number in each term, and after it was forgotten. The log may lack the changes since
+        // a position with another number.
+        self.number == position.watch && (self.from..=next).contains(&position.next)
+    }
+
+    /// The log drops its oldest change, which has this number and this prefix.
+    fn on_dropped(&mut self, number: u64) {
+        // The change can be older than the watch.
+        if self.index.pop_front_if(|first| *first == number).is_some() {
+            self.from = number + 1;
+            if self.index.len() < self.index.capacity() / 4 {
+                self.index.shrink_to_fit();
+            }
+        }
+    }
 }
 
 impl<N, E> Default for ChangeLog<N, E> {
@@ -117,7 +129,8 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
             return None;
         }
         self.next_watch = Some(number.wrapping_add(1));
-        self.prefixes.insert(prefix, Watch { number, from: next, fetched: now, notifier: notifier() });
+        let watch = Watch { number, from: next, index: VecDeque::new(), fetched: now, notifier: notifier() };
+        self.prefixes.insert(prefix, watch);
         Some(WatchPosition { watch: number, next })
     }
 
@@ -157,77 +170,61 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
 
     /// Appends changes. Returns the notifiers of their watchers.
     pub fn append(&mut self, events: Vec<E>) -> Vec<N> {
-        let mut told = std::collections::BTreeMap::new();
+        let (mut told, first_new) = (Vec::new(), self.next());
         for event in events {
-            for (prefix, watch) in self.prefixes.matching(event.name().as_str()) {
-                if !told.contains_key(prefix) {
-                    told.insert(prefix.to_owned(), watch.notifier.clone());
+            let (number, mut bytes) = (self.next(), event.size_bytes());
+            self.prefixes.for_each_matching(event.name().as_str(), |watch| {
+                if watch.index.back().is_none_or(|last| *last < first_new) {
+                    told.push(watch.notifier.clone());
                 }
-            }
-            self.bytes += event.size_bytes();
-            self.events.push_back(event);
+                watch.index.push_back(number);
+                bytes += size_of_val(&number);
+            });
+            self.bytes += bytes;
+            self.events.push_back((event, bytes));
         }
         while self.bytes > LOG_MAX_BYTES
-            && let Some(dropped) = self.events.pop_front()
+            && let Some((dropped, bytes)) = self.events.pop_front()
         {
-            self.bytes -= dropped.size_bytes();
+            self.prefixes.for_each_matching(dropped.name().as_str(), |watch| watch.on_dropped(self.first));
+            self.bytes -= bytes;
             self.first += 1;
         }
-        told.into_values().collect()
+        told
     }
 
-    /// Looks for changes of a prefix from a position on. Answers [`Logged::LOST`] if the log may lack some of them.
-    pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Fetched<N, E::Answer> {
-        let (first, next) = (self.first, self.next());
-        let ignores_loss = mutant::is(Mutant::WatchSkipsLost);
+    /// Returns the notifier of a prefix if a fetch from this position would return no changes yet.
+    pub fn notifier_if_current(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Option<N> {
+        let next = self.next();
+        let watch = self.prefixes.get_mut(prefix).filter(|watch| watch.continues(position, next))?;
+        watch.fetched = now;
+        let is_current = watch.index.back().is_none_or(|last| *last < position.next);
+        is_current.then(|| watch.notifier.clone())
+    }
 
-        // A prefix gets a new watch number in each term, and after it was forgotten. The log may lack the changes since
-        // a position with another number.
-        let Some(watch) = self.prefixes.get_mut(prefix) else { return Fetched::Answer(E::LOST) };
-        if watch.number != position.watch && !ignores_loss {
-            return Fetched::Answer(E::LOST);
+    /// Returns the changes of a prefix from a position on, or [`Logged::LOST`] if the log may lack some of them.
+    pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> E::Answer {
+        let mut next = self.next();
+        let Some(watch) = self.prefixes.get_mut(prefix) else { return E::LOST };
+        if !watch.continues(position, next) && !mutant::is(Mutant::WatchSkipsLost) {
+            return E::LOST;
         }
         watch.fetched = now;
 
-        let stored = first.max(watch.from)..=next;
-        let start = if stored.contains(&position.next) {
-            position.next
-        } else if ignores_loss {
-            *stored.start()
-        } else {
-            return Fetched::Answer(E::LOST);
-        };
-
-        let (number, notifier) = (watch.number, watch.notifier.clone());
-        let (changes, end) = self.scan(prefix, start);
-        let mut position = WatchPosition { watch: number, next: end };
-        if changes.is_empty() {
-            // If the scan has stopped at its limit, the caller fetches again. Otherwise it waits for a change.
-            return if end < next { Fetched::More(position) } else { Fetched::Nothing(position, notifier) };
-        }
-        if mutant::is(Mutant::WatchRepeats) {
-            position.next -= 1;
-        }
-        Fetched::Answer(E::next(changes, position))
-    }
-
-    /// Collects the changes of a prefix from the number `start` on, within [`SCAN_MAX`] and [`ANSWER_BYTES`]. Also
-    /// returns the number of the first change that it has not looked at.
-    fn scan(&self, prefix: &str, start: u64) -> (Vec<E>, u64) {
-        let mut changes = Vec::new();
-        let (mut end, mut bytes) = (start, 0);
-        let skipped = usize::try_from(start - self.first).unwrap_or(usize::MAX);
-        for event in self.events.iter().skip(skipped).take(SCAN_MAX) {
-            end += 1;
-            if event.name().as_str().starts_with(prefix) {
-                bytes += event.size_bytes();
-                changes.push(event.clone());
-                if bytes >= ANSWER_BYTES {
-                    break;
-                }
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        for &number in watch.index.range(watch.index.partition_point(|number| *number < position.next)..) {
+            if bytes >= ANSWER_BYTES {
+                next = number;
+                break;
             }
+            let (event, _) = &self.events[usize::try_from(number - self.first).expect("it is in the log")];
+            bytes += event.size_bytes();
+            changes.push(event.clone());
         }
-        (changes, end)
+        if mutant::is(Mutant::WatchRepeats) && !changes.is_empty() {
+            next -= 1;
+        }
+        E::next(changes, WatchPosition { watch: watch.number, next })
     }
 }
 
@@ -300,11 +297,9 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn ops(fetched: Fetched<u8>) -> (Vec<u64>, WatchPosition) {
-        match fetched {
-            Fetched::Answer(Changes::Next { events, position }) => {
-                (events.iter().map(|event| event.op).collect(), position)
-            }
+    fn ops(changes: Changes) -> (Vec<u64>, WatchPosition) {
+        match changes {
+            Changes::Next { events, position } => (events.iter().map(|event| event.op).collect(), position),
             other => panic!("no changes: {other:?}"),
         }
     }
@@ -318,7 +313,7 @@ mod tests {
         assert_eq!(log.append(vec![event(9, "a/1"), event(9, "b/1"), event(9, "a/2")]), [1]);
         let (found, position) = ops(log.fetch("a/", start, seconds(1)));
         assert_eq!(found, [9, 9]);
-        assert_eq!(log.fetch("a/", position, seconds(1)), Fetched::Nothing(position, 1));
+        assert_eq!(log.notifier_if_current("a/", position, seconds(1)), Some(1));
         log.append(vec![event(10, "a/1")]);
         assert_eq!(ops(log.fetch("a/", position, seconds(1))).0, [10]);
     }
@@ -331,7 +326,7 @@ mod tests {
         ["a", "b", "c"].iter().for_each(|prefix| log.unwatch(prefix));
         log.watch("a", seconds(0), || 2);
         assert_eq!(log.take_ended(), ["b"]);
-        assert_eq!(log.fetch("a", old, seconds(0)), Fetched::Answer(Changes::Lost));
+        assert_eq!(log.fetch("a", old, seconds(0)), Changes::Lost);
     }
 
     #[test]
@@ -344,31 +339,55 @@ mod tests {
         for op in 8..8 + (LOG_MAX_BYTES / LockName::MAX_BYTES) as u64 {
             log.append(vec![event(op, &long)]);
         }
-        assert_eq!(log.fetch("", start, seconds(1)), Fetched::Answer(Changes::Lost), "the log has dropped some");
+        assert_eq!(log.fetch("", start, seconds(1)), Changes::Lost, "the log has dropped some");
         assert!(log.bytes <= LOG_MAX_BYTES);
 
         let position = log.watch("", seconds(1), || 2).expect("it serves");
-        assert_eq!(log.fetch("", position, seconds(1)), Fetched::Nothing(position, 1), "the watch is the same");
+        assert_eq!(log.notifier_if_current("", position, seconds(1)), Some(1), "the watch is the same");
         assert!(log.forget_idle(seconds(61)).is_empty());
         assert_eq!(log.forget_idle(seconds(62)), [""]);
         assert_eq!((log.bytes, log.events.capacity()), (0, 0), "without watches, the memory is free");
         log.watch("", seconds(63), || 3);
-        assert_eq!(log.fetch("", position, seconds(63)), Fetched::Answer(Changes::Lost), "it was not watched");
+        assert_eq!(log.fetch("", position, seconds(63)), Changes::Lost, "it was not watched");
 
         assert_eq!(log.end(), [3]);
         log.begin(900);
         log.watch("", seconds(64), || 4);
-        assert_eq!(log.fetch("", position, seconds(64)), Fetched::Answer(Changes::Lost), "another term");
+        assert_eq!(log.fetch("", position, seconds(64)), Changes::Lost, "another term");
     }
 
     #[test]
-    fn a_fetch_looks_at_a_limited_number_of_changes_in_one_step() {
+    fn l26_a_watcher_loses_no_position_to_the_changes_of_other_prefixes() {
         let mut log = ChangeLog::default();
         log.begin(7);
-        let start = log.watch("b", seconds(0), || 1).expect("it serves");
-        log.append((0..SCAN_MAX as u64).map(|op| event(8 + op, "a")).collect());
-        log.append(vec![event(9999, "b")]);
-        let Fetched::More(position) = log.fetch("b", start, seconds(0)) else { panic!("it looks at all changes") };
-        assert_eq!(ops(log.fetch("b", position, seconds(0))).0, [9999]);
+        let [busy, quiet] = ["x", "y"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
+        let long = "x".repeat(LockName::MAX_BYTES);
+        let mut late = None;
+        for op in 0..(LOG_MAX_BYTES / LockName::MAX_BYTES) as u64 {
+            log.append(vec![event(op, &long)]);
+            late = late.or_else(|| log.watch("xx", seconds(0), || 2));
+        }
+        assert_eq!(log.notifier_if_current("y", quiet, seconds(0)), Some(1));
+        log.append(vec![event(9, "y")]);
+        assert_eq!(log.notifier_if_current("y", quiet, seconds(0)), None);
+        assert_eq!(ops(log.fetch("y", quiet, seconds(0))).0, [9]);
+        assert_eq!(log.notifier_if_current("x", busy, seconds(0)), None);
+        assert_eq!(log.fetch("x", busy, seconds(0)), Changes::Lost);
+        assert_eq!(log.fetch("xx", late.expect("it serves"), seconds(0)), Changes::Lost);
+    }
+
+    #[test]
+    fn l26_the_next_fetch_continues_an_answer_that_was_cut_off() {
+        let mut log = ChangeLog::default();
+        log.begin(7);
+        let [mut position, _] = ["a", "b"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
+        log.append((0..10_000).flat_map(|op| [event(op, "a"), event(op, "b")]).collect());
+        let mut answers = Vec::new();
+        while log.notifier_if_current("a", position, seconds(0)).is_none() {
+            let found;
+            (found, position) = ops(log.fetch("a", position, seconds(0)));
+            answers.push(found);
+        }
+        assert!(answers.len() > 1 && answers.concat().into_iter().eq(0..10_000));
     }
 }

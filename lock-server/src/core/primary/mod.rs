@@ -38,7 +38,7 @@ use std::time::Duration;
 use lock_protocol::{LockName, Notice, SessionId};
 
 use crate::core::machine::{Effect, Revoke};
-pub use change_log::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
+pub use change_log::{ChangeLog, Logged, PREFIXES_MAX};
 pub use questions::Questions;
 pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};

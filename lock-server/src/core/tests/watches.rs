@@ -9,7 +9,7 @@ use lock_protocol::{
 
 use super::{Primary, X, ms, name, token};
 use crate::core::machine::{Machine, Op, Reply};
-use crate::core::primary::{ChangeLog, Fetched};
+use crate::core::primary::ChangeLog;
 
 /// A client that watches all locks, and the log from which it fetches the changes.
 struct Watcher {
@@ -36,7 +36,7 @@ impl Watcher {
         self.log.append(machine.take_changes());
         for _ in 0..3 {
             match self.log.fetch("", self.position, now) {
-                Fetched::Answer(Changes::Next { events, position }) => {
+                Changes::Next { events, position } => {
                     self.position = position;
                     for event in events {
                         let free = || WatchedLock::free(event.name.clone());
@@ -45,11 +45,10 @@ impl Watcher {
                     }
                     self.view.retain(|_, lock| !lock.is_free());
                 }
-                Fetched::Answer(Changes::Lost) => {
+                Changes::Lost => {
                     self.position = self.log.watch("", now, || ()).expect("it serves");
                     self.view = state(machine);
                 }
-                Fetched::More(position) | Fetched::Nothing(position, ()) => self.position = position,
             }
         }
     }

@@ -23,9 +23,12 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::Abortable;
-use lock_protocol::{About, Extended, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
+use lock_protocol::{
+    About, AuxiliaryCall, Extended, FETCHES_MAX, LockService, LockServiceRequest, LockServiceResponse, Refusal,
+    SessionId,
+};
 use rsm::Handle;
-use rsm_service::{Arrival, Clients, ConnectionCounters, MemberWatch, Shortcut, TurnedAway, serve_calls};
+use rsm_service::{Arrival, Clients, ConnectionCounters, LongPolls, MemberWatch, Shortcut, TurnedAway, serve_calls};
 use tarpc::server::Serve;
 use tokio::sync::{Semaphore, watch};
 use tracing::Span;
@@ -206,7 +209,8 @@ impl Clients for Edge {
                 Ok(answer)
             }
         };
-        let calls = serve_calls(connection, wire::transport, &self.connections, present, shortcut, answer);
+        let fetches = LongPolls { includes: is_fetch, max: FETCHES_MAX };
+        let calls = serve_calls(connection, wire::transport, &self.connections, present, fetches, shortcut, answer);
         if Abortable::new(calls, closed_as_spare).await.is_err() {
             tracing::debug!("a spare connection was closed");
         }
@@ -224,6 +228,11 @@ impl Clients for Edge {
             None => {}
         }
     }
+}
+
+fn is_fetch(request: &Extended<LockServiceRequest, AuxiliaryCall>) -> bool {
+    use LockServiceRequest::{FetchChanges, FetchPermitChanges};
+    matches!(request, Extended::Base(FetchChanges { .. } | FetchPermitChanges { .. }))
 }
 
 impl Edge {

@@ -399,13 +399,12 @@ impl Service {
     async fn fetch<E: Collected>(&self, watchers: &Watchers<E>, fetch: FetchChanges) -> Result<E::Answer, Refusal> {
         self.caller.may(Action::List, &fetch.prefix)?;
         let (identity, quota) = (self.caller.identity(), self.caller.quota().watches);
-        let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch).await?;
+        let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch, &self.call.large).await?;
         if changes == E::LOST
             && let Some(refusal) = self.edge.refusal_now()
         {
             return Err(refusal);
         }
-        self.call.large.take().await;
         Ok(changes)
     }
 

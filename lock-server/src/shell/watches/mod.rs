@@ -5,7 +5,6 @@ mod places;
 mod watcher;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -23,7 +22,7 @@ pub(crate) use self::places::Kind;
 use self::places::Places;
 pub(crate) use self::watcher::{WatchCall, Watcher};
 use crate::core::machine::Machine;
-use crate::core::primary::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
+use crate::core::primary::{ChangeLog, Logged, PREFIXES_MAX};
 
 /// Interval at which prefixes without a recent fetch are deleted.
 const FORGET_INTERVAL: Duration = Duration::from_secs(5);
@@ -140,7 +139,7 @@ impl<E> Default for Watchers<E> {
 
 impl<E: Collected> Watchers<E> {
     fn begin(&self) {
-        self.log.lock().begin(RandomState::new().hash_one(()));
+        self.log.lock().begin(rand::random());
     }
 
     fn end(&self) {
@@ -182,35 +181,26 @@ impl<E: Collected> Watchers<E> {
         Ok(position)
     }
 
-    /// Returns the next changes. Waits if there are none yet, and returns an empty answer if none
-    /// comes in time.
-    async fn fetch(&self, fetch: FetchChanges) -> E::Answer {
-        let FetchChanges { prefix, mut position, wait_ms } = fetch;
-        let deadline = Instant::now() + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
-        let mut news = None;
-        loop {
-            let fetched = self.log.lock().fetch(&prefix, position, self.started.elapsed());
-            match fetched {
-                Fetched::Answer(changes) => return changes,
-                Fetched::More(next) => {
-                    position = next;
-                    tokio::task::yield_now().await;
-                }
-                Fetched::Nothing(next, notifier) => {
-                    position = next;
-                    // Listens first and then looks again, so that it misses nothing in between.
-                    let Some(listening) = news.take() else {
-                        let mut listening = Box::pin(notifier.notified_owned());
-                        listening.as_mut().enable();
-                        news = Some(listening);
-                        continue;
-                    };
-                    if tokio::time::timeout_at(deadline, listening).await.is_err() {
-                        return E::next(Vec::new(), position);
-                    }
-                }
-            }
+    /// Waits until the fetch has something to report, or its time is over.
+    async fn until_changed(&self, fetch: &FetchChanges) {
+        // The limit varies, so that watches which began together do not renew their fetches in bursts.
+        let limit_ms = rand::random_range(WATCH_WAIT_MAX_MS / 2..=WATCH_WAIT_MAX_MS);
+        let wait = Duration::from_millis(fetch.wait_ms.min(limit_ms).into());
+        let changed = {
+            let mut log = self.log.lock();
+            // It listens before the log is unlocked, so it misses no change.
+            log.notifier_if_current(&fetch.prefix, fetch.position, self.started.elapsed()).map(Notify::notified_owned)
+        };
+        if let Some(changed) = changed
+            && !wait.is_zero()
+        {
+            drop(tokio::time::timeout(wait, changed).await);
         }
+    }
+
+    /// Returns the next changes, which can be none.
+    fn fetch(&self, fetch: &FetchChanges) -> E::Answer {
+        self.log.lock().fetch(&fetch.prefix, fetch.position, self.started.elapsed())
     }
 }
 

@@ -6,26 +6,28 @@
 //! A client that continues then reads the state again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::Refusal;
 use lock_protocol::phrases::{CONNECTION_WATCHES, WATCHES};
+use lock_protocol::{FETCHES_MAX, Refusal};
 
 use crate::core::machine::quota_reached;
 use crate::core::primary::PREFIXES_MAX;
 
 /// Most watches of one connection.
 const CONNECTION_WATCHES_MAX: usize = 10_000;
+const _: () = assert!(CONNECTION_WATCHES_MAX < FETCHES_MAX, "each watch can have a fetch under way");
 /// Most watches of all connections.
 const WATCHES_MAX: usize = 500_000;
 /// A watcher that keeps up calls again within a round trip.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
 /// Longest time for which a watch without a call keeps its place.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// With this number of calls under way, the other watches of a connection may wait for their turn in
-/// the client. They do not count as given up.
-const IN_TURN_CALLS: usize = 96;
+/// With this many calls under way, the other watches of a connection may wait for their turn in a client of version
+/// 0.1.9, which sends at most 128 fetches and 64 queries. They do not count as given up.
+const IN_TURN_CALLS: RangeInclusive<usize> = 96..=192;
 /// Shortest time between two searches for watches that were given up, because each looks at many.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
@@ -82,7 +84,7 @@ struct Place {
 
 impl Connection {
     fn given_up_after(&self) -> Duration {
-        if self.called >= IN_TURN_CALLS { IDLE_MAX } else { GIVEN_UP_AFTER }
+        if IN_TURN_CALLS.contains(&self.called) { IDLE_MAX } else { GIVEN_UP_AFTER }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use lock_protocol::{FetchChanges, Refusal};
+use rsm_service::LargePlace;
 
 use super::places::{Kind, Topic};
 use super::{Collected, Watchers, Watches};
@@ -37,12 +38,13 @@ impl Watcher {
         Ok(WatchCall { watcher: self, topic, has_fetched: false })
     }
 
-    /// See [`Watchers::fetch`]. A client may continue the watch of an earlier connection.
+    /// Waits for changes, and returns them. A client may continue the watch of an earlier connection.
     pub(crate) async fn fetch<E: Collected>(
         &self,
         client: (&str, Option<u64>),
         watchers: &Watchers<E>,
         fetch: FetchChanges,
+        large: &LargePlace,
     ) -> Result<E::Answer, Refusal> {
         if !watchers.log.lock().is_watched(&fetch.prefix) {
             return Ok(E::LOST);
@@ -52,7 +54,10 @@ impl Watcher {
             Refusal::Invalid(limit) => Refusal::Busy(limit),
             other => other,
         })?;
-        let changes = watchers.fetch(fetch).await;
+        watchers.until_changed(&fetch).await;
+        // One change can wake thousands of fetches, which must not all copy their answers at once.
+        large.take().await;
+        let changes = watchers.fetch(&fetch);
         call.has_fetched = true;
         drop(call);
         Ok(changes)

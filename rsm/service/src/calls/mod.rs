@@ -30,8 +30,8 @@ use self::draining::Draining;
 use self::span::call_span;
 use crate::{ConnectionCounters, TurnedAway};
 
-/// Most calls under way on one connection. The member refuses more, and stops reading from a
-/// client that does not read.
+/// Most calls under way on one connection, apart from its [`LongPolls`]. The member refuses more, and stops reading
+/// from a client that does not read.
 const CALLS_MAX: usize = 256;
 /// Most calls under way on one connection whose answers are large, for example pages and parts of
 /// backups.
@@ -39,6 +39,21 @@ const LARGE_MAX: usize = 8;
 /// Longest time in which a client may take no byte of an answer. After that, its connection is
 /// closed. A client that was only suspended reconnects.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
+
+/// Calls that only wait for an event and need little memory meanwhile. They have a limit of their own, so that they
+/// cannot crowd out other calls.
+#[derive(Debug)]
+pub struct LongPolls<In> {
+    /// Whether a request is such a call.
+    pub includes: fn(&In) -> bool,
+    /// Most of them that are under way on one connection. It must not be 0.
+    pub max: usize,
+}
+
+impl<In> LongPolls<In> {
+    /// For a service without such calls.
+    pub const NONE: Self = LongPolls { includes: |_| false, max: usize::MAX };
+}
 
 /// Permission to make a large answer. A call must take it first.
 #[derive(Clone, Debug)]
@@ -89,6 +104,7 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
     to_transport: impl FnOnce(Connection) -> Transport,
     counters: &ConnectionCounters,
     present: watch::Sender<()>,
+    long_polls: LongPolls<In>,
     shortcut: impl Fn(In, Arrival<'_, Out>, &Span) -> Shortcut<In>,
     answer: impl Fn(Context, In, Call) -> Answer,
 ) where
@@ -111,7 +127,7 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
         Some(work.map(move |message| Some((tarpc::Response { request_id, message }, large))).right_future())
     };
     let transport = Draining::new(to_transport(connection.with_stall_limit(UNREAD_MAX)), present);
-    if let Err(error) = dispatch(transport, start).await {
+    if let Err(error) = dispatch(transport, long_polls, start).await {
         report(counters, &peer, &error);
     }
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use clap::Parser;
 use rsm::{Application, Handle, StateMachine};
 use rsm_service::{
-    Clients, CommonSettings, ConnectionCounters, EXIT_FAULT, Families, Member, MemberWatch, Page, Program, no_shortcut,
-    serve_calls,
+    Clients, CommonSettings, ConnectionCounters, EXIT_FAULT, Families, LongPolls, Member, MemberWatch, Page, Program,
+    no_shortcut, serve_calls,
 };
 use tarpc::context::Context;
 use tarpc::server::Serve;
@@ -115,7 +115,16 @@ impl Counter for Server {
 impl Clients for Server {
     async fn serve(self: &Arc<Self>, connection: Connection) {
         let answer = |context, request, _| Server::clone(self).serve().serve(context, request);
-        serve_calls(connection, wire::transport, &self.connections, watch::Sender::new(()), no_shortcut, answer).await;
+        serve_calls(
+            connection,
+            wire::transport,
+            &self.connections,
+            watch::Sender::new(()),
+            LongPolls::NONE,
+            no_shortcut,
+            answer,
+        )
+        .await;
     }
 }
 

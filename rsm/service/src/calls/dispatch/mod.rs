@@ -6,13 +6,14 @@
 //! # Invariants
 //!
 //! - A call is *under way* from its arrival until its answer is passed to the transport, its cancel arrives,
-//!   or its deadline passes. At most [`CALLS_MAX`] are under way, and their ids differ.
+//!   or its deadline passes. Their ids differ. At most [`LongPolls::max`] long polls and [`CALLS_MAX`] other calls
+//!   are under way.
 //! - Only a call that is under way gets an answer, and at most one.
 //! - Calls go on while the client does not read, because they can hold resources of the whole member.
 
 mod responder;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,9 +26,9 @@ use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
 use tarpc::{ClientMessage, Request, Response, ServerError};
 use tokio::time::Sleep;
 
-use self::responder::Responses;
 pub use self::responder::{Arrival, Responder};
-use super::CALLS_MAX;
+use self::responder::{CallKey, Responses};
+use super::{CALLS_MAX, LongPolls};
 
 /// Serves calls until the client has closed the connection and no call is under way.
 ///
@@ -36,13 +37,14 @@ use super::CALLS_MAX;
 /// such as a permit. That value is dropped when the transport takes the answer. A result of `None` sends no answer.
 pub(super) async fn dispatch<T, In, Out, Kept, F>(
     mut transport: T,
+    long_polls: LongPolls<In>,
     start: impl Fn(Request<In>, Arrival<'_, Out>) -> Option<F>,
 ) -> io::Result<()>
 where
     T: Stream<Item = io::Result<ClientMessage<In>>> + Sink<Response<Out>, Error = io::Error> + Unpin,
     F: Future<Output = Option<(Response<Out>, Kept)>>,
 {
-    let mut calls = Calls::new();
+    let mut calls = Calls::new(long_polls.max);
     let mut is_open = true;
     let mut needs_flush = false;
     poll_fn(|context| {
@@ -56,8 +58,7 @@ where
 
             // Reading goes on at the limit, because the next message can be a cancel. But a further call gets a
             // refusal. So read only if the transport has room for that refusal, behind the answers that wait.
-            let is_full = calls.is_full();
-            if is_full {
+            if calls.is_full() {
                 let can_refuse = calls.answers.is_empty() && transport.poll_ready_unpin(context)?.is_ready();
                 if !can_refuse {
                     break;
@@ -67,13 +68,15 @@ where
             let Poll::Ready(message) = transport.poll_next_unpin(context)? else { break };
             match message {
                 // Like tarpc, ignore a call with the id of another one.
-                Some(ClientMessage::Request(request)) if calls.position(request.id).is_some() => {}
-                Some(ClientMessage::Request(request)) if is_full => {
-                    transport.start_send_unpin(throttled(request.id))?;
-                    needs_flush = true;
-                }
+                Some(ClientMessage::Request(request)) if calls.under_way.contains_key(&request.id) => {}
                 Some(ClientMessage::Request(request)) => {
-                    calls.add(request.id, request.context.deadline, |arrival| start(request, arrival));
+                    let class = if (long_polls.includes)(&request.message) { Class::LongPoll } else { Class::Other };
+                    if *calls.room(class) == 0 {
+                        transport.start_send_unpin(throttled(request.id))?;
+                        needs_flush = true;
+                    } else {
+                        calls.add(request.id, class, request.context.deadline, |arrival| start(request, arrival));
+                    }
                 }
                 Some(ClientMessage::Cancel { request_id, .. }) => calls.cancel(request_id),
                 // `ClientMessage` is non-exhaustive.
@@ -106,7 +109,11 @@ fn throttled<Out>(request_id: u64) -> Response<Out> {
 
 /// The calls of a connection that are under way.
 struct Calls<F, Out, Kept> {
-    under_way: Vec<UnderWay>,
+    /// By id.
+    under_way: BTreeMap<u64, UnderWay>,
+    /// How many further calls of each class may begin.
+    room_for_long_polls: usize,
+    room_for_others: usize,
     running: FuturesUnordered<Abortable<F>>,
     responses: Arc<Responses<Out>>,
     /// Number of calls that have arrived.
@@ -117,8 +124,14 @@ struct Calls<F, Out, Kept> {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
+#[derive(Clone, Copy)]
+enum Class {
+    LongPoll,
+    Other,
+}
+
 struct UnderWay {
-    id: u64,
+    class: Class,
     /// Number of the arrival. Unlike the id, a later call never has it.
     number: u64,
     deadline: Instant,
@@ -127,35 +140,53 @@ struct UnderWay {
 }
 
 impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out, Kept> {
-    fn new() -> Self {
-        let (running, responses) = (FuturesUnordered::new(), Arc::default());
-        Calls { under_way: Vec::new(), running, responses, arrivals: 0, answers: VecDeque::new(), timer: None }
+    fn new(long_polls_max: usize) -> Self {
+        Calls {
+            under_way: BTreeMap::new(),
+            room_for_long_polls: long_polls_max,
+            room_for_others: CALLS_MAX,
+            running: FuturesUnordered::new(),
+            responses: Arc::default(),
+            arrivals: 0,
+            answers: VecDeque::new(),
+            timer: None,
+        }
     }
 
+    /// Whether the next call may have to be refused.
     fn is_full(&self) -> bool {
-        self.under_way.len() >= CALLS_MAX
+        self.room_for_long_polls == 0 || self.room_for_others == 0
     }
 
-    fn position(&self, id: u64) -> Option<usize> {
-        self.under_way.iter().position(|call| call.id == id)
+    fn room(&mut self, class: Class) -> &mut usize {
+        match class {
+            Class::LongPoll => &mut self.room_for_long_polls,
+            Class::Other => &mut self.room_for_others,
+        }
     }
 
-    fn add(&mut self, id: u64, deadline: Instant, start: impl FnOnce(Arrival<'_, Out>) -> Option<F>) {
+    fn add(&mut self, id: u64, class: Class, deadline: Instant, start: impl FnOnce(Arrival<'_, Out>) -> Option<F>) {
         self.arrivals += 1;
-        let handle = start(Arrival::new(&self.responses, self.arrivals)).map(|work| {
+        let handle = start(Arrival::new(&self.responses, CallKey { id, number: self.arrivals })).map(|work| {
             let (handle, registration) = AbortHandle::new_pair();
             self.running.push(Abortable::new(work, registration));
             handle
         });
-        self.under_way.push(UnderWay { id, number: self.arrivals, deadline, handle });
+        self.under_way.insert(id, UnderWay { class, number: self.arrivals, deadline, handle });
+        *self.room(class) -= 1;
         if self.timer.as_ref().is_none_or(|timer| deadline < timer.deadline().into_std()) {
             self.timer = Some(timer(deadline));
         }
     }
 
+    fn remove(&mut self, id: u64) -> Option<UnderWay> {
+        let call = self.under_way.remove(&id)?;
+        *self.room(call.class) += 1;
+        Some(call)
+    }
+
     fn cancel(&mut self, id: u64) {
-        if let Some(position) = self.position(id) {
-            let call = self.under_way.swap_remove(position);
+        if let Some(call) = self.remove(id) {
             if let Some(handle) = call.handle {
                 handle.abort();
             }
@@ -171,10 +202,10 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
                 self.answers.push_back((answer, Some(kept)));
             }
         }
-        self.responses.take(context, |number, answer| {
+        self.responses.take(context, |CallKey { id, number }, answer| {
             // A `Responder` can answer after its call was cancelled.
-            if let Some(call) = self.under_way.iter().find(|call| call.number == number) {
-                self.answers.push_back((Response { request_id: call.id, message: Ok(answer) }, None));
+            if self.under_way.get(&id).is_some_and(|call| call.number == number) {
+                self.answers.push_back((Response { request_id: id, message: Ok(answer) }, None));
             }
         });
         self.cancel_late_calls(context);
@@ -188,10 +219,11 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
                 return;
             }
             let passed = current.deadline().into_std();
-            while let Some(late) = self.under_way.iter().find(|call| call.deadline <= passed) {
-                self.cancel(late.id);
+            let late = self.under_way.iter().filter(|(_, call)| call.deadline <= passed).map(|(id, _)| *id);
+            for id in late.collect::<Vec<_>>() {
+                self.cancel(id);
             }
-            self.timer = self.under_way.iter().map(|call| call.deadline).min().map(timer);
+            self.timer = self.under_way.values().map(|call| call.deadline).min().map(timer);
         }
     }
 
@@ -214,7 +246,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
     /// Takes the oldest answer and ends its call. Returns `None` if that call is not under way.
     fn next_answer(&mut self) -> Option<Response<Out>> {
         let (answer, _kept) = self.answers.pop_front()?;
-        self.under_way.swap_remove(self.position(answer.request_id)?);
+        self.remove(answer.request_id)?;
         Some(answer)
     }
 }

@@ -6,51 +6,60 @@ use std::task::Context;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
+/// Identifies a call of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallKey {
+    /// The client's id for it, which a later call can have too.
+    pub(super) id: u64,
+    /// Number of its arrival.
+    pub(super) number: u64,
+}
+
 /// A call that has just arrived.
 #[derive(Debug)]
 pub struct Arrival<'a, Out> {
     responses: &'a Arc<Responses<Out>>,
-    number: u64,
+    call: CallKey,
 }
 
 /// The right to answer one call. Without an answer, the call ends at its deadline.
 #[derive(Debug)]
 pub struct Responder<Out> {
     responses: Arc<Responses<Out>>,
-    number: u64,
+    call: CallKey,
 }
 
-/// The answers that a connection's task has not seen yet, each with the number of its call's arrival.
+/// The answers that a connection's task has not seen yet.
 #[derive(Debug)]
 pub(super) struct Responses<Out> {
-    answers: Mutex<Vec<(u64, Out)>>,
+    answers: Mutex<Vec<(CallKey, Out)>>,
     connection: AtomicWaker,
 }
 
 impl<'a, Out> Arrival<'a, Out> {
-    pub(super) fn new(responses: &'a Arc<Responses<Out>>, number: u64) -> Self {
-        Arrival { responses, number }
+    pub(super) fn new(responses: &'a Arc<Responses<Out>>, call: CallKey) -> Self {
+        Arrival { responses, call }
     }
 
     /// Takes the right to answer. A future of this call must then not return an answer.
     pub fn responder(self) -> Responder<Out> {
-        Responder { responses: Arc::clone(self.responses), number: self.number }
+        Responder { responses: Arc::clone(self.responses), call: self.call }
     }
 }
 
 impl<Out> Responder<Out> {
     /// Passes the answer to the connection, which drops it if the call was cancelled.
     pub fn send(self, answer: Out) {
-        self.responses.answers.lock().push((self.number, answer));
+        self.responses.answers.lock().push((self.call, answer));
         self.responses.connection.wake();
     }
 }
 
 impl<Out> Responses<Out> {
     /// Takes the answers. The next one wakes this task.
-    pub(super) fn take(&self, context: &Context<'_>, mut each: impl FnMut(u64, Out)) {
+    pub(super) fn take(&self, context: &Context<'_>, mut each: impl FnMut(CallKey, Out)) {
         self.connection.register(context.waker());
-        self.answers.lock().drain(..).for_each(|(number, answer)| each(number, answer));
+        self.answers.lock().drain(..).for_each(|(call, answer)| each(call, answer));
     }
 }
 

@@ -13,6 +13,9 @@ const LONG: Duration = Duration::from_secs(60);
 const LARGE_BYTES: usize = 64 << 10;
 /// A call with this request has no future. The test gets its responder.
 const PASSED_ON: Option<usize> = Some(usize::MAX);
+/// A call with this request is a long poll, which waits at the gate.
+const LONG_POLL: Option<usize> = Some(1234);
+const LONG_POLLS_MAX: usize = 1000;
 
 /// A request is the size of its answer. With `None`, the call waits at the gate and has an empty answer.
 type Message = ClientMessage<Option<usize>>;
@@ -37,14 +40,15 @@ impl Client {
             }
             let gate = weak.upgrade().expect("the client exists");
             Some(async move {
-                if request.message.is_none() {
+                if request.message.is_none() || request.message == LONG_POLL {
                     gate.acquire().await.expect("it stays open").forget();
                 }
                 let message = Ok("x".repeat(request.message.unwrap_or(0)));
                 Some((Response { request_id: request.id, message }, gate))
             })
         };
-        let server = tokio::spawn(dispatch(Transport::from((far, Postcard::default())), start));
+        let long_polls = LongPolls { includes: |request| *request == LONG_POLL, max: LONG_POLLS_MAX };
+        let server = tokio::spawn(dispatch(Transport::from((far, Postcard::default())), long_polls, start));
         Client { transport: Transport::from((near, Postcard::default())), gate, responders, server }
     }
 
@@ -94,6 +98,17 @@ async fn a_call_beyond_the_limit_is_refused_and_a_cancel_makes_room_at_once() {
     client.call(7, Some(3), LONG).await;
     assert_eq!((client.answer().await, client.answer().await), ((most, None), (7, Some(3))));
     assert_eq!(client.calls(), CALLS_MAX - 1);
+}
+
+#[tokio::test]
+async fn long_polls_have_a_limit_of_their_own_and_leave_room_for_other_calls() {
+    let (mut client, most) = (Client::new(), LONG_POLLS_MAX as u64);
+    for id in 0..=most {
+        client.call(id, LONG_POLL, LONG).await;
+    }
+    client.call(most + 1, Some(3), LONG).await;
+    assert_eq!((client.answer().await, client.answer().await), ((most, None), (most + 1, Some(3))));
+    assert_eq!(client.calls(), LONG_POLLS_MAX);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use lock_client::{LockEvent as Change, WatchEvent};
 use lock_protocol::{Changes, FencingToken, LockChange, LockName, LockValue, LocksPage, Publish, Query, SessionId};
 use lock_protocol::{ReadLocks, Refusal};
 use lock_server::machine::Op;
-use lock_server::primary::{Fetched, answers};
+use lock_server::primary::answers;
 use rsm::Rejection;
 
 use super::LockEvent;
@@ -115,13 +115,8 @@ impl World {
                 let (now, refusal) = (self.now, self.not_serving(index));
                 let Some(process) = self.members[index].process.as_mut() else { return };
                 let local = process.local(now);
-                let answer = match process.edge.changes.fetch(&fetch.prefix, fetch.position, local) {
-                    _ if !process.edge.serving => Err(refusal),
-                    Fetched::Answer(changes) => Ok(CallAnswer::Changes(changes)),
-                    Fetched::More(position) | Fetched::Nothing(position, ()) => {
-                        Ok(CallAnswer::Changes(Changes::Next { events: Vec::new(), position }))
-                    }
-                };
+                let changes = process.edge.changes.fetch(&fetch.prefix, fetch.position, local);
+                let answer = if process.edge.serving { Ok(CallAnswer::Changes(changes)) } else { Err(refusal) };
                 self.answer_call(call, answer);
             }
         }

@@ -252,6 +252,7 @@ impl LockService for Server {
 
     /// The fake asks no holder, so a try ends with its timer.
     async fn is_in_use(self, _: Context, _: SessionId, _: lock_protocol::LockSet) -> Result<bool, Refusal> {
+        self.control.questions.fetch_add(1, Ordering::SeqCst);
         Ok(false)
     }
 

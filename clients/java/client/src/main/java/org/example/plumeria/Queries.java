@@ -13,8 +13,6 @@ final class Queries {
     /** A member accepts 256 unanswered calls. Fetches of watches wait there, so they have a limit of their own. */
     private static final int SENT_MAX = 64;
 
-    static final int FETCHES_MAX = 128;
-
     private final Clerk clerk;
     private final Set<Query<?>> unsent = new LinkedHashSet<>();
     private final Set<Query<?>> sent = new LinkedHashSet<>();
@@ -33,15 +31,15 @@ final class Queries {
         return query.answer;
     }
 
-    /** Number of calls that are not answered yet. */
-    int size() {
-        return unsent.size() + sent.size();
+    /** Whether a further fetch would have to wait for its turn. */
+    boolean isFull() {
+        return clerk.link != null && unsent.size() + sent.size() >= clerk.link.connection.fetchesMax();
     }
 
     void send(Link link) {
         for (Iterator<Query<?>> queries = unsent.iterator(); queries.hasNext() && sent.size() - fetches < SENT_MAX; ) {
             Query<?> query = queries.next();
-            if (!query.isFetch || fetches < FETCHES_MAX) {
+            if (!query.isFetch || fetches < link.connection.fetchesMax()) {
                 queries.remove();
                 query.send(link);
             }

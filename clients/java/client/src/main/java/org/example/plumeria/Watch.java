@@ -186,7 +186,7 @@ public final class Watch implements AutoCloseable {
 
     private Promise<?> ask() {
         if (isRead && position != null) {
-            boolean isUrgent = isSilent || clerk.get(() -> clerk.queries.size() >= Queries.FETCHES_MAX);
+            boolean isUrgent = isSilent || clerk.get(clerk.queries::isFull);
             return client.query(
                     prefix, Call.fetchChanges(prefix, position, isUrgent ? URGENT_WAIT_MS : FETCH_WAIT_MS), true);
         }

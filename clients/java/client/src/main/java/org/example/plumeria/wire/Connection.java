@@ -140,6 +140,12 @@ public final class Connection {
         return revision >= QUESTIONS_REVISION;
     }
 
+    /** How many calls of {@link Call#fetchChanges} may be under way. */
+    public int fetchesMax() {
+        // A member of version 0.1.9 accepts 256 calls of any kind, and renewals need some of them.
+        return revision < 11 ? 128 : 16_384;
+    }
+
     /** Time since the member last sent anything, even a part of a frame, in ns. */
     public long quietTime() {
         return System.nanoTime() - lastHeard;
