@@ -21,7 +21,7 @@ type Failure = Box<dyn std::error::Error>;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let usage = "usage: bank SERVERS FOLDER teller|audit";
+    let usage = "usage: bank SERVERS DIRECTORY teller|audit";
     let [servers, directory, role] = arguments.as_slice() else { return Err(usage.into()) };
     let locks = LockClient::builder(servers.split(',')).lease(Duration::from_secs(2));
     let store = lock_journal::folder(directory)?;

@@ -8,20 +8,24 @@ use object_store::path::Path;
 #[non_exhaustive]
 pub enum Error {
     /// The journal was closed, or its session is lost. All confirmed transactions are safe.
-    #[error("the journal is closed or has lost its session: open it again")]
+    #[error("the journal is closed or has lost its session; open it again")]
     Ended,
     /// Writing a log entry failed, so the transaction was applied either completely or not at all. The journal is now
     /// closed. Reopen it and read one of the objects to find out which.
-    #[error("the transaction may or may not have happened, open the journal again to find out: {0}")]
+    #[error(
+        "the transaction may or may not have been committed ({0}); reopen the journal and read one of its objects to \
+         find out"
+    )]
     Uncertain(Box<Error>),
     /// The lease expired during the transaction, or an operator forced the release of one of its locks.
-    #[error("the transaction has lost a lock and changed nothing: start it again")]
+    #[error("the transaction lost a lock before it committed, so nothing was changed; retry it")]
     LockLost,
     /// The transaction has not locked the requested object.
-    #[error("the transaction has not locked {0:?}: name all objects when you start it")]
+    #[error("object {0:?} is not part of this transaction; pass every object that it uses to Journal::transaction")]
     NotLocked(String),
     /// The journal or object name is empty or too long.
-    #[error("the name {name:?} must take 1 to 255 bytes in the storage, and takes {bytes}")]
+    #[error("the name {} must be 1 to 255 bytes long in storage, not {bytes}; any byte other than a-z, 0-9, '-' and \
+             '_' counts as three", lock_client::input::quoted(.name))]
     Name {
         /// The rejected name.
         name: String,
@@ -29,18 +33,28 @@ pub enum Error {
         bytes: usize,
     },
     /// The transaction's log entry is too large. Contains its size in bytes.
-    #[error("a transaction has at most {max} bytes, this one has {0}", max = crate::TRANSACTION_MAX_BYTES)]
+    #[error(
+        "the transaction is too large ({0} bytes, but the limit is {max} MiB); split it into smaller ones",
+        max = crate::TRANSACTION_MAX_BYTES >> 20
+    )]
     TooLarge(usize),
     /// The named storage ignores or rejects create-if-absent.
-    #[error("{0} cannot create a file only if it is absent, so a paused client could damage the data")]
+    #[error(
+        "{0} does not support create-if-absent, so a paused client could corrupt the journal; use storage that \
+         supports conditional writes"
+    )]
     Unsupported(String),
     /// The named bucket retains deleted files. See [`Journal::open_versioned`](crate::Journal::open_versioned).
     #[error(
-        "{0} keeps deleted files, which slows down or breaks its listings: use a bucket without versioning, or read about Journal::open_versioned"
+        "{0} retains deleted files, which slows down or breaks listings; use a bucket without versioning, or see \
+         Journal::open_versioned"
     )]
     Versioned(String),
     /// A file has a bad checksum or an unknown format.
-    #[error("the file {0} is damaged or has an unknown format")]
+    #[error(
+        "the file {0} is damaged or has an unknown format; restore it from a backup, or upgrade lock-journal if a \
+         newer version wrote it"
+    )]
     Damaged(Path),
     /// A storage request failed.
     #[error(transparent)]
@@ -52,7 +66,7 @@ pub enum Error {
     #[error(transparent)]
     Lock(AcquireError),
     /// The lock service failed to list the journal's clients.
-    #[error("the clients of the journal could not be listed: {0}")]
+    #[error("cannot list the journal's clients: {0}")]
     Query(#[from] QueryError),
     /// The session was not closed cleanly. All confirmed transactions are safe.
     #[error(transparent)]

@@ -186,7 +186,7 @@ async fn maintain(cache: Arc<Cache>, mut presence: LockGuard, mut dropped: onesh
             _ = &mut dropped => break,
             () = cache.log_is_long.notified() => {
                 if let Err(error) = cache.flush_if_long().await {
-                    tracing::warn!(%error, "the log was not trimmed, the next commit tries again");
+                    tracing::warn!(%error, "cannot trim the journal's log; the next commit will try again");
                 }
             }
             () = presence.lost() => {
@@ -199,6 +199,6 @@ async fn maintain(cache: Arc<Cache>, mut presence: LockGuard, mut dropped: onesh
     }
     match cache.close().await {
         Ok(()) | Err(Error::Ended) => {}
-        Err(error) => tracing::warn!(%error, "a dropped journal was not closed, another client replays its log"),
+        Err(error) => tracing::warn!(%error, "cannot close a dropped journal; another client will replay its log"),
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
     in_parallel(changes.iter().map(|(name, object)| objects::store(storage, name, object.clone())).collect()).await?;
     log.delete(numbers).await?;
     storage.delete(vec![log.closing()]).await?;
-    tracing::info!(log = log.name, objects = changes.len(), "replayed a log");
+    tracing::info!(log = log.name, objects = changes.len(), "replayed another session's journal log");
     log.unregister().await
 }
 

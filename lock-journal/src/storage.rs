@@ -52,9 +52,12 @@ impl Storage {
     pub(crate) async fn check_id(&self) -> Result<(), Error> {
         let (path, is_same) = (self.path([FORMAT_FILE]), |file: &Bytes| *file == self.format);
         let found = self.read_expecting(&path, is_same).await?.filter(is_same);
-        found
-            .map(drop)
-            .ok_or_else(|| self.failed(&path, "is missing or belongs to another journal than the opened one"))
+        found.map(drop).ok_or_else(|| {
+            self.failed(
+                &path,
+                "was deleted or replaced after the journal was opened; check the storage, then reopen the journal",
+            )
+        })
     }
 
     fn failed(&self, path: &Path, problem: &str) -> Error {
@@ -76,7 +79,7 @@ impl Storage {
                 Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
                     match self.read_expecting(path, |file| *file == content).await {
                         Ok(Some(existing)) => return Ok(existing),
-                        Ok(None) => self.failed(path, "is missing although the storage has reported it"),
+                        Ok(None) => self.failed(path, "is missing, although the storage reported that it exists"),
                         Err(error) => error,
                     }
                 }
@@ -101,7 +104,7 @@ impl Storage {
             }
             last = Some(file);
         }
-        Err(self.failed(path, "has another content in each answer"))
+        Err(self.failed(path, "returned different contents on every read; check the storage and the network"))
     }
 
     pub(crate) async fn read(&self, path: &Path) -> Result<Option<Bytes>, Error> {

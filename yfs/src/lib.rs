@@ -50,6 +50,7 @@ mod client;
 mod model;
 mod mount;
 mod mutant;
+mod plural;
 mod program;
 mod store;
 

@@ -90,7 +90,7 @@ impl Bucket {
     /// Prepares requests for the file system `id`. It sends none.
     pub(crate) fn new(address: &BucketAddress, id: u128, credentials: Option<&Credentials>) -> Result<Self, String> {
         let credentials = credentials.ok_or_else(|| {
-            format!("the bucket {address} needs --bucket-credentials or the variable YFS_BUCKET_CREDENTIALS")
+            format!("no credentials for the bucket {address}; pass --bucket-credentials or set YFS_BUCKET_CREDENTIALS")
         })?;
         // This fails if an earlier call has installed it.
         drop(rustls::crypto::ring::default_provider().install_default());
@@ -131,8 +131,8 @@ impl Bucket {
         repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
             // yfs does not create it again, because a wrong or lost bucket gives the same answer.
             object_store::Error::NotFound { .. } => format!(
-                "the bucket {} does not exist or lacks the object {path}, which marks it as the bucket of this file \
-                 system; if the other objects are there, create that object again with the text 'yfs'",
+                "the bucket {} does not exist, or this file system's marker object {path} is missing; if the other \
+                 objects are still there, recreate the marker with the contents 'yfs'",
                 self.address
             ),
             error => self.describe(&error),
@@ -168,7 +168,7 @@ impl Bucket {
         {
             return Ok(());
         }
-        let source = format!("the server has stored other data in {path} than was sent").into();
+        let source = format!("the data that the server stored in {path} differs from what was uploaded").into();
         Err(object_store::Error::Generic { store: "S3", source })
     }
 
@@ -308,7 +308,7 @@ async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
             Err(error @ object_store::Error::Generic { .. })
                 if attempt + 1 < ATTEMPTS && first.elapsed() < limit && !is_full(&error.to_string()) =>
             {
-                tracing::debug!("a request to the bucket is repeated: {error}");
+                tracing::debug!("retrying a request to the bucket: {error}");
             }
             result => return result,
         }

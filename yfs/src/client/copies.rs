@@ -15,7 +15,7 @@ use wire::{Endpoint, Tls};
 
 use super::bucket::{Bucket, ReadError};
 use super::credentials::Credentials;
-use super::member::{Member, Report, context, status_of};
+use super::member::{Member, Report, context, describe, no_response, status_of};
 use super::primary::StoreClient;
 use super::slow_traffic::SlowTraffic;
 use crate::model::change::{BucketUse, Command, CopyId, ExtentId};
@@ -89,7 +89,11 @@ impl Copies {
             store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
             match self.refresh().await?.into_iter().find(|(status, _)| status.is_primary) {
                 Some((_, Some(details))) => return Ok(details),
-                _ if began.elapsed() >= OPERATION_TIMEOUT => return Err("no primary of the store answered".into()),
+                _ if began.elapsed() >= OPERATION_TIMEOUT => {
+                    return Err("the store has no active primary; check 'yfs status', and start a majority of its \
+                                members"
+                        .into());
+                }
                 _ => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
@@ -143,9 +147,10 @@ impl Copies {
     pub(crate) async fn refresh(&self) -> Result<Vec<Report>, String> {
         let answers = self.reports().await;
         match answers.first() {
-            Some((endpoint, Err(problem))) if answers.iter().all(|(_, answer)| answer.is_err()) => {
-                Err(format!("no member of the store answers; {endpoint}: {problem}"))
-            }
+            Some((endpoint, Err(problem))) if answers.iter().all(|(_, answer)| answer.is_err()) => Err(format!(
+                "cannot reach any member of the store ({endpoint}: {problem}); check that the members are running and \
+                 that their addresses are correct"
+            )),
             _ => Ok(answers.into_iter().flat_map(|(_, answer)| answer).collect()),
         }
     }
@@ -282,7 +287,9 @@ impl Copies {
                 return copies;
             }
 
-            tracing::warn!("changes wait: too few members of the store accept file data; {problem}");
+            tracing::warn!(
+                "cannot store changes yet, retrying: too few store members are accepting file data ({problem})"
+            );
             tokio::time::sleep(RETRY_PAUSE).await;
             attempt_timeout = (attempt_timeout * 2).min(OPERATION_TIMEOUT);
         }
@@ -292,8 +299,8 @@ impl Copies {
         let member = self.member(slot).await?;
         let answer = member.answer(limit, member.client.put_extent(context(), extent, data.clone())).await;
         member.refuses.store(matches!(answer, Some(Ok(Err(_)))), Ordering::Relaxed);
-        let answer = answer.ok_or_else(|| format!("{}: no answer within {limit:?}", slot.endpoint));
-        match answer.and_then(|answer| answer.map_err(|error| format!("{}: {error}", slot.endpoint))) {
+        let answer = answer.ok_or_else(|| format!("{}: {}", slot.endpoint, no_response(limit)));
+        match answer.and_then(|answer| answer.map_err(|error| format!("{}: {}", slot.endpoint, describe(&error)))) {
             Ok(Ok((copy, free_bytes))) => {
                 *slot.free_bytes.lock() = Some(free_bytes);
                 Ok(copy)

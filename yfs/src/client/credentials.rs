@@ -63,8 +63,8 @@ impl Credentials {
         let text = source.to_string_lossy();
         let can_be_key = !text.contains('/') || text.contains([':', '=']) || secret::can_be_secret(&text);
         if !source.exists() && can_be_key {
-            let remedy = "write the path of a file with the keys, or 'cloud'";
-            return Err(format!("--bucket-credentials or YFS_BUCKET_CREDENTIALS names no file; {remedy}"));
+            let remedy = "expected the path of a file that contains the keys, or 'cloud'";
+            return Err(format!("--bucket-credentials or YFS_BUCKET_CREDENTIALS: no such file; {remedy}"));
         }
 
         let keys = Mutex::new((Arc::new(KeyFile::read(source)?), Instant::now()));
@@ -96,7 +96,7 @@ impl CredentialProvider for KeyFile {
             let problem = KeyFile::read(&self.path).map(|new| *keys = Arc::new(new)).err();
             let before = std::mem::replace(&mut *self.problem.lock(), problem.clone());
             if let Some(line) = problem.filter(|line| before.as_ref() != Some(line)) {
-                tracing::warn!("the earlier keys of the bucket stay in use: {line}");
+                tracing::warn!("cannot reload the bucket credentials, so the previous keys remain in use: {line}");
             }
         }
         Ok(Arc::clone(keys))
@@ -120,10 +120,11 @@ impl KeyFile {
                 continue;
             }
             let line = line.strip_prefix("export ").unwrap_or(line);
-            let (name, value) = line.split_once('=').ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
+            let (name, value) =
+                line.split_once('=').ok_or_else(|| format!("line {number} must have the form NAME=VALUE"))?;
             let value = value.trim().trim_matches(['"', '\'']).to_owned();
             if values.insert(name.trim().to_ascii_uppercase(), value).is_some() {
-                return Err(format!("line {number} repeats a name; the file must have only one profile"));
+                return Err(format!("line {number} repeats an earlier key; the file must contain only one profile"));
             }
         }
         let mut take =
@@ -131,7 +132,7 @@ impl KeyFile {
         let (id, secret) = (take("AWS_ACCESS_KEY_ID")?, take("AWS_SECRET_ACCESS_KEY")?);
         let token = take("AWS_SESSION_TOKEN").ok();
         if ![&id, &secret].into_iter().chain(&token).all(|key| key.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err("a key contains a space or a character that is not ASCII".into());
+            return Err("a key contains a space or a non-ASCII character; put nothing after the key on its line".into());
         }
         Ok(AwsCredential { key_id: id, secret_key: secret, token })
     }
@@ -151,7 +152,7 @@ mod tests {
         for (text, problem) in [
             ("", "AWS_ACCESS_KEY_ID is missing"),
             ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=", "AWS_SECRET_ACCESS_KEY is missing"),
-            ("secret", "line 1 is not NAME=VALUE"),
+            ("secret", "line 1 must have the form NAME=VALUE"),
             ("[a]\nx=1\n[b]\nx=2", "line 4 repeats"),
             ("AWS_ACCESS_KEY_ID=a # id\nAWS_SECRET_ACCESS_KEY=b", "a key contains a space"),
         ] {

@@ -96,7 +96,7 @@ impl Member {
         F: Future<Output = Result<T, RpcError>>,
     {
         let answer = self.answer(OPERATION_TIMEOUT, request(&self.client)).await;
-        answer.ok_or_else(|| format!("no answer within {OPERATION_TIMEOUT:?}"))?.map_err(|error| error.to_string())
+        answer.ok_or_else(|| no_response(OPERATION_TIMEOUT))?.map_err(|error| describe(&error))
     }
 }
 
@@ -110,6 +110,20 @@ pub(crate) fn context() -> Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + TARPC_DEADLINE;
     context
+}
+
+/// Describes a request that has timed out.
+pub(super) fn no_response(limit: Duration) -> String {
+    format!("no response within {}", wire::readable(limit))
+}
+
+/// Describes a failed request, in place of tarpc's own text.
+pub(super) fn describe(error: &RpcError) -> String {
+    match error {
+        RpcError::Server(rejection) => format!("the member rejected the request: {}", rejection.detail),
+        RpcError::DeadlineExceeded => "the request timed out".into(),
+        _ => "the connection was closed".into(),
+    }
 }
 
 /// The state of a member. It has no details if it is stopping.
@@ -126,5 +140,5 @@ pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<
         Ok((member.client.status(context()).await?, details))
     };
     let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await;
-    answer.map_err(|_| format!("no answer within {STATUS_TIMEOUT:?}"))?.map_err(|error: RpcError| error.to_string())
+    answer.map_err(|_| no_response(STATUS_TIMEOUT))?.map_err(|error: RpcError| describe(&error))
 }

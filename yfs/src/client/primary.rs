@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Tls};
 
-use super::member::{Member, context};
+use super::member::{Member, context, describe, no_response};
 use super::reader::Reader;
 use super::slow_traffic::SlowTraffic;
 use crate::model::change::{Command, Denial, Done, ExtentId, MountId};
@@ -30,7 +30,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     /// No primary answered in time.
-    #[error("no member of the store answered within {OPERATION_TIMEOUT:?}; {0}")]
+    #[error("cannot reach the store's primary within {timeout} ({0}); check that a majority of its members are \
+             running", timeout = wire::readable(OPERATION_TIMEOUT))]
     NoPrimary(String),
     /// All members have a version that is too old.
     #[error("{0}")]
@@ -38,7 +39,7 @@ pub(crate) enum StoreError {
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
-    #[error("the primary of the store answered another question")]
+    #[error("unexpected response from the store's primary; please report this as a bug")]
     WrongAnswer,
 }
 
@@ -112,7 +113,7 @@ impl StoreClient {
             if member.cluster != 0 {
                 return Ok(member.cluster);
             }
-            self.leave(&member, "it has no store yet (run 'yfs init' for a new one)".into(), None).await;
+            self.leave(&member, "the store has not been created yet; run 'yfs init' if it is new".into(), None).await;
         }
     }
 
@@ -232,9 +233,9 @@ impl StoreClient {
                 }
                 Some(Ok(Err(Refusal::NotPrimary { hint }))) => ("not the primary".into(), hint),
                 Some(Ok(Err(refusal))) => (refusal.to_string(), None),
-                Some(Err(error)) => (error.to_string(), None),
+                Some(Err(error)) => (describe(&error), None),
                 None => {
-                    let problem = format!("no answer within {answer_timeout:?}");
+                    let problem = no_response(answer_timeout);
                     answer_timeout = (answer_timeout * 2).min(OPERATION_TIMEOUT);
                     (problem, None)
                 }

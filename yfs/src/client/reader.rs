@@ -23,13 +23,18 @@ impl Reader {
     /// Begins to read the checkpoints of a member.
     pub(crate) async fn of_checkpoints(member: Arc<Member>, marker: Marker) -> Result<Self, String> {
         let id = member.ask(|client| client.read_checkpoints(context(), marker)).await?;
-        Ok(Reader { id: id.ok_or("its database is not recent enough, or it has too many readers")?, member })
+        Ok(Reader {
+            id: id.ok_or(
+                "the member is still catching up, or too many backups and checks are running; try again later",
+            )?,
+            member,
+        })
     }
 
     pub(crate) async fn next_page(&self) -> Result<Page, String> {
         let page = self.member.ask(|client| client.next_page(context(), self.id)).await;
-        let page = page.and_then(|page| page.ok_or_else(|| "it has ended the reading".into()));
-        page.map_err(|problem| format!("the member at {}: {problem}", self.member.endpoint))
+        let page = page.and_then(|page| page.ok_or_else(|| "the transfer was cancelled".into()));
+        page.map_err(|problem| format!("cannot read the database of the member at {}: {problem}", self.member.endpoint))
     }
 
     /// Writes the next pages to a database, until it has the member's state after one op. `on_page` gets the size of
@@ -65,5 +70,5 @@ async fn write_rows(database: &Database, rows: Vec<(Bytes, Option<Bytes>)>) -> R
     let target = database.clone();
     let write = move || target.write(rows.iter().map(|(key, value)| (key, value)));
     let written = tokio::task::spawn_blocking(write).await.map_err(|bug| bug.to_string())?;
-    written.map_err(|error| format!("{database:?}: {error}"))
+    written.map_err(|error| format!("cannot write to {database:?}: {error}"))
 }

@@ -79,7 +79,7 @@ impl HttpService for Transport {
                 () = sleep(limit.saturating_sub(progressed.elapsed()).max(CHECK_INTERVAL)) => {
                     let silence = progressed.elapsed();
                     if !is_upload || silence >= limit + self.uplink.drain_time() {
-                        let error = io::Error::other(format!("no progress for {silence:.0?}"));
+                        let error = io::Error::other(format!("no progress for {}", wire::readable(silence)));
                         return Err(HttpError::new(HttpErrorKind::Timeout, error));
                     }
                 }

@@ -295,17 +295,18 @@ pub(crate) enum Denial {
     Gap(u64),
     /// Too few members have an extent of the commit, for example because one of them was replaced.
     /// The mount must store its extents again.
-    #[error("too few members have extent {0:?}")]
+    #[error("too few members have a copy of extent {0}")]
     FewCopies(ExtentId),
     /// Another mount has used a newer lock of this inode.
-    #[error("the lock of inode {0} has been given to another mount")]
+    #[error("another mount has taken over the lock on inode {0}")]
     StaleLock(Ino),
     /// The record contradicts the state of the store. This is a bug or damage.
-    #[error("a change contradicts the store: {0}")]
+    #[error("the store rejected an invalid change: {0}")]
     Invalid(String),
     /// The mount uses another lock service than the mounts that exist.
     #[error(
-        "other mounts use another lock service; use the same lock servers, or run 'yfs remove-mounts' if that service is lost"
+        "the other mounts use a different lock cluster; use the same lock servers, or run 'yfs remove-mounts' if that \
+         cluster is permanently lost"
     )]
     OtherLocks,
     /// An operator's command is not possible now.

@@ -218,7 +218,7 @@ pub(crate) enum Refusal {
         hint: Option<String>,
     },
     /// No primary serves at this moment, or too many commands wait.
-    #[error("no primary serves at this moment")]
+    #[error("the store has no active primary, or is overloaded")]
     Unavailable,
     /// The primary changed meanwhile. The commands may or may not have been executed.
     #[error("the primary changed during the request")]

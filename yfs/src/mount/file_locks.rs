@@ -273,7 +273,11 @@ impl Session {
             } else if is_lost(local) {
                 tracing::error!("process {} has lost its lock on {path}", local.pid);
             } else {
-                tracing::error!("process {} cannot use its lock on {path}, which still excludes others", local.pid);
+                tracing::error!(
+                    "process {} can no longer use its lock on {path}, but blocks other processes until it unlocks or \
+                     closes the file",
+                    local.pid
+                );
             }
             if is_lost(local) && local.owner.kind == Kind::File && local.has_write_lock && has_name {
                 self.losses.add_flock(local.handle, &path);
@@ -297,7 +301,7 @@ impl Session {
         self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
         if is_fcntl && local.has_write_lock {
             self.handles.bar(BarredProcess { ino, handle, owner: kernel_number, pid });
-            tracing::error!("process {pid} can use no file of this mount until it closes {path}");
+            tracing::error!("process {pid} cannot access any file on this mount until it closes {path}");
         }
     }
 

@@ -77,13 +77,13 @@ impl MountSettings {
 /// Why no session was opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
-    #[error("no store was given")]
+    #[error("no store addresses; pass --store or set YFS_STORE")]
     NoStore,
-    #[error("the store: {0}")]
+    #[error("{0}")]
     Store(#[from] StoreError),
-    #[error("the lock servers: {0}")]
+    #[error("cannot use the lock servers: {0}")]
     Locks(#[from] ConnectError),
-    #[error("the lock servers: {0}")]
+    #[error("cannot use the lock servers: {0}")]
     Sign(#[from] AcquireError),
     #[error("{0}")]
     NoMember(String),
@@ -92,11 +92,11 @@ pub(crate) enum OpenError {
     /// Another attempt cannot succeed.
     #[error("{0}")]
     BucketSettings(String),
-    #[error("the store has another file system now, for example a restored one; unmount and mount again")]
+    #[error("the store was restored or recreated, and now holds a different file system; unmount and mount again")]
     OtherStore,
-    #[error("the store has {0} members; name all of them in --store")]
+    #[error("the store has {0} members; list all of them in --store or /etc/fstab")]
     FewMembers(u64),
-    #[error("the lock servers: none of them answered; the last said: {0}")]
+    #[error("cannot reach any lock server ({0}); check that they are running and that their addresses are correct")]
     NoLocks(String),
 }
 
@@ -189,10 +189,10 @@ impl Mount {
         self.wait_for_store().await;
         let closed = self.close_session().await;
         if closed.is_err() {
-            self.give_up_changes("the mount has stopped");
+            self.give_up_changes("the mount was stopped");
         }
         closed.and(if self.losses.has_loss_in_stop() {
-            Err("the log of the mount names their files".into())
+            Err("see the mount's log for the affected files".into())
         } else {
             Ok(())
         })
@@ -237,14 +237,14 @@ impl Mount {
         session.locks.on_revoke(async |_| Ok(()));
         let has_closed = if is_removed { session.locks.close().await.is_ok() } else { false };
         if !has_closed {
-            tracing::warn!("the servers do not answer; another mount will free the locks of this one");
+            tracing::warn!("the servers are not responding; another mount will release this mount's locks");
             drop(session.locks.abandon_now().await);
         }
 
         // An operation that waited for a lock can have made a change after the flush.
         let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
         if has_lost_changes {
-            return Err("the session has ended before the store had them".to_owned());
+            return Err("the mount lost its session before they were stored".to_owned());
         }
         Ok(())
     }
@@ -261,9 +261,9 @@ impl Mount {
                 never = isolation::show_waits(&session, &self.settings, &self.other_links).boxed() => match never {},
                 never = isolation::show_slow_link(&session).boxed() => match never {},
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
-                    "it cannot use the store, and other mounts wait for it".to_owned()
+                    "it cannot reach the store, and other mounts are waiting for its files".to_owned()
                 }
-                () = lost.notified() => "the lock service has ended the session".to_owned(),
+                () = lost.notified() => "its lease expired, or an operator ended the session".to_owned(),
                 () = session.log.write(&self.store, &self.copies) => session.log.failed().await,
                 reason = session.log.failed() => reason,
             };
@@ -291,7 +291,7 @@ impl Mount {
                 Err(error) => {
                     tracing::warn!("the file system is not available: {error}");
                     if matches!(error, OpenError::OtherStore) {
-                        self.give_up_changes("the store has another file system");
+                        self.give_up_changes("the store was restored or recreated");
                         self.give_up_locks(ended);
                         self.has_other_store.store(true, Ordering::Relaxed);
                         // This wakes `wait_for_store`.
@@ -399,7 +399,7 @@ impl Mount {
                 drop(client.abandon_now().await);
                 return Err(match other {
                     Err(error) => error.into(),
-                    Ok(_) => StoreError::NoPrimary("the store gave an unknown answer".into()).into(),
+                    Ok(_) => StoreError::NoPrimary("unexpected response".into()).into(),
                 });
             }
         };
@@ -446,12 +446,14 @@ fn set_hooks(session: &Arc<Session>) {
 /// The id of the lock servers' cluster.
 async fn lock_cluster(endpoints: &[Endpoint], tls: Option<&Tls>) -> Result<u128, OpenError> {
     if endpoints.is_empty() {
-        return Err(OpenError::NoLocks("no lock server was given".into()));
+        return Err(OpenError::NoLocks("no addresses were given".into()));
     }
     let ask = async |endpoint: &Endpoint| {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         match wire::dial(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, DIAL_TIMEOUT).await {
-            Ok((_, 0, _)) => Err(format!("{endpoint}: the cluster does not exist yet")),
+            Ok((_, 0, _)) => {
+                Err(format!("{endpoint}: the cluster has not been created yet; run 'lockctl init' if it is new"))
+            }
             Ok((_, cluster, _)) => Ok(cluster),
             Err(error) => Err(format!("{endpoint}: {error}")),
         }

@@ -46,12 +46,15 @@ impl Filesystem for FileSystem {
         // since 6.6.
         for flag in [InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP, InitFlags::FUSE_PARALLEL_DIROPS, locks] {
             if let Err(missing) = config.add_capabilities(flag) {
-                tracing::info!(?missing, "the kernel lacks a capability");
+                tracing::info!(
+                    ?missing,
+                    "this kernel lacks an optional FUSE feature; for example, MAP_SHARED requires Linux 6.6"
+                );
             }
         }
         // The error contains the nearest value that the kernel accepts.
         let is_set = config.set_max_write(WRITE_MAX_BYTES).or_else(|accepted| config.set_max_write(accepted));
-        is_set.map(drop).map_err(|_| io::Error::other("the kernel accepts no size of writes"))
+        is_set.map(drop).map_err(|_| io::Error::other("the kernel rejected the maximum write size"))
     }
 
     fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), fuser::Errno> {

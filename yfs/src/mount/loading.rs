@@ -178,7 +178,7 @@ impl Session {
                 if is_cut_off {
                     return Err(TIMED_OUT);
                 }
-                tracing::error!(?extent, "this part of a file is not available");
+                tracing::error!(%extent, "cannot read part of a file; check 'yfs status', then run 'yfs check --data'");
                 return Err(Errno::IO);
             }
             sleep(READ_PAUSE).await;

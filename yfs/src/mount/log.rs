@@ -148,7 +148,7 @@ impl Log {
             state.last_change = number;
         }
         if state.is_closed {
-            self.losses.add(&state.pending.take_changes(), "the session had ended");
+            self.losses.add(&state.pending.take_changes(), "the mount had lost its session");
             return number;
         }
         if has_extents {
@@ -310,7 +310,7 @@ impl Log {
         state.is_closed = true;
         let obstacle = match executed {
             Ok(count) if state.pending.drop_executed(count) => state.refusal.take(),
-            Ok(_) => Some("the store has another history".into()),
+            Ok(_) => Some("the store's record of this mount's changes does not match the mount's own".into()),
             Err(reason) => Some(reason),
         };
         let changes = state.pending.take_changes();
@@ -363,7 +363,7 @@ impl Log {
                 match store.execute_all(encoded.clone()).await {
                     Ok(results) => break results,
                     Err(StoreError::Refused(refusal)) => return self.on_refused(refusal.to_string()),
-                    Err(error) => tracing::warn!("changes wait: {error}"),
+                    Err(error) => tracing::warn!("cannot store changes yet, retrying: {error}"),
                 }
             };
             let mut bytes = 0;
@@ -374,7 +374,7 @@ impl Log {
                         bytes += self.on_written(*records);
                     }
                     Err(Denial::FewCopies(extent)) => {
-                        tracing::warn!(?extent, "too few members of the store have an extent; it is stored again");
+                        tracing::warn!(%extent, "too few store members have a copy of an extent; uploading it again");
                         self.state.lock().pending.forget_copies();
                         self.new_extents.notify_one();
                         sleep(COPIES_PAUSE).await;
@@ -476,7 +476,7 @@ impl Log {
         };
         let is_needed = || !self.state.lock().pending.is_abandoned(extent);
         while let Err(failure) = bucket.put(extent, &data, is_needed).await {
-            bucket.warn(&format!("changes wait: {failure}"));
+            bucket.warn(&format!("cannot store changes yet, retrying: {failure}"));
             self.progress.send_modify(|progress| progress.is_bucket_full |= failure.is_full());
             self.divert(RecordNumber::MAX, failure.is_full());
             sleep(BUCKET_PAUSE).await;
@@ -502,7 +502,7 @@ impl Log {
         }
         drop(state);
         if !diverted.is_empty() {
-            tracing::debug!("the members keep {} extents until the bucket takes them", diverted.len());
+            tracing::debug!("storing {} extents on the members until the bucket accepts them", diverted.len());
             self.ready.notify_one();
         }
     }

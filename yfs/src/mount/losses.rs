@@ -22,6 +22,7 @@ use super::pending::NewExtents;
 use crate::model::change::{Change, Record};
 use crate::model::inode::Ino;
 use crate::model::paths::Paths;
+use crate::plural::counted;
 
 /// Start of the names of the root directory's attributes for `yfs losses`. A page number from 0 on follows. Each
 /// page has a part of the list of paths, and the page after the last one is empty. Removing page 0 acknowledges
@@ -92,12 +93,12 @@ impl Losses {
             state.count += 1;
         } else {
             drop(state);
-            let reason = format!("pages of a mapping were not written: {error}");
+            let reason = format!("cannot write back a memory-mapped file: {error}");
             self.report(&HashSet::from([ino]), &files, &BTreeSet::from([path]), &reason);
             if error == Errno::NOSPC && self.on_loss == OnLoss::Refuse {
                 tracing::error!(
-                    "the store is full; stop the programs that map this file, run 'yfs losses --acknowledge {}', and \
-                     then remove files",
+                    "the store is full; stop the processes that map this file, run 'yfs losses --acknowledge {}', and \
+                     then remove some files",
                     self.directory
                 );
             }
@@ -126,11 +127,11 @@ impl Losses {
         state.list.extend(paths.iter().flat_map(|path| [path, "\n"]));
         let is_reachable = state.count_at_stop.is_none();
         drop(state);
-        let (count, directory) = (paths.len(), &self.directory);
-        let advice = if is_reachable { format!("; 'yfs losses {directory}' lists them") } else { String::new() };
-        tracing::error!("{count} files have lost changes ({reason}){advice}");
+        let (files, directory) = (counted(paths.len(), "file"), &self.directory);
+        let advice = if is_reachable { format!("; run 'yfs losses {directory}' for a list") } else { String::new() };
+        tracing::error!("changes to {files} were lost ({reason}){advice}");
         if is_reachable && self.on_loss == OnLoss::Refuse {
-            tracing::error!("this mount refuses changes until 'yfs losses --acknowledge {directory}'");
+            tracing::error!("this mount is read-only until you run 'yfs losses --acknowledge {directory}'");
         }
         paths.iter().for_each(|path| tracing::error!("lost changes: {path}"));
     }
@@ -162,7 +163,7 @@ impl Losses {
         self.handles.on_flock_lost(handle, path);
         if self.on_loss == OnLoss::Refuse {
             tracing::error!(
-                "this mount refuses changes until {path} is unlocked or closed, or until 'yfs losses --acknowledge {}'",
+                "this mount is read-only until {path} is unlocked or closed, or you run 'yfs losses --acknowledge {}'",
                 self.directory
             );
         }
@@ -208,7 +209,7 @@ impl Losses {
         }
         let mut state = self.state.lock();
         if !state.list.is_empty() || !self.handles.lost_flocks().is_empty() {
-            tracing::warn!("an operator has acknowledged the lost changes");
+            tracing::warn!("an operator acknowledged the lost changes");
         }
         self.handles.on_acknowledged();
         state.affected.clear();

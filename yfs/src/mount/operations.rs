@@ -87,7 +87,8 @@ impl Mount {
             let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return tracing::warn!(
-                    "an operation has failed, because a lock, the store or intact file data was not available in time"
+                    "an operation timed out waiting for a lock, the store or file data, and failed with EIO; check \
+                     'yfs status' and 'lockctl status'"
                 );
             };
             sleep(left.min(LOOK)).await;

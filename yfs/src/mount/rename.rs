@@ -154,7 +154,7 @@ impl Session {
     async fn lock_moves(&self) -> Result<LockGuard, Errno> {
         let name = format!("{}/moves", self.prefix);
         let acquired = self.wait_for_lock(self.locks.acquire_timeout(name, Mode::Exclusive, OPERATION_TIMEOUT)).await;
-        acquired.map_err(|error| refused("the right to move directories", &error))
+        acquired.map_err(|error| refused("the directory tree for a rename", &error))
     }
 
     /// Fails if `dir` is the inode or a directory below it. The caller holds the lock for moves, so no

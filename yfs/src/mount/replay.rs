@@ -21,6 +21,7 @@ use crate::client::primary::StoreError;
 use crate::model::change::{Change, MountId, Record};
 use crate::model::inode::Ino;
 use crate::model::service::Refusal;
+use crate::plural::counted;
 
 impl Mount {
     /// Moves the changes of the earlier session to the log of a new one, and lets that log get the notes about open
@@ -30,7 +31,7 @@ impl Mount {
         let executed = match &earlier {
             Some(earlier) if earlier.log.has_changes() => self.count_executed(earlier).await,
             // Nothing needs a replay. A change that still reaches the old log is reported as lost, with this reason.
-            _ => Err("the session had ended".into()),
+            _ => Err("the mount had lost its session".into()),
         };
 
         // A mount that stops must find the changes in one of the two logs, so this mutex is held until the end.
@@ -48,7 +49,7 @@ impl Mount {
             session.log.append_note(Change::Open(*ino));
         }
         if !changes.is_empty() {
-            tracing::info!("replaying {} changes of the last session", changes.len());
+            tracing::info!("replaying {} from the previous session", counted(changes.len(), "change"));
         }
         session.log.replay(changes);
         self.open_files.set_log(Some(Arc::clone(&session.log)));
@@ -70,7 +71,9 @@ impl Mount {
     pub(super) async fn warn_without_replays(self: Arc<Self>) {
         let counted = self.store.count_executed(MountId(0)).await;
         if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
-            tracing::warn!("the store has no replays until 'yfs upgrade', so an outage can lose changes");
+            tracing::warn!(
+                "this store's format cannot replay changes after an outage, so they could be lost; run 'yfs upgrade'"
+            );
         }
     }
 
@@ -84,10 +87,11 @@ impl Mount {
             };
             match counted {
                 Ok(count) => {
-                    return count
-                        .ok_or_else(|| "the store has forgotten the session, or has other lock servers".into());
+                    return count.ok_or_else(|| {
+                        "the store no longer has a record of the session, or now uses different lock servers".into()
+                    });
                 }
-                Err(error @ StoreError::NoPrimary(_)) => tracing::warn!("changes wait: {error}"),
+                Err(error @ StoreError::NoPrimary(_)) => tracing::warn!("cannot store changes yet, retrying: {error}"),
                 Err(error) => return Err(error.to_string()),
             }
         }

@@ -377,7 +377,7 @@ impl Session {
     }
 
     async fn flush(&self, ino: Ino, upto: RecordNumber) -> Result<(), FlushError> {
-        self.log.flush(ino, upto).await.map_err(|_| FlushError::new("the store does not accept this mount's changes"))
+        self.log.flush(ino, upto).await.map_err(|_| FlushError::new("the store is not accepting this mount's changes"))
     }
 
     /// A program opens a held inode.
@@ -445,7 +445,7 @@ pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::SessionLost | AcquireError::Closed) {
         return INTERRUPTED;
     }
-    tracing::warn!("{what} cannot be locked: {error}");
+    tracing::warn!("cannot lock {what}: {error}");
     if matches!(error, AcquireError::Timeout { .. }) { TIMED_OUT } else { Errno::IO }
 }
 
@@ -455,6 +455,6 @@ pub(crate) fn unavailable(error: &StoreError) -> Errno {
     if matches!(error, StoreError::Refused(Refusal::Denied(_))) {
         return INTERRUPTED;
     }
-    tracing::warn!("the store: {error}");
+    tracing::warn!("a request to the store failed: {error}");
     if matches!(error, StoreError::NoPrimary(_)) { TIMED_OUT } else { Errno::IO }
 }

@@ -167,7 +167,7 @@ impl Session {
         match self.rewrite(ino, window).await {
             Err(Errno::STALE) => drop(self.untidy.0.lock().remove(&ino)),
             Err(INTERRUPTED) => self.untidy.add(ino, window, None),
-            Err(error) => tracing::debug!(%ino, window, %error, "a part of a file stays where it is"),
+            Err(error) => tracing::debug!(%ino, window, %error, "skipped compacting part of a file"),
             Ok(()) => {}
         }
     }

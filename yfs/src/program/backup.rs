@@ -37,6 +37,7 @@ use crate::client::primary::{Extents, StoreClient};
 use crate::client::reader::Reader;
 use crate::model::change::ExtentId;
 use crate::model::limits::OPERATION_TIMEOUT;
+use crate::plural::counted;
 use crate::store::database::{Database, FILE};
 use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
@@ -81,15 +82,19 @@ pub(super) async fn run(flags: BackupFlags) -> ExitCode {
 
 /// Keeps other commands from changing a complete backup.
 pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
-    let lock = File::open(dir.join(ID)).ok().filter(|_| dir.join(FILE).exists()).ok_or("it has no complete backup")?;
-    lock.try_lock_shared().map_err(|_| "a backup is writing to it")?;
+    let lock = File::open(dir.join(ID))
+        .ok()
+        .filter(|_| dir.join(FILE).exists())
+        .ok_or("no complete backup found; specify a directory in which 'yfs backup' has finished")?;
+    lock.try_lock_shared().map_err(|_| "a backup is still writing to this directory; wait for it to finish")?;
     Ok(lock)
 }
 
 async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
     let ((endpoints, tls), store, dir) = (flags.access.store()?, flags.access.client()?, &flags.directory);
     let copies = Copies::new(&endpoints, tls);
-    let id = copies.wait_for_details(&store).await?.id.ok_or("the store has no database; run 'yfs upgrade' first")?;
+    let id =
+        copies.wait_for_details(&store).await?.id.ok_or("the store uses an older format; run 'yfs upgrade' first")?;
     copies.use_bucket(flags.credentials.read()?.as_ref())?;
     copies.check_bucket().await?;
     let (_lock, earlier) = claim(dir, id).map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -106,10 +111,13 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
 fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     daemon::files::create_dir(dir, 0o700)?;
     if !fs::exists(dir.join(ID))? && fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != "lost+found") {
-        return Err(io::Error::other("it is not empty, and has no backup; name an empty directory"));
+        return Err(io::Error::other(
+            "the directory is not empty and contains no backup; use a new or empty directory",
+        ));
     }
     let mut file = File::options().read(true).append(true).create(true).open(dir.join(ID))?;
-    file.try_lock().map_err(|_| io::Error::other("another backup or a restore is using it"))?;
+    file.try_lock()
+        .map_err(|_| io::Error::other("another backup or a restore is using this directory; wait for it to finish"))?;
 
     // An unreadable backup counts as an empty one, so that a new backup can replace it.
     let mut earlier = None;
@@ -127,7 +135,7 @@ fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
         _ => found.is_empty() || file_has_id,
     };
     if !is_same_file_system {
-        return Err(io::Error::other("it has a backup of another file system; use a new directory"));
+        return Err(io::Error::other("the directory contains a backup of another file system; use a new directory"));
     }
 
     // The id file is new or damaged.
@@ -154,7 +162,7 @@ async fn save(
     let extents = Arc::new(ExtentDir::open(&dir.join(extents::DIRECTORY)).map_err(in_dir)?);
     let path = dir.join(UNFINISHED);
     let mut database = Database::create(&path).map_err(in_dir)?;
-    let mut progress = Progress::new("bytes of names and small files copied", None);
+    let mut progress = Progress::new("bytes of metadata and small files copied", None);
     reader.copy_to(&database, |bytes| progress.add(bytes)).await?;
     drop(progress);
 
@@ -172,21 +180,23 @@ async fn save(
     // While the reader exists, the store reports every extent as needed and deletes none. If it reports a lost extent
     // as unneeded, the reader has ended early. That is no damage, and another attempt can succeed.
     if !check::unneeded(store, &lost).await?.is_empty() {
-        return Err("the store has deleted data during the backup, probably after a failover; repeat it".into());
+        return Err(
+            "the store deleted data during the backup, probably because of a failover; run the backup again".into()
+        );
     }
 
     let problems = [contents.name_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
-    let (files, all) = (saved.totals.inodes, contents.extents.len());
-    let mut summary = format!("saved {files} files in {}; {copied} of {all} extents were new", dir.display());
+    let (files, all) = (counted(saved.totals.inodes, "file"), counted(contents.extents.len(), "extent"));
+    let mut summary = format!("saved {files} to {}; copied {copied} of {all}", dir.display());
     if !problems.is_empty() {
-        summary += "; the backup has the damage above";
+        summary += "; the backup includes the damage listed above";
     }
     if let Some(earlier) = &earlier
         && has_new_damage(&contents, &lost, earlier)
     {
         let kept = dir.join(format!("before-{}", saved.op));
         keep(dir, &kept, &extents.present()).map_err(in_dir)?;
-        summary += &format!(", so the earlier one is kept in {}", kept.display());
+        summary += &format!(", so the previous backup was kept in {}", kept.display());
     }
 
     // The rename completes the new backup. Until then, the earlier backup needs its extents.
@@ -210,12 +220,15 @@ async fn keep_alive(reader: &Reader) -> Infallible {
 /// Returns the head of the new database. Returns an error if it is damaged, or older than the earlier backup.
 fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) -> Result<Saved, String> {
     let Contents { saved: Some(saved), damage: None, .. } = new else {
-        return Err(format!("{}: the disk has damaged the new database", dir.display()));
+        return Err(format!(
+            "{}: the new backup's database was corrupted on disk; check the disk, then run the backup again",
+            dir.display()
+        ));
     };
     if let Some(Contents { saved: Some(earlier), .. }) = earlier
         && earlier.op > saved.op
     {
-        return Err(format!("{}: its backup is newer than the store; use a new directory", dir.display()));
+        return Err(format!("{}: the existing backup is newer than the store; use a new directory", dir.display()));
     }
     Ok(saved.clone())
 }
@@ -273,7 +286,7 @@ async fn copy_extent(
     let has_new_blocks = lacking != wanted;
     if has_new_blocks {
         let put = blocking(move || dir.put_blocks(extent, &blocks)).await;
-        put.map_err(|error| format!("extent {extent} cannot be saved: {error}"))?;
+        put.map_err(|error| format!("cannot save extent {extent}: {error}"))?;
     }
     let lost = if lacking.is_empty() { None } else { Some(extent) };
     Ok((has_new_blocks, lost))
@@ -305,11 +318,13 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
             if !has_intact_copy && is_intact_by_member.len() as u64 >= copies.details().majority {
                 return Ok(None);
             }
-            "too few members answer".into()
+            "too few members are responding".into()
         };
 
         if is_last_attempt {
-            return Err(format!("extent {extent} cannot be read: {problem}; repeat the backup"));
+            return Err(format!(
+                "cannot read extent {extent}: {problem}; check 'yfs status', then run the backup again"
+            ));
         }
         sleep(RETRY_PAUSE).await;
     }

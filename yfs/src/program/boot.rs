@@ -52,7 +52,9 @@ pub(super) async fn start(
             Err(_) => {
                 let locks = super::mount::list(&settings.locks);
                 let store = super::mount::list(&settings.store);
-                report(format!("it needs a majority of the store {store} and of the lock servers {locks}"));
+                report(format!(
+                    "a majority of the store's members ({store}) and of the lock servers ({locks}) must be reachable"
+                ));
                 attempt.await
             }
         };
@@ -96,12 +98,18 @@ fn protect(directory: &Path, flags: &flags::MountFlags) -> Result<Option<Cover>,
     }
     let name = directory.display();
     if std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
-        let line = format!("{name} is not empty: the mount hides its local files, and they stay writable without it");
+        let line = format!(
+            "{name} is not empty; its local files are hidden while yfs is mounted and writable while it is not, so \
+             move them elsewhere"
+        );
         tracing::warn!("{line}");
         tell_helper(flags, &line);
     }
     let Err(error) = make_immutable(directory) else { return Ok(None) };
-    tracing::warn!("{name} cannot be made immutable ({error}); after an unmount, programs can write to the local disk");
+    tracing::warn!(
+        "cannot make {name} immutable: {error}; while yfs is unmounted, files written there will end up on the local \
+         disk"
+    );
     match mount("yfs-waiting", directory, "tmpfs", MountFlags::RDONLY, c"mode=755") {
         Ok(()) => Ok(Some(Cover(directory.to_owned()))),
         Err(error) => Err(format!("cannot mount {name}: {error}")),

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use wire::input::quoted;
 use wire::{Endpoint, Tls};
 
 use super::PROGRAM;
@@ -19,7 +20,7 @@ pub(super) async fn run(flags: BucketFlags) -> ExitCode {
         set(&address, flags.credentials.read()?, endpoints, tls).await.map(|()| address)
     };
     match run.await {
-        Ok(address) => PROGRAM.print(&format!("new data of large files goes to {address}\n")),
+        Ok(address) => PROGRAM.print(&format!("new data in large files is stored in {address}\n")),
         Err(line) => PROGRAM.complain(&line),
     }
 }
@@ -31,9 +32,9 @@ pub(super) async fn set(
     tls: Option<Tls>,
 ) -> Result<(), String> {
     let copies = Copies::new(&endpoints, tls.clone());
-    let store = StoreClient::new(endpoints, tls).ok_or("no store was given")?;
+    let store = StoreClient::new(endpoints, tls).ok_or("no store addresses; pass --store or set YFS_STORE")?;
     let details = copies.wait_for_details(&store).await?;
-    let id = details.id.ok_or("the store has no database; run 'yfs upgrade' first")?;
+    let id = details.id.ok_or("the store uses an older format; run 'yfs upgrade' first")?;
     let bucket = Bucket::new(address, id, credentials.as_ref())?;
     match details.bucket.map(|present| present.address) {
         None => bucket.prepare().await?,
@@ -47,13 +48,15 @@ pub(super) async fn set(
 
 /// Validates the parts of an address from the command line. `bucket` is `s3://NAME` or `s3://NAME/PREFIX`.
 pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<BucketAddress, String> {
+    let shown = quoted(bucket);
     let Some(path) = bucket.strip_prefix("s3://") else {
-        return Err(format!("'{bucket}' is not s3://NAME/PREFIX"));
+        return Err(format!("invalid bucket {shown}: expected s3://NAME or s3://NAME/PREFIX"));
     };
     let path = path.trim_end_matches('/');
     if !path.split('/').all(|part| is_word(part, "-_.") && !part.starts_with('.')) {
         return Err(format!(
-            "each part of '{bucket}' must have only letters, digits, '-', '_' and '.', and must not begin with '.'"
+            "invalid bucket {shown}: each part must consist of letters, digits, '-', '_' and '.', and must not start \
+             with '.'"
         ));
     }
 
@@ -61,11 +64,13 @@ pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<Buck
     let endpoint = endpoint.trim_end_matches('/');
     let server = ["https://", "http://"].into_iter().find_map(|scheme| endpoint.strip_prefix(scheme));
     if !server.is_some_and(|server| is_word(server, "-_.:[]/")) || reqwest::Url::parse(endpoint).is_err() {
-        return Err("--endpoint must be a URL like https://HOST or http://HOST:PORT, without keys".into());
+        return Err(
+            "--endpoint must be a URL like https://HOST or http://HOST:PORT, without credentials or a query".into()
+        );
     }
 
     if !is_word(region, "-_") {
-        return Err(format!("'{region}' is not the name of a region"));
+        return Err(format!("invalid --region {}: expected a name such as eu-west-1", quoted(region)));
     }
     let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
     Ok(BucketAddress { name: name.into(), prefix: prefix.into(), endpoint: endpoint.into(), region: region.into() })

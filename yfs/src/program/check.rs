@@ -23,6 +23,7 @@ use crate::model::change::{Command, ExtentId};
 use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, VERIFIED_MAX};
 use crate::model::service::Marker;
+use crate::plural::counted;
 use crate::store::sole_writer::{SHARED, shared_line};
 use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
@@ -94,7 +95,10 @@ async fn check_data(
             }
         }
         if answers.is_empty() {
-            return Err(format!("no member checks the data; {}", Vec::from_iter(silent).join("; ")));
+            return Err(format!(
+                "cannot check the data, because no member responded: {}",
+                Vec::from_iter(silent).join("; ")
+            ));
         }
 
         // Files may have changed since the rows were read. A missing extent is no problem if no file needs it.
@@ -118,7 +122,8 @@ async fn check_data(
 
     skipped.extend(silent.iter().map(|problem| format!("a member was not checked: {problem}")));
     if bad_copies > 0 {
-        PROGRAM.warn(&format!("{bad_copies} copies of extents were missing or damaged; the members replace them"));
+        let copies = counted(bad_copies, "missing or damaged extent replica");
+        PROGRAM.warn(&format!("found {copies}; the members will repair this automatically"));
     }
     Ok(problems)
 }
@@ -164,7 +169,7 @@ async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTree
         };
         match open.await {
             Ok(reader) => problems.extend(read_rows(reader, |_, _| {}).await.err()),
-            Err(line) => drop(skipped.insert(format!("the database of {endpoint} was not checked: {line}"))),
+            Err(line) => drop(skipped.insert(format!("the database on {endpoint} was not checked: {line}"))),
         }
     }
     problems
@@ -190,7 +195,7 @@ pub(super) async fn check_rows(reader: Reader) -> Result<Checker, String> {
 async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Result<(), String> {
     let mut progress = Progress::new("rows checked", None);
     loop {
-        let hint = |line| format!("{line}; a member stops if its database is damaged, so see its log");
+        let hint = |line| format!("{line}; check that member's log, because it exits if its database is damaged");
         let page = reader.next_page().await.map_err(hint)?;
         progress.add(page.rows.len() as u64);
         page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));

@@ -71,7 +71,7 @@ impl Contents {
 
         if contents.saved.is_none() {
             contents.has_gaps = true;
-            contents.damage.get_or_insert_with(|| "it has no head".into());
+            contents.damage.get_or_insert_with(|| "the file system's header row is missing".into());
         }
         // The checker would report the effects of each gap as contradictions.
         if !contents.has_gaps {
@@ -110,10 +110,7 @@ impl Contents {
             }
             Ok(())
         })?;
-        Ok(files
-            .into_iter()
-            .map(|ino| format!("{}: a part of its data is missing or damaged", paths.of(ino)))
-            .collect())
+        Ok(files.into_iter().map(|ino| format!("{}: some of its data is missing or damaged", paths.of(ino))).collect())
     }
 }
 

@@ -165,7 +165,8 @@ impl Dev {
         while !self.mounts.iter().all(|mount| is_mounted(mount)) {
             processes.check()?;
             if began.elapsed() > START_TIMEOUT {
-                return Err(format!("the file system is not usable; {}", processes.advice_on_logs()));
+                let waited = wire::readable(START_TIMEOUT);
+                return Err(format!("the file system was not mounted within {waited}; {}", processes.advice_on_logs()));
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -197,12 +198,15 @@ fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let file = dir.join("addresses");
     if let Ok(text) = std::fs::read_to_string(&file) {
         let addresses: Vec<String> = text.lines().map(str::to_owned).collect();
-        let is_same = addresses.len() == usize::from(count);
-        return if is_same { Ok(addresses) } else { Err(format!("{}: use --replicas as before", dir.display())) };
+        if addresses.len() != usize::from(count) {
+            let (dir, before) = (dir.display(), addresses.len() / 2);
+            return Err(format!("{dir} was created with --replicas {before}; use that value, or a new --dir"));
+        }
+        return Ok(addresses);
     }
     let host = Ipv4Addr::new(127, rand::random(), rand::random(), rand::random_range(2..255));
     let ports: io::Result<Vec<TcpListener>> = (0..count).map(|_| TcpListener::bind((host, 0))).collect();
-    let ports = ports.map_err(|error| format!("no ports at {host}: {error}"))?;
+    let ports = ports.map_err(|error| format!("cannot listen on {host}: {error}"))?;
     let addresses: Vec<String> = endpoints(&ports)?.iter().map(ToString::to_string).collect();
     daemon::files::replace(&file, addresses.join("\n").as_bytes(), 0o644)
         .map_err(|error| format!("{}: {error}", file.display()))?;

@@ -85,6 +85,7 @@ pub(super) enum MembersCommand {
     /// Wait until the others have all file data, then remove and stop a member
     Remove {
         /// Member id
+        #[arg(value_parser = member_id)]
         id: u64,
         #[command(flatten)]
         loss: LossFlag,
@@ -110,7 +111,7 @@ pub(super) struct LossFlag {
 #[derive(Debug, Args)]
 pub(super) struct MemberFlags {
     /// Member id
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(value_parser = member_id)]
     pub(super) id: u64,
     /// Address that the member will listen on
     pub(super) address: Endpoint,
@@ -183,16 +184,16 @@ impl CredentialsFlag {
 #[derive(Debug, Args)]
 pub(super) struct DevFlags {
     /// Number of mounts, from 1 to 16
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=16))]
+    #[arg(long, default_value_t = 2, value_parser = count_up_to(16))]
     pub(super) mounts: u16,
     /// Number of lock servers, and of store members, from 1 to 5
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
+    #[arg(long, default_value_t = 3, value_parser = count_up_to(5))]
     pub(super) replicas: u16,
     /// Directory for data, logs and mounts [default: a temporary directory, removed on exit]
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
     /// Mount lease in seconds, from 1 to 300. If a mount crashes, the others can use its files after this time
-    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=300))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = lease_seconds)]
     pub(super) lease: u64,
     /// Run this shell command, then stop everything. YFS_MOUNTS lists the mount points, separated by colons
     #[arg(long, value_name = "COMMAND")]
@@ -243,7 +244,7 @@ pub(super) struct MountFlags {
     #[command(flatten)]
     pub(super) credentials: CredentialsFlag,
     /// Lease in seconds, from 1 to 300. If this mount crashes, other mounts can use its files after this time
-    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=300))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = lease_seconds)]
     pub(super) lease: u64,
     /// How long operations wait during an outage before failing, such as 90s, 10m or 2h, up to 24h. They always
     /// wait at least 30s
@@ -325,7 +326,7 @@ pub(super) struct TlsFlags {
 impl MountFlags {
     /// Returns the addresses of the lock servers, and the certificates to connect to them.
     pub(super) fn locks(&self) -> Result<(Vec<Endpoint>, Option<Tls>), String> {
-        let endpoints = addresses(self.locks.as_ref(), "--locks", "LOCK_ENDPOINTS")?;
+        let endpoints = addresses(self.locks.as_ref(), "lock server", "--locks", "LOCK_ENDPOINTS")?;
         let own = TlsFlags {
             tls_cert: self.locks_tls_cert.clone(),
             tls_key: self.locks_tls_key.clone(),
@@ -339,14 +340,30 @@ impl MountFlags {
 impl AccessFlags {
     /// Returns the addresses of the store's members, and the certificates to connect to them.
     pub(super) fn store(&self) -> Result<(Vec<Endpoint>, Option<Tls>), String> {
-        Ok((addresses(self.store.as_ref(), "--store", "YFS_STORE")?, self.tls.read(&self.store_name)?))
+        Ok((addresses(self.store.as_ref(), "store", "--store", "YFS_STORE")?, self.tls.read(&self.store_name)?))
     }
 
     /// Returns a client of the store's primary.
     pub(super) fn client(&self) -> Result<StoreClient, String> {
         let (endpoints, tls) = self.store()?;
-        StoreClient::new(endpoints, tls).ok_or_else(|| "no store was given".into())
+        StoreClient::new(endpoints, tls).ok_or_else(|| "no store addresses; pass --store or set YFS_STORE".into())
     }
+}
+
+fn member_id(text: &str) -> Result<u64, &'static str> {
+    text.parse().ok().filter(|id| *id > 0).ok_or("expected a member id, which is a whole number of 1 or more")
+}
+
+fn count_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
+    move |text| {
+        let count = text.parse().ok().filter(|count| (1..=max).contains(count));
+        count.ok_or_else(|| format!("expected a whole number from 1 to {max}"))
+    }
+}
+
+fn lease_seconds(text: &str) -> Result<u64, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds| (1..=300).contains(seconds));
+    seconds.ok_or("expected a whole number of seconds from 1 to 300, without a unit")
 }
 
 fn outage_grace(text: &str) -> Result<Duration, String> {
@@ -354,12 +371,12 @@ fn outage_grace(text: &str) -> Result<Duration, String> {
     let in_unit = |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
     let seconds = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(in_unit).or((text == "0").then_some(0));
     let grace = seconds.filter(|seconds| *seconds <= MAX_SECONDS).map(Duration::from_secs);
-    grace.ok_or_else(|| "write a whole number with a unit, such as 90s, 10m or 2h, and at most 24h".into())
+    grace.ok_or_else(|| "expected a whole number with a unit, such as 90s, 10m or 2h, up to 24h".into())
 }
 
-fn addresses(given: Option<&Endpoints>, flag: &str, variable: &str) -> Result<Vec<Endpoint>, String> {
+fn addresses(given: Option<&Endpoints>, servers: &str, flag: &str, variable: &str) -> Result<Vec<Endpoint>, String> {
     let list = or_variable(given.cloned(), variable, input::text::<Endpoints>)?;
-    list.map(|list| list.0).ok_or_else(|| format!("no addresses were given; use {flag} or the variable {variable}"))
+    list.map(|list| list.0).ok_or_else(|| format!("no {servers} addresses; pass {flag} or set {variable}"))
 }
 
 impl TlsFlags {
@@ -374,7 +391,11 @@ impl TlsFlags {
         let (certificate, key, authority) = match files {
             (None, None, None) => return Ok(None),
             (Some(certificate), Some(key), Some(authority)) => (certificate, key, authority),
-            _ => return Err("TLS needs --tls-cert, --tls-key and --tls-ca, or their variables".into()),
+            _ => {
+                return Err("TLS needs --tls-cert, --tls-key and --tls-ca together (or YFS_TLS_CERT, YFS_TLS_KEY and \
+                            YFS_TLS_CA)"
+                    .into());
+            }
         };
         let files = TlsFiles { certificate, key, authority, cluster: cluster.into() };
         Tls::client(files).map(Some).map_err(|error| error.to_string())

@@ -31,7 +31,7 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
     loop {
         let (members, problems) = dial_all(&endpoints, tls.as_ref()).await;
         if members.iter().any(|(_, member)| member.cluster != 0) {
-            return Ok(if has_asked { "created the store\n" } else { "the store exists already\n" });
+            return Ok(if has_asked { "created the store\n" } else { "the store already exists\n" });
         }
 
         // All members must agree to a new store.
@@ -47,8 +47,9 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
 
         if began.elapsed() >= TIMEOUT {
             return Err(format!(
-                "no store was created within {} s; {}check that --store lists every member, and read their logs",
-                TIMEOUT.as_secs(),
+                "the store was not created within {}; {}make sure that --store lists every member, and check their \
+                 logs",
+                wire::readable(TIMEOUT),
                 problems.concat()
             ));
         }

@@ -12,10 +12,12 @@ pub(super) fn run(flags: &LossesFlags) -> ExitCode {
     let directory = flags.directory.display();
     let status = list(flags).unwrap_or_else(|error| match error {
         Errno::NODATA | Errno::OPNOTSUPP => PROGRAM.complain(&format!(
-            "{directory} is not the root directory of a yfs mount, or that mount has an older version; \
-             'findmnt --target' shows the root directory for a path"
+            "{directory} is not a yfs mount point, or its mount runs an older version of yfs; run 'findmnt --target \
+             {directory}' to find the mount point"
         )),
-        Errno::PERM => PROGRAM.complain("only root can list and acknowledge losses"),
+        Errno::NOENT => PROGRAM.complain(&format!("{directory} does not exist; specify a yfs mount point")),
+        Errno::NOTCONN => PROGRAM.complain(&format!("the mount process for {directory} has exited; mount it again")),
+        Errno::PERM => PROGRAM.complain("only root can list and acknowledge losses; use sudo"),
         error => PROGRAM.complain(&format!("{directory}: {error}")),
     });
     daemon::output::flush();
@@ -36,7 +38,7 @@ fn list(flags: &LossesFlags) -> Result<ExitCode, Errno> {
 
     let printed = PROGRAM.print(&String::from_utf8_lossy(&paths));
     if paths.is_empty() && flags.acknowledge {
-        PROGRAM.warn(&format!("{} has no loss to acknowledge", flags.directory.display()));
+        PROGRAM.warn(&format!("{} has no losses to acknowledge", flags.directory.display()));
     }
     if paths.is_empty() || printed != ExitCode::SUCCESS {
         return Ok(printed);

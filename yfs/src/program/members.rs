@@ -18,6 +18,7 @@ use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL, VERIFIED_MAX};
 use crate::model::service::MemberChange;
+use crate::plural::counted;
 
 /// Most files that a refusal names.
 const NAMED_MAX: usize = 10;
@@ -54,7 +55,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
         MemberChange::Remove(id) => {
             let members = copies.wait_for_details(&store).await?.members;
             if members.iter().all(|(other, _)| *other != id) {
-                return Err(format!("the store has no member {id}"));
+                return Err(format!("the store has no member {id}; 'yfs status' lists its members"));
             }
             if !accepts_loss {
                 // The wait lets the other members copy what they lack. Only reading the copies proves that they are
@@ -72,7 +73,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
             if !is_repeated {
                 let reports = copies.refresh().await?;
                 if reports.iter().any(|(status, _)| status.member == id && status.is_serving) {
-                    return Err(format!("member {id} still serves; stop it first"));
+                    return Err(format!("member {id} is still running; stop it before replacing it"));
                 }
                 if !accepts_loss {
                     prove_other_copies(access, &copies, &store, id).await?;
@@ -86,13 +87,13 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
     store.change_members(change).await.map_err(|error| error.to_string())??;
 
     Ok(match change {
-        MemberChange::Remove(id) => format!("member {id} is removed\n"),
+        MemberChange::Remove(id) => format!("removed member {id}\n"),
         MemberChange::Replace(id, address) if is_repeated => format!(
-            "member {id} has the address {address} already, so nothing changed; if its data is lost, start it there \
-             with an empty directory\n"
+            "member {id} is already at {address}, so nothing changed; if its data is lost, start it there with an \
+             empty data directory\n"
         ),
         MemberChange::Add(id, address) | MemberChange::Replace(id, address) => {
-            format!("member {id} has the address {address}; start it there with an empty directory\n")
+            format!("member {id} is now registered at {address}; start it there with an empty data directory\n")
         }
     })
 }
@@ -141,10 +142,10 @@ async fn prove_other_copies(
     let files: BTreeSet<_> = unproven.values().collect();
     let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     Err(format!(
-        "no other running member has {} extents of {} files (inodes {}); run all members until they have copied \
-         them, or give up this data with --accept-data-loss",
-        unproven.len(),
-        files.len(),
+        "no other running member has a copy of {} in {} (inodes: {}); start all members and let them catch up, or \
+         pass --accept-data-loss to discard this data",
+        counted(unproven.len(), "extent"),
+        counted(files.len(), "file"),
         named.join(", ")
     ))
 }
@@ -171,7 +172,9 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
         loop {
             let reports = copies.refresh().await?;
             let Some((status, Some(details))) = reports.iter().find(|(status, _)| status.member == *id) else {
-                return Err(format!("member {id} does not answer, so it may lack extents; start or replace it first"));
+                return Err(format!(
+                    "member {id} is not responding, so it may be missing data; start or replace it first"
+                ));
             };
             // `complete_op` is the last op after which the member had all extents that files referred to.
             if details.complete_op >= primary.op {
@@ -179,9 +182,9 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
             }
 
             if said_at.elapsed() >= LINE_INTERVAL {
-                let missing = status.missing_extents.map_or("its".into(), |missing| missing.to_string());
+                let missing = status.missing_extents.map_or("its extents".into(), |count| counted(count, "extent"));
                 PROGRAM.warn(&format!(
-                    "waiting until member {id} has copied {missing} extents; if that never ends, run 'yfs check --data'"
+                    "waiting for member {id} to copy {missing}; if this makes no progress, run 'yfs check --data'"
                 ));
                 said_at = Instant::now();
             }
@@ -197,7 +200,8 @@ async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), Str
     let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
     let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());
     if let Some(left) = KNOWN_AFTER.checked_sub(age).filter(|_| has_mounts) {
-        PROGRAM.warn(&format!("waiting {} s, until the mounts know the present members", left.as_secs() + 1));
+        PROGRAM
+            .warn(&format!("waiting {} for the mounts to discover the last membership change", wire::readable(left)));
         tokio::time::sleep(left).await;
     }
     Ok(())

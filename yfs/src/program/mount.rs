@@ -34,7 +34,7 @@ pub(super) fn run(flags: MountFlags) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return PROGRAM.complain(&format!("the runtime cannot be started: {error}")),
+        Err(error) => return PROGRAM.complain(&format!("cannot start worker threads: {error}")),
     };
     let served = runtime.block_on(serve(flags));
     runtime.shutdown_background();
@@ -45,7 +45,9 @@ pub(super) fn run(flags: MountFlags) -> ExitCode {
 
 async fn serve(flags: MountFlags) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
-        return Err("only root can mount, because all users of the host can use the files".into());
+        return Err(
+            "only root can mount yfs, because every user on this host gets access to the files; use sudo".into()
+        );
     }
     let (locks, locks_tls) = flags.locks()?;
     let (store, store_tls) = flags.access.store()?;
@@ -78,7 +80,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         // If the servers are away, only a second signal ends the program.
         _ = signals.next() => {
             mount.give_up_changes("the mount was stopped");
-            Err("the program was stopped before it had written them".into())
+            Err("the mount was stopped before they were stored".into())
         }
     };
     served.and(stopped.map_err(|error| format!("the last changes may be lost: {error}")))
@@ -86,7 +88,8 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
 
 /// SIGHUP means the same as for a member. Without a handler, it would end the mount and lose its changes.
 fn read_certificates_on_hangup(settings: &MountSettings) -> Result<(), String> {
-    let mut hangups = signal(SignalKind::hangup()).map_err(|error| format!("signals cannot be handled: {error}"))?;
+    let mut hangups =
+        signal(SignalKind::hangup()).map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let certificates = [settings.locks_tls.clone(), settings.store_tls.clone()];
     drop(tokio::spawn(async move {
         while hangups.recv().await.is_some() {
@@ -152,7 +155,10 @@ async fn serve_kernel(
     match tokio::time::timeout(UNMOUNT_TIMEOUT, served).await {
         Ok(ended) => ended.map_err(|bug| bug.to_string())?.map_err(problem),
         Err(_) => {
-            tracing::warn!("programs still use {}: their next access fails", directory.display());
+            tracing::warn!(
+                "{} is still in use; the processes using it will get an error on their next access",
+                directory.display()
+            );
             Ok(())
         }
     }
@@ -223,7 +229,7 @@ pub(super) fn is_mounted(directory: &Path) -> bool {
 fn detach_dead_mount(directory: &Path) {
     // The kernel may still know the attributes of the directory, so stat(2) can succeed.
     if rustix::fs::statfs(directory).is_err_and(|error| error == Errno::NOTCONN) {
-        tracing::info!("removing the mount of a dead process from {}", directory.display());
+        tracing::info!("removing a stale mount at {}, whose process has exited", directory.display());
         unmount(directory, UnmountFlags::DETACH).unwrap_or_default();
     }
 }

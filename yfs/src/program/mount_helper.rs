@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use wire::input::quoted;
+
 use super::flags::MOUNT_OPTIONS;
 use super::mount::is_mounted;
 use super::{PROGRAM, umount_helper};
@@ -101,7 +103,8 @@ fn mount(arguments: &[String]) -> Result<(), String> {
         return Err(format!("{} is already mounted; unmount it first", dir.display()));
     }
 
-    let mut process = spawn_mount(&arguments, &log).map_err(|error| format!("{}: {error}", log.display()))?;
+    let mut process = spawn_mount(&arguments, &log)
+        .map_err(|error| format!("cannot start the mount with the log file {}: {error}", log.display()))?;
     if let Some(reasons) = process.stdout.take() {
         drop(std::thread::spawn(|| print_wait_reasons(reasons)));
     }
@@ -142,9 +145,14 @@ fn print_wait_reasons(reasons: ChildStdout) {
 fn translate(arguments: &[String]) -> Result<Request, String> {
     let CommandLine { operands, options, switches } = parse_command_line(arguments)?;
     let [source, dir] = operands[..] else { return Err(USAGE.into()) };
-    let (locks, store) = source.split_once('/').ok_or(USAGE)?;
+    let (locks, store) = source.split_once('/').ok_or_else(|| {
+        format!(
+            "invalid source {}: expected the lock servers' addresses, a slash, and the store's addresses",
+            quoted(source)
+        )
+    })?;
     if options.contains(&"remount") {
-        return Err("the options of a mount cannot be changed; unmount it, then mount it again".into());
+        return Err("yfs does not support remount; to change a mount's options, unmount it and mount it again".into());
     }
 
     // `mount -s` asks to ignore unknown options.
@@ -200,7 +208,9 @@ fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<Str
                 let is_accepted = needs_no_action(option) || ignores_unknown;
                 if !is_accepted {
                     let (plain, own) = (MOUNT_OPTIONS.join(", "), OWN_OPTIONS.join("=, "));
-                    return Err(format!("unknown option {option}; write {plain}, at-boot, log=, {own}="));
+                    return Err(format!(
+                        "unknown option {option}; the supported options are {plain}, at-boot, log=, {own}="
+                    ));
                 }
             }
         }

@@ -15,13 +15,15 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 async fn remove(flags: AccessFlags) -> Result<ExitCode, String> {
     let (endpoints, tls) = flags.store()?;
     let members = Copies::new(&endpoints, tls.clone()).refresh().await?;
-    let (primary, _) =
-        members.into_iter().find(|(member, _)| member.is_primary).ok_or("no primary of the store answered")?;
-    let store = StoreClient::new(endpoints, tls).ok_or("no store was given")?;
+    let (primary, _) = members
+        .into_iter()
+        .find(|(member, _)| member.is_primary)
+        .ok_or("the store has no active primary; check 'yfs status', and start a majority of its members")?;
+    let store = StoreClient::new(endpoints, tls).ok_or("no store addresses; pass --store or set YFS_STORE")?;
     for mount in &primary.mounts {
         let remove = Command::Remove { locks: primary.locks, session: mount.session };
         store.execute(&remove).await.map_err(|error| error.to_string())?;
-        PROGRAM.print(&format!("removed {}\n", mount.place));
+        PROGRAM.print(&format!("removed the mount at {}\n", mount.place));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -19,6 +19,7 @@ use super::flags::{RestoreFlags, StoreFlags};
 use super::progress::Progress;
 use crate::model::change::ExtentId;
 use crate::model::limits::BLOCK_BYTES;
+use crate::plural::counted;
 use crate::store::database::{self, Database, FILE};
 use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
@@ -40,7 +41,7 @@ pub(super) fn run(flags: RestoreFlags) -> ExitCode {
     rsm_service::make_new_files_private();
     match restore(&flags.backup, &settings) {
         Ok(outcome) => outcome.print(),
-        Err(error) => PROGRAM.complain(&format!("{} cannot be restored: {error}", flags.backup.display())),
+        Err(error) => PROGRAM.complain(&format!("cannot restore {}: {error}", flags.backup.display())),
     }
 }
 
@@ -48,9 +49,13 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
     let _lock = backup::lock_to_read(backup)?;
     let dir = std::path::absolute(&settings.data_dir)?.components().collect::<std::path::PathBuf>();
     if fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(format!("{} is not empty; name a new data directory", dir.display()).into());
+        return Err(format!(
+            "the data directory {} is not empty; set --data-dir to a new or empty directory",
+            dir.display()
+        )
+        .into());
     }
-    let parent = dir.parent().ok_or("the data directory has no parent")?;
+    let parent = dir.parent().ok_or("--data-dir must not be the root directory")?;
     daemon::files::create_dir(parent, 0o755)?;
     // Only this command uses the name, so it has at most the remains of an earlier attempt.
     let work = dir.with_added_extension("yfs-restore");
@@ -58,7 +63,12 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     daemon::files::create_dir(&work, 0o700)?;
     let made = make(backup, &work, settings).and_then(|outcome| {
-        let problem = |error| format!("{}: {error}; if it is a mount point, name a directory in it", dir.display());
+        let problem = |error| {
+            format!(
+                "cannot create {}: {error}; if it is a mount point, set --data-dir to a directory inside it",
+                dir.display()
+            )
+        };
         fs::rename(work.join("member"), &dir).map_err(problem)?;
         File::open(parent)?.sync_all()?;
         Ok(outcome)
@@ -76,12 +86,12 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     if let Some(damage) = &contents.damage {
         // The salvage always creates a root directory, so one inode does not count as a result.
         if contents.saved.is_none() && image.totals.inodes <= 1 {
-            return Err(format!("{FILE}: {damage}, and no file can be read").into());
+            return Err(format!("{FILE}: {damage}, and no files can be recovered; use another backup").into());
         }
         if contents.has_gaps {
-            problems.insert(0, format!("{FILE}: {damage}; rows are lost"));
+            problems.insert(0, format!("{FILE}: {damage}; some files may be lost"));
         } else {
-            PROGRAM.warn(&format!("{FILE}: {damage}; nothing is lost"));
+            PROGRAM.warn(&format!("{FILE}: {damage}, but nothing was lost"));
         }
     }
 
@@ -104,10 +114,10 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
 
     let problems = [problems, contents.name_files(&lost)?, contents.problems].concat();
     let summary = format!(
-        "restored {} files into {}{}; start member {}, then add the others with 'yfs members add'",
-        saved.totals.inodes,
+        "restored {} into {}{}; start member {}, then add the others with 'yfs members add'",
+        counted(saved.totals.inodes, "file"),
         data_dir.display(),
-        if problems.is_empty() { "" } else { ", with the damage above" },
+        if problems.is_empty() { "" } else { ", with the damage listed above" },
         settings.member
     );
     Ok(Outcome { problems, summary })

@@ -10,6 +10,7 @@ use crate::client::copies::Copies;
 use crate::client::member::Report;
 use crate::model::limits::SPACE_BYTES;
 use crate::model::service::{Details, MountStatus, StoreStatus};
+use crate::plural::counted;
 
 /// Asks all members for their state, and prints it as text or JSON. Fails if no member answers.
 pub(super) async fn run(flags: StatusFlags) -> ExitCode {
@@ -25,7 +26,7 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     for (endpoint, answer) in answers {
         match answer {
             Ok(status) => members.push((endpoint.to_string(), status)),
-            Err(problem) => silent.push(format!("member at {endpoint}: does not answer ({problem})\n")),
+            Err(problem) => silent.push(format!("member at {endpoint}: not responding ({problem})\n")),
         }
     }
 
@@ -35,7 +36,10 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         if !flags.json {
             PROGRAM.print(&silent.concat());
         }
-        return PROGRAM.complain("no member of the store answered");
+        return PROGRAM.complain(
+            "cannot reach any member of the store; check that the members are running, and check --store and the TLS \
+             flags",
+        );
     };
 
     if flags.json {
@@ -108,12 +112,12 @@ fn print_member(endpoint: &str, (status, details): &Report) {
     let missing = if let Some(details) = details
         && let Some(bytes) = details.copied_bytes
     {
-        format!(", copies the database and then extents from the others ({} MiB so far)", bytes >> 20)
+        format!(", copying the database from another member ({} MiB so far)", bytes >> 20)
     } else {
         match status.missing_extents {
             Some(0) => String::new(),
-            Some(missing) => format!(", copies {missing} extents from the others"),
-            None => ", has not compared its extents yet".into(),
+            Some(missing) => format!(", copying {} from other members", counted(missing, "extent")),
+            None => ", has not checked for missing extents yet".into(),
         }
     };
     let free_gib = status.free_bytes >> 30;
@@ -124,7 +128,9 @@ fn print_member(endpoint: &str, (status, details): &Report) {
 fn print_file_system(newest: &Report) {
     let (status, _) = newest;
     if !status.is_primary {
-        PROGRAM.print("no primary serves: all operations that change or read the store wait\n");
+        PROGRAM.print(
+            "no active primary: reads and writes are blocked until a majority of the members can reach each other\n",
+        );
     }
     for mount in &status.mounts {
         PROGRAM.print(&format!("mounted at {}\n", mount.place));
@@ -137,12 +143,12 @@ fn print_file_system(newest: &Report) {
 
 fn print_space_with_database(details: &Details) {
     if let Some(bucket) = &details.bucket {
-        PROGRAM.print(&format!("new data of large files goes to {}\n", bucket.address));
+        PROGRAM.print(&format!("new data in large files is stored in {}\n", bucket.address));
     }
     let totals = details.totals;
     PROGRAM.print(&format!(
-        "{} files; names and small files: {} MiB in a database of {} MiB; large files: {} MiB in extents of {} MiB\n",
-        totals.inodes,
+        "{}; metadata and small files: {} MiB (database: {} MiB); large files: {} MiB (extents: {} MiB)\n",
+        counted(totals.inodes, "file"),
         totals.object_bytes >> 20,
         details.database_bytes >> 20,
         totals.used_bytes >> 20,
@@ -153,10 +159,10 @@ fn print_space_with_database(details: &Details) {
 fn print_space_without_database(status: &StoreStatus) {
     let (memory, disk) = (status.used.memory >> 20, status.used.disk >> 20);
     PROGRAM.print(&format!(
-        "names and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
+        "metadata and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
         SPACE_BYTES >> 20
     ));
-    PROGRAM.print("'yfs upgrade' removes the limit of the memory\n");
+    PROGRAM.print("run 'yfs upgrade' to remove the memory limit\n");
 }
 
 /// The details of a report, if the store has a database (format 2). Only such a store has an id.

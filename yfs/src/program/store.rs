@@ -12,7 +12,7 @@ use crate::store::server;
 pub(super) async fn run(flags: StoreFlags) -> ExitCode {
     // The flag and the key are unknown, and so rejected. An ignored variable would suggest that rules protect the files.
     if std::env::var_os("YFS_STORE_ACCESS_RULES").is_some_and(|rules| !rules.is_empty()) {
-        return PROGRAM.complain("yfs has no access rules, so unset YFS_STORE_ACCESS_RULES");
+        return PROGRAM.complain("yfs does not support access rules; unset YFS_STORE_ACCESS_RULES");
     }
     let own = |table: &CommonSettings| Ok((flags.credentials.read()?, BootstrapPolicy::new(table)?));
     match PROGRAM.resolve(flags.settings, flags.config, own) {

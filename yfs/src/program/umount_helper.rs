@@ -49,10 +49,11 @@ pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
     let problem = match mount.arg(dir).stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) => format!("mount: {error}"),
+        Err(error) => format!("cannot run mount: {error}"),
     };
     Err(format!(
-        "umount will not wait for the last changes: {problem}; run 'sync {}' before you unmount",
+        "cannot register the umount helper ({problem}), so umount will not wait for unsaved changes; run 'sync {}' \
+         before you unmount",
         dir.display()
     ))
 }
@@ -95,7 +96,7 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
 
     // Unlike the system call, umount(8) also updates its own table. With `--internal-only`, it starts no helper.
     let status = Command::new("umount").arg("--internal-only").args(flags).arg("--").arg(dir).status();
-    let status = status.map_err(|error| format!("umount: {error}"))?;
+    let status = status.map_err(|error| format!("cannot run umount: {error}"))?;
     let code = ExitCode::from(status.code().and_then(|code| code.try_into().ok()).unwrap_or(EXIT_FAILED));
     if is_forced {
         return Ok(code);
@@ -121,7 +122,7 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
         // With `NOTCONN`, the process of the mount has ended before, so there is nothing to wait for.
         Ok(()) | Err(Errno::NOTCONN) => Ok(code),
         Err(error) => Err(format!(
-            "{} is {}, but its last changes may not be stored ({error}); see the log of the mount",
+            "{} is {}, but its last changes may not have been stored: {error}; check the mount's log",
             dir.display(),
             if status.success() { "unmounted" } else { "still mounted" }
         )),

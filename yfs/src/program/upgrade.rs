@@ -8,9 +8,7 @@ use super::flags::AccessFlags;
 
 pub(super) async fn run(flags: AccessFlags) -> ExitCode {
     match Box::pin(upgrade(&flags)).await {
-        Ok(()) => PROGRAM.print(
-            "the store keeps names and small files in a database\nmounts replay their changes after an outage\n",
-        ),
+        Ok(()) => PROGRAM.print("the store now uses the current format, with a database and replays after an outage\n"),
         Err(line) => PROGRAM.complain(&line),
     }
 }

@@ -61,11 +61,10 @@ impl CatchUp {
                 let copied = self.copy_from(&source, marker).await;
                 drop(self.files.set_copy(None));
                 if let Err(error) = database::remove(&self.files.path(COPY)) {
-                    tracing::warn!(%error, "an unused copy of the database cannot be removed");
+                    tracing::warn!(%error, "cannot remove an unused copy of the database");
                 }
-                is_copied = copied
-                    .inspect_err(|line| tracing::warn!("the database of {source} cannot be copied: {line}"))
-                    .is_ok();
+                is_copied =
+                    copied.inspect_err(|line| tracing::warn!("cannot copy the database from {source}: {line}")).is_ok();
                 if is_copied {
                     break;
                 }
@@ -90,11 +89,13 @@ impl CatchUp {
     async fn copy_from(&self, source: &Endpoint, marker: Marker) -> Result<(), String> {
         let member = Member::dial(source, self.tls.as_ref(), DIAL_TIMEOUT).await.map_err(|error| error.to_string())?;
         let reader = Reader::of_checkpoints(member, marker).await?;
-        tracing::warn!("copying the database of {source}, because this member lacks older changes");
+        tracing::warn!(
+            "copying the database from {source}, because this member is too far behind to catch up from the log"
+        );
         *self.copied_bytes.lock() = 0;
         let copied = self.copy_rounds(&reader).await;
         reader.end().await;
-        copied.inspect(|()| tracing::warn!(bytes = *self.copied_bytes.lock(), "the copy of the database has ended"))
+        copied.inspect(|()| tracing::warn!(bytes = *self.copied_bytes.lock(), "finished copying the database"))
     }
 
     /// Copies rounds into a new database and offers it to the replica, until the replica needs no copy. Returns an
@@ -142,7 +143,7 @@ impl CatchUp {
             let is_late = advanced_at.elapsed() > READER_IDLE_MAX / 2;
             let Some(wanted) = self.files.wanted() else { return Ok(true) };
             if is_late {
-                return Err("the replica has not used the copy".into());
+                return Err("this member did not switch to the copy in time".into());
             }
 
             if !copied.includes(wanted) {

@@ -92,7 +92,7 @@ impl Database {
 
 impl Checkpoint {
     fn verified(&self, key: &[u8], stored: &[u8]) -> Bytes {
-        value_of(key, stored).unwrap_or_else(|| self.fail("a row has a wrong checksum"))
+        value_of(key, stored).unwrap_or_else(|| self.fail("a row has a bad checksum"))
     }
 
     fn fail(&self, problem: impl Display) -> ! {
@@ -143,7 +143,7 @@ pub(crate) fn scan(path: &Path, mut visit: impl FnMut(Option<Row>) -> io::Result
         Found::Page(..) => Ok(()),
         Found::Row(key, stored) => {
             let value = value_of(key, stored);
-            damage = damage.take().or_else(|| value.is_none().then(|| io::Error::other("a row has a wrong checksum")));
+            damage = damage.take().or_else(|| value.is_none().then(|| io::Error::other("a row has a bad checksum")));
             visit(value.map(|value| (Bytes::copy_from_slice(key), value)))
         }
         Found::Damage(error) => {
@@ -172,8 +172,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 
 pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
     format!(
-        "the database {} cannot be read: {problem}; if it is damaged, move it away and start the member, which \
-         then copies it from another one; without another member, restore a backup",
+        "cannot read the database {}: {problem}; if it is damaged, move it aside and restart the member to fetch a \
+         new copy, or restore a backup if this is the only member",
         path.display()
     )
 }

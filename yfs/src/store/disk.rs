@@ -142,7 +142,7 @@ impl Files {
         let own = self.loaded().own.as_ref().map(|own| own.marker.id);
         if let Some(id) = own.filter(|id| *id != new.marker.id) {
             let kept = self.path(&format!("state.{id:032x}"));
-            tracing::warn!("the database belongs to another file system; it is moved to {}", kept.display());
+            tracing::warn!("the database belongs to a different file system; moving it to {}", kept.display());
             fs::rename(self.path(FILE), kept)?;
         }
         new.database.rename(FILE)?;
@@ -250,7 +250,7 @@ impl Files {
         match write() {
             Ok(new) => self.install(new).map(drop),
             Err(error) => {
-                tracing::warn!(%error, "the database cannot be compacted");
+                tracing::warn!(%error, "cannot compact the database");
                 database::remove(&self.path(FIRST))
             }
         }
@@ -277,7 +277,11 @@ impl MemberDisk {
             let written =
                 std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("it may be damaged")));
             if let Err(error) = written {
-                stop(&format!("the database {} cannot be written: {error}", writer.path(FILE).display()));
+                stop(&format!(
+                    "cannot write to the database {}: {error}; check the disk and its free space, then restart the \
+                     member",
+                    writer.path(FILE).display()
+                ));
             }
         })?;
         Ok(MemberDisk { files, has_others, jobs, done })
@@ -313,8 +317,8 @@ impl Disk for MemberDisk {
             drop(offered);
             if !self.has_others {
                 return Err(format!(
-                    "{} is missing, too old or from another file system, and there is no other member; put the \
-                     right file back, or restore a backup",
+                    "{} is missing, outdated or from a different file system, and there is no other member to copy it \
+                     from; put the correct file back, or restore a backup",
                     self.files.path(FILE).display()
                 ));
             }

@@ -97,7 +97,13 @@ impl ExtentDir {
 
     /// Returns an error if further extents would take the space that the member needs for its snapshots.
     pub(crate) fn check_room(&self) -> io::Result<()> {
-        let problem = || format!("less than {} MiB are free in {}", FREE_MIN_BYTES >> 20, self.dir.display());
+        let problem = || {
+            format!(
+                "less than {} MiB is free in {}; free up space on that disk",
+                FREE_MIN_BYTES >> 20,
+                self.dir.display()
+            )
+        };
         if self.free_bytes() < FREE_MIN_BYTES {
             Err(io::Error::new(io::ErrorKind::StorageFull, problem()))
         } else {
@@ -138,7 +144,7 @@ impl ExtentDir {
         };
         // The file stays until a copy replaces it, because its other blocks may be needed.
         if was_present && self.present.lock().remove(&extent) {
-            tracing::error!(%extent, %error, "an extent cannot be read; it is copied from another member");
+            tracing::error!(%extent, %error, "cannot read an extent; fetching a new copy from another member");
             self.losses.fetch_add(1, Ordering::Relaxed);
         }
         None
@@ -169,7 +175,7 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
         file.read_exact_at(&mut found, (size - LABEL_BYTES) as u64)?;
         let (id, checksum) = found.split_at(LABEL_BYTES - CHECKSUM_BYTES);
         if crc32c::crc32c(id).to_le_bytes() == checksum && label(extent) != found {
-            return Err(io::Error::other("its file has the data of another extent"));
+            return Err(io::Error::other("its file contains a different extent's data"));
         }
     }
     let count = (count as usize).min(blocks.saturating_sub(first));

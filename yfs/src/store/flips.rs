@@ -93,7 +93,7 @@ impl Sample {
 
 /// `None` if the member would stop. Any other panic is passed on.
 fn unless_stopped<T>(read: impl FnOnce() -> T) -> Option<T> {
-    let is_stop = |line: &String| line.starts_with("the database ") && line.contains("cannot be read");
+    let is_stop = |line: &String| line.starts_with("cannot read the database ");
     match catch_unwind(AssertUnwindSafe(read)) {
         Err(panic) if !panic.downcast_ref().is_some_and(is_stop) => std::panic::resume_unwind(panic),
         result => result.ok(),
@@ -248,12 +248,12 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
         assert!(kept.iter().all(|ino| image.blocks(*ino, 0, 3) == original.blocks(*ino, 0, 3)));
         assert!(image.extents().map(|extent| Ino(extent.number)).eq(kept));
         // A file's name is its inode number, padded with zeros. One page must cost only a few of the 120 files.
-        let is_named = |ino: &Ino| lines.iter().any(|line| line.contains(&format!("0{ino}: it is left out")));
+        let is_named = |ino: &Ino| lines.iter().any(|line| line.contains(&format!("0{ino}: not restored")));
         assert!(lost.len() < 10 && lost.iter().all(is_named), "{lost:?}: {lines:?}");
         all_lines += &lines.concat();
     }
     // The rounds must cover each kind of loss: a file, a file's name, a directory's entries, and a directory's inode.
-    for loss in ["is left out", "/lost+found-", "entries are lost", "owner, permissions"] {
+    for loss in ["not restored", "/lost+found-", "entries are lost", "owner, permissions"] {
         assert!(all_lines.contains(loss), "{loss}");
     }
 }

@@ -164,7 +164,10 @@ impl StoreService for Service {
         self.upgrade_if_new().await?;
         // Before the upgrade, a member may have an older version, which would stop at the commands of a replay.
         if needs_replays && !self.has_replays().await? {
-            return Ok(vec![Err(Denial::Impossible("the store needs 'yfs upgrade'".into())); commands.len()]);
+            return Ok(vec![
+                Err(Denial::Impossible("the store uses an older format; run 'yfs upgrade' first".into()));
+                commands.len()
+            ]);
         }
 
         // Changes collect in memory until the next checkpoint, so a slow checkpoint slows the mounts down.
@@ -210,7 +213,7 @@ impl StoreService for Service {
     }
 
     async fn retired_check(self, _: Context) -> Result<Vec<String>, Refusal> {
-        Ok(vec!["this version of 'yfs check' is too old for the store: upgrade it".to_owned()])
+        Ok(vec!["this version of 'yfs check' is too old for the store; upgrade yfs on this host".to_owned()])
     }
 
     async fn status(self, _: Context) -> StoreStatus {
@@ -261,14 +264,14 @@ impl StoreService for Service {
     async fn allow_bootstrap(self, _: Context) -> Result<(), String> {
         // A member that is too busy gets the request again.
         if self.handle.visit(|store: &mut Store| store.bootstrap.consent()).await.unwrap_or(Ok(false))? {
-            tracing::warn!("an operator allows this member to create a store");
+            tracing::warn!("an operator ran 'yfs init', so this member may create a new store");
         }
         Ok(())
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {
         if !self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
-            return Ok(Err("the store has no database; run 'yfs upgrade' first".into()));
+            return Ok(Err("the store uses an older format; run 'yfs upgrade' first".into()));
         }
         let view = self.handle.status().view.clone().ok_or(Refusal::Unavailable)?;
         let change = match change {
@@ -286,7 +289,7 @@ impl StoreService for Service {
         };
         match self.handle.change(change.clone()).await {
             Ok(view) => {
-                tracing::warn!(view, ?change, "an operator changed the members");
+                tracing::warn!(view, ?change, "an operator changed the store's membership");
                 Ok(Ok(()))
             }
             Err(ChangeError::NotPrimary { hint }) => Err(Refusal::NotPrimary { hint }),
@@ -366,7 +369,7 @@ impl Service {
             if self.unconnected_member().is_some() && self.handle.view_age() < CONNECT_MAX {
                 return Err(Refusal::Unavailable);
             }
-            tracing::warn!("the store keeps an older format until 'yfs upgrade': {reason}");
+            tracing::warn!("the store will use an older format until you run 'yfs upgrade': {reason}");
         }
         Ok(())
     }
@@ -388,7 +391,7 @@ impl Service {
         // names a state, and a witness lacks the data.
         if let Some(witness) = slots.iter().find(|slot| slot.kind == Kind::Witness) {
             return Ok(Err(format!(
-                "member {} is a witness, and a store with a database can have none",
+                "member {} is a witness, but the current store format requires every member to be a full replica",
                 witness.member
             )));
         }
@@ -396,7 +399,9 @@ impl Service {
         let began = Instant::now();
         while let Some(member) = self.unconnected_member() {
             if began.elapsed() >= WAIT_MAX {
-                return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
+                return Ok(Err(format!(
+                    "member {member} is not connected, or runs an older version of yfs; start or upgrade it"
+                )));
             }
             sleep(LOOK).await;
         }

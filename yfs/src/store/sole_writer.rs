@@ -31,7 +31,8 @@ impl Writer {
     /// Returns an error unless this store is the only one that uses the directory. Also renews the note, and returns
     /// whether that has succeeded. A full bucket refuses the note, and must not stop deletions.
     pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<bool, String> {
-        let progress = async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member has ended");
+        let progress =
+            async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member is shutting down");
         let note = bucket.read_note(WRITER).await?;
         let (_, last_op) = progress().await?;
         // This proves that no successor has written the note, and commits an op after `last_op`.
@@ -61,8 +62,8 @@ impl Writer {
 /// Explains the object [`SHARED`].
 pub(crate) fn shared_line(bucket: &Bucket) -> String {
     format!(
-        "two copies of this store have used the bucket {}, so neither deletes objects; when you have given up \
-         the other copy, delete the object '{SHARED}' beside the object 'id'",
+        "two copies of this store have used the bucket {}, so both have stopped deleting objects; retire one copy, \
+         then delete the object '{SHARED}', which is next to the object 'id'",
         bucket.address
     )
 }

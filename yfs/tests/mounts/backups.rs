@@ -42,7 +42,7 @@ fn restore(backup: &Path) -> (Cluster, (i32, String)) {
 #[track_caller]
 fn assert_names_only(result: &(i32, String), path: &str) {
     let named: Vec<_> = result.1.lines().filter(|line| line.starts_with('/')).collect();
-    let expected = format!("{path}: a part of its data is missing or damaged");
+    let expected = format!("{path}: some of its data is missing or damaged");
     assert!(result.0 == 1 && named == [expected], "{result:?}");
 }
 
@@ -89,7 +89,7 @@ fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup()
 
     assert_names_only(&verify(&backup), "/7");
     let repaired = back_up(&cluster, &backup);
-    assert!(repaired.0 == 0 && repaired.1.contains("1 of 20 extents were new"), "{repaired:?}");
+    assert!(repaired.0 == 0 && repaired.1.contains("copied 1 of 20 extents"), "{repaired:?}");
     assert_eq!(verify(&backup), (0, "no errors\n".into()));
 }
 
@@ -194,7 +194,7 @@ fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
     flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
     let (restored, result) = restore(&backup);
     assert_has(&restored.mount(1), 0..40);
-    assert!(result.0 == 0 && result.1.contains("nothing is lost"), "{result:?}");
+    assert!(result.0 == 0 && result.1.contains("nothing was lost"), "{result:?}");
     assert_eq!((verify(&backup).0, back_up(&cluster, &backup).0, verify(&backup).0), (1, 0, 0));
 }
 
@@ -262,7 +262,7 @@ fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
     }
     assert_eq!(back_up(&newer, &backup).0, 0);
     let refusal = back_up(&older, &backup);
-    assert!(refusal.0 == 2 && refusal.1.contains("its backup is newer than the store"), "{refusal:?}");
+    assert!(refusal.0 == 2 && refusal.1.contains("backup is newer than the store"), "{refusal:?}");
     assert_eq!(fs::read(restore(&backup).0.mount(1).join("new")).expect("read"), [99]);
 }
 

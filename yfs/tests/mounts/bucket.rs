@@ -101,7 +101,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     let wrong = cluster.dir().join("wrong");
     fs::write(&wrong, "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=wrong").expect("written");
     expect(set("s3://test/a", &["--bucket-credentials", &wrong.to_string_lossy()]), "403");
-    expect(set("s3://test/a", &[]), "new data of large files goes to s3://test/a");
+    expect(set("s3://test/a", &[]), "new data in large files is stored in s3://test/a");
     expect(set("s3://test/b", &[]), "only the endpoint and the region can change");
     let (members, locks) = cluster.addresses();
     let mut keyless = yfs_command();
@@ -109,7 +109,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
         .env_remove("YFS_BUCKET_CREDENTIALS")
         .args(["mount", "--locks", locks, "--store", members])
         .arg(cluster.mount(1));
-    expect(String::from_utf8_lossy(&keyless.output().expect("it ends").stderr).into(), "needs --bucket-credentials");
+    expect(String::from_utf8_lossy(&keyless.output().expect("it ends").stderr).into(), "pass --bucket-credentials");
 
     let (one, other) = (Mount::start(&cluster, "one", &["--lease", "2"]), Mount::start(&cluster, "other", &[]));
     wait_until("the primary has left its note", || objects.names().iter().any(|name| name.ends_with("/writer")));
@@ -137,7 +137,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
     let id = marks.iter().find(|name| name.ends_with("/id")).expect("the mark");
     objects.delete(id);
-    expect(cluster.ask(&["check", "--data"]), &format!("lacks the object {id}, which marks it"));
+    expect(cluster.ask(&["check", "--data"]), &format!("marker object {id} is missing"));
     objects.put(id, b"yfs".into());
     objects.put(object, vec![0; MIB as usize]);
     expect(cluster.ask(&["check", "--data"]), "is missing or damaged in the bucket");
@@ -169,7 +169,7 @@ fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
         assert_eq!(read.join().expect("it ends").map_err(|error| error.raw_os_error()), Err(Some(libc::EIO)));
     });
     let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
-    wait_until("the log names the cause", || log().contains("changes wait: the bucket s3://test"));
+    wait_until("the log names the cause", || log().contains("retrying: the bucket s3://test"));
     link.set_cut(true);
     kill_process(pid, Signal::CONT).expect("resumed");
     std::thread::sleep(Duration::from_secs(1));

@@ -27,9 +27,9 @@ fn variables_are_read_as_env_files_leave_them() {
     let members = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let [first, second] = members.each_ref().map(|member| member.local_addr().expect("an address").to_string());
     let line = status(&format!("\"{first},{second}\"\r\n"), "");
-    assert!(line.contains(&format!("member at {second}: does not answer")), "{line}");
+    assert!(line.contains(&format!("member at {second}: not responding")), "{line}");
     let line = status("", "");
-    assert!(line.contains("use --store or the variable YFS_STORE"), "{line}");
+    assert!(line.contains("pass --store or set YFS_STORE"), "{line}");
     let line = status("127.0.0.1;1", "");
     assert!(line.contains("the variable YFS_STORE: ") && line.contains("';'"), "{line}");
     let line = status(&first, "/x.key");
@@ -68,7 +68,7 @@ fn empty_members_create_a_store_only_for_init() {
     wait_until("the member names the command", || {
         std::fs::read_to_string(log(1)).is_ok_and(|text| text.contains("run 'yfs init'"))
     });
-    for expected in ["created the store\n", "the store exists already\n"] {
+    for expected in ["created the store\n", "the store already exists\n"] {
         let ended = yfs_command().args(["init", "--store", &format!("{first},{second}")]).output().expect("yfs runs");
         assert!(ended.status.success() && ended.stdout == expected.as_bytes(), "{ended:?}");
     }

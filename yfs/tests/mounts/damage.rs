@@ -175,13 +175,13 @@ fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
     }
     let address = free_address(cluster.addresses().0.split(':').next().expect("a host"));
     let refusal = cluster.ask(&["members", "replace", "3", &address]);
-    assert!(refusal.contains("no other running member has 2 extents of 2 files"), "{refusal}");
+    assert!(refusal.contains("no other running member has a copy of 2 extents in 2 files"), "{refusal}");
     let mut remove = yfs_command();
     remove.args(["members", "remove", "3", "--store", cluster.addresses().0]).stderr(Stdio::piped());
     let mut remove = Process(remove.spawn().expect("yfs starts"));
     // It waits or refuses, depending on whether the members have compared their extents since.
     let mut lines = BufReader::new(remove.0.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains("waiting until member") || line.contains("no other running member")));
+    assert!(lines.any(|line| line.contains("waiting for member") || line.contains("no other running member")));
     drop(remove);
     wait_until("the flag replaces it", || {
         cluster.ask(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")

@@ -51,7 +51,7 @@ pub(crate) fn assert_has_old_files(cluster: &Cluster) {
 }
 
 fn upgrade(cluster: &Cluster) {
-    let expected = "the store keeps names and small files in a database\nmounts replay their changes after an outage\n";
+    let expected = "the store now uses the current format, with a database and replays after an outage\n";
     assert_eq!(cluster.ask(&["upgrade"]), expected);
     wait_until("the database exists", || cluster.dir().join("store-1/state.redb").exists());
 }
@@ -163,7 +163,7 @@ fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
     fs::remove_dir_all(one.join("removed")).expect("removed");
     write_files(&one.join("missed"), 1500);
     let log = |id: u8| fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read");
-    let copies = |id: u8| log(id).matches("the copy of the database has ended").count();
+    let copies = |id: u8| log(id).matches("finished copying the database").count();
     let (is_over, mut members) = (AtomicBool::new(false), Vec::new());
     let rounds = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
@@ -171,7 +171,7 @@ fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
             rounds.map(|round| write_files(&one.join(format!("load-{round}")), 5)).count()
         });
         let killed = cluster.start_member(3);
-        wait_until("member 3 begins a copy", || log(3).contains("copying the database"));
+        wait_until("member 3 begins a copy", || log(3).contains("copying the database from"));
         drop(killed);
         members.push(cluster.start_member(3));
         wait_until("member 3 has a copy", || copies(3) > 0);

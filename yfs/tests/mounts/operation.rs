@@ -45,7 +45,7 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     let first = cluster.addresses().0;
     write(0);
     change(first, &["add", "2", &second], "start it there");
-    change(first, &["remove", "1"], "member 2 does not answer");
+    change(first, &["remove", "1"], "member 2 is not responding");
     write(1);
     let _second = cluster.start_member_of(2, &format!("1={first},2={second}"));
     change(first, &["add", "3", &third], "start it there");
@@ -53,9 +53,9 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     write(2);
     change(first, &["add", "4", &fourth], "start it there");
     let _fourth = cluster.start_member_of(4, &format!("{all},4={fourth}"));
-    change(first, &["remove", "1"], "member 1 is removed");
+    change(first, &["remove", "1"], "removed member 1");
     write(3);
-    assert!(ask(&second, &["members", "replace", "3", &moved]).contains("still serves"));
+    assert!(ask(&second, &["members", "replace", "3", &moved]).contains("is still running"));
     drop(lost);
     fs::remove_dir_all(cluster.dir().join("store-3")).expect("the host is lost");
     change(&second, &["replace", "3", &fourth], "member 4 has the address");
@@ -63,7 +63,7 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     change(&second, &["replace", "3", &moved], "nothing changed");
     let _moved = cluster.start_member_of(3, &format!("2={second},3={moved},4={fourth}"));
     write(4);
-    change(&second, &["remove", "2"], "member 2 is removed");
+    change(&second, &["remove", "2"], "removed member 2");
     write(5);
     for number in 0..6 {
         assert!(fs::read(cluster.mount(2).join(number.to_string())).expect("read") == random_bytes(number, SIZE));
@@ -82,7 +82,7 @@ fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() 
     let second = new_address(&cluster);
     wait_until("it is added", || cluster.ask(&["members", "add", "2", &second]).contains("start it there"));
     let _second = cluster.start_member_of(2, &format!("1={},2={second}", cluster.addresses().0));
-    wait_until("the first is removed", || cluster.ask(&["members", "remove", "1"]).contains("member 1 is removed"));
+    wait_until("the first is removed", || cluster.ask(&["members", "remove", "1"]).contains("removed member 1"));
     store(&cluster.mount(1).join("file"), &random_bytes(0, SIZE)).expect("stored");
     cluster.signal("mount 1", Signal::KILL);
 }
@@ -144,7 +144,7 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     let member = cluster.start_member(1);
     open.write_all_at(b"late", 0).unwrap_or_default();
     let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
-    wait_until("the old mount is refused", || log().contains("the store has another file system now"));
+    wait_until("the old mount is refused", || log().contains("now holds a different file system"));
     assert_eq!((&cluster.status()["mounts"], &*cluster.check()), (&serde_json::json!([]), "no errors\n"));
     cluster.signal("mount 1", Signal::KILL);
     drop((open, member));

@@ -219,6 +219,6 @@ fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
     (1..=3).for_each(|member| damage(member, 2));
     let report = cluster.ask(&["check", "--data"]);
     let lost = format!("inode {ino}: no good copy of extent {} was found\n", names[2].display());
-    assert!(report.starts_with(&lost) && report.contains("1 copies of extents were missing"), "{report}");
+    assert!(report.starts_with(&lost) && report.contains("found 1 missing or damaged extent replica;"), "{report}");
     wait_until("the removed copy is back", || is_whole(0));
 }

@@ -33,7 +33,14 @@ pub(crate) fn walk_rows(file: &File, visit: Visitor<'_>) -> io::Result<()> {
 
 pub(super) fn header(file: &File) -> io::Result<[u8; HEADER_BYTES]> {
     let mut header = [0; HEADER_BYTES];
-    file.read_exact_at(&mut header, 0).map(|()| header)
+    read_at(file, &mut header, 0).map(|()| header)
+}
+
+fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+    file.read_exact_at(bytes, offset).map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::UnexpectedEof => io::Error::new(kind, "the database file is truncated"),
+        _ => error,
+    })
 }
 
 /// Visits the leaves of the program's tables that may have keys in this range, or all of them.
@@ -104,7 +111,7 @@ pub(super) fn walk(
 /// `None` if the page is lost.
 fn read_page(file: &File, link: Link, widths: Widths, visit: Visitor<'_>) -> io::Result<Option<Vec<u8>>> {
     let mut page = vec![0; link.bytes];
-    if let Err(error) = file.read_exact_at(&mut page, link.offset) {
+    if let Err(error) = read_at(file, &mut page, link.offset) {
         visit(Found::Damage(error))?;
         return Ok(None);
     }

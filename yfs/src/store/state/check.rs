@@ -97,7 +97,7 @@ impl Checker {
         };
         match postcard::from_bytes::<ExtentUse>(value) {
             Ok(counted) if counted.used == found => None,
-            _ => Some(format!("extent {extent} has {found} used blocks, but counts another number")),
+            _ => Some(format!("extent {extent}: the recorded number of used blocks is wrong, should be {found}")),
         }
     }
 
@@ -119,7 +119,7 @@ impl Checker {
                 *named = Named { names: named.names + 1, kind, parent: ino };
                 let seen = self.inodes.last_mut().filter(|seen| seen.ino == ino);
                 let Some(directory) = seen.and_then(|seen| seen.directory.as_mut()) else {
-                    return Some(format!("inode {ino} has an entry, but is not a directory"));
+                    return Some(format!("inode {ino} contains a directory entry, but is not a directory"));
                 };
                 directory.entries += 1;
                 directory.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
@@ -133,10 +133,10 @@ impl Checker {
             (Part::Attribute(_), Some(Object::Attribute(_)))
             | (Part::Ranges, Some(Object::Ranges(_)))
             | (Part::Block(_), Some(Object::Block(_))) => {}
-            _ => return Some(format!("inode {ino}: a part has the wrong type")),
+            _ => return Some(format!("inode {ino}: a database row has the wrong type")),
         }
         let exists = self.inodes.last().is_some_and(|seen| seen.ino == ino) || self.dying.contains(&ino);
-        (!exists).then(|| format!("inode {ino} does not exist, but a part of it does"))
+        (!exists).then(|| format!("inode {ino} does not exist, but still has rows in the database"))
     }
 
     /// The extents that files refer to, each with one of these files.
@@ -149,11 +149,13 @@ impl Checker {
         let Checker { inodes, mut named, extents, mut problems, .. } = self;
         let wrong = inodes.iter().filter_map(|seen| problem_of(seen, named.remove(&seen.ino)));
         problems.extend(wrong.take(PROBLEMS_MAX));
-        let absent = |(ino, named): (&Ino, &Named)| format!("directory {}: an entry has no inode {ino}", named.parent);
+        let absent = |(ino, named): (&Ino, &Named)| {
+            format!("directory {}: an entry refers to missing inode {ino}", named.parent)
+        };
         problems.extend(named.iter().map(absent).take(PROBLEMS_MAX));
         let uncounted = extents.iter().filter(|(_, (_, blocks))| *blocks > 0);
         let uncounted =
-            uncounted.map(|(extent, (ino, _))| format!("inode {ino} uses extent {extent}, which counts as unused"));
+            uncounted.map(|(extent, (ino, _))| format!("inode {ino} uses extent {extent}, which is marked as unused"));
         problems.extend(uncounted.take(PROBLEMS_MAX));
         problems.truncate(PROBLEMS_MAX);
         problems
@@ -166,7 +168,7 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
     if let Some(named) = named
         && named.kind != kind
     {
-        return Some(format!("directory {}: an entry has no inode {ino} of its type", named.parent));
+        return Some(format!("directory {}: the entry for inode {ino} has the wrong file type", named.parent));
     }
     if let Some(directory) = &seen.directory {
         return problem_of_directory(seen, directory, named);
@@ -174,7 +176,7 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
 
     let names = named.map_or(0, |named| named.names);
     if links != names {
-        return Some(format!("inode {ino} has {names} names, but counts {links}"));
+        return Some(format!("inode {ino}: the link count is {links}, should be {names}"));
     }
     None
 }
@@ -192,19 +194,19 @@ fn problem_of_directory(seen: &Seen, directory: &Directory, named: Option<Named>
     }
 
     if names != 1 {
-        return Some(format!("directory {ino} has {names} names"));
+        return Some(format!("directory {ino} has {names} names, should have one"));
     }
     if ino != Ino::ROOT && named.map(|named| named.parent) != Some(parent) {
-        return Some(format!("directory {ino} names {parent} as its parent, which does not contain it"));
+        return Some(format!("directory {ino} is not in its recorded parent, directory {parent}"));
     }
     if entries != counted {
-        return Some(format!("directory {ino} has {entries} entries, but counts {counted}"));
+        return Some(format!("directory {ino}: the entry count is {counted}, should be {entries}"));
     }
 
     // The links of a directory are its name, its own ".", and the ".." of each subdirectory.
     let found = 2 + directories;
     if links != found {
-        return Some(format!("directory {ino} has {found} links, but counts {links}"));
+        return Some(format!("directory {ino}: the link count is {links}, should be {found}"));
     }
     None
 }

@@ -105,8 +105,8 @@ impl Application for Store {
 
     fn defers_bootstrap(&self) -> Option<&'static str> {
         self.bootstrap.awaits_operator().then_some(
-            "the data directories of all members are empty: for a new store, run 'yfs init'; if the store had data, \
-             check the volumes or run 'yfs restore' instead",
+            "every member's data directory is empty: for a new store, run 'yfs init'; if the store had data, check \
+             the volumes or run 'yfs restore' instead",
         )
     }
 

@@ -105,7 +105,7 @@ impl Salvage {
         // The directory for the orphans needs an unused inode number, even if the head is lost.
         self.head.next_ino = self.head.next_ino.max(self.found.last().map_or(0, |ino| ino.0 + 1));
         for (dir, name, entry) in self.name_orphans(&counts) {
-            losses.entry(entry.ino).or_insert_with(|| "its former name is lost".into());
+            losses.entry(entry.ino).or_insert_with(|| "its original name is lost".into());
             self.image.set(Key::new(dir, Part::Entry(name.clone())), Some(Object::Entry(entry)));
             paths.add(dir, name.clone(), entry.ino);
             self.entries.push((dir, name, entry));
@@ -123,7 +123,7 @@ impl Salvage {
                 self.entries.push((dir, name, entry));
             } else {
                 self.image.set(Key::new(dir, Part::Entry(name)), None);
-                losses.insert(entry.ino, "it is left out, because its inode or a part of its data is lost".into());
+                losses.insert(entry.ino, "not restored, because its inode or part of its data is lost".into());
             }
         }
     }
@@ -155,7 +155,7 @@ impl Salvage {
                 self.image.remove_inode(ino, usize::MAX);
                 self.found.remove(&ino);
             } else if is_torn {
-                losses.insert(ino, "it may lack extended attributes".into());
+                losses.insert(ino, "some extended attributes may be missing".into());
             }
         }
         losses
@@ -181,7 +181,7 @@ impl Salvage {
         }
         for dir in lost {
             self.create_directory(dir);
-            losses.insert(dir, "its owner, permissions and possibly entries are lost".into());
+            losses.insert(dir, "its owner, permissions and possibly some entries are lost".into());
         }
     }
 

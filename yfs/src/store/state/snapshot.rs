@@ -51,9 +51,11 @@ fn encode(value: &impl serde::Serialize, bytes: Vec<u8>) -> Vec<u8> {
 
 /// Reads a snapshot.
 pub(super) fn read(snapshot: &[u8]) -> Result<(Head, Image), String> {
-    let malformed = |error: postcard::Error| format!("the snapshot is malformed: {error}");
+    let malformed = |_: postcard::Error| "the snapshot is damaged";
     let Some(rest) = snapshot.strip_prefix(START) else {
-        return Err("this is not a snapshot of a yfs store, or a newer version has written it".into());
+        return Err("the snapshot is not from a yfs store, or was written by a newer version; check --data-dir, or \
+                    upgrade yfs"
+            .into());
     };
     let (head, mut rest) = postcard::take_from_bytes::<Head>(rest).map_err(malformed)?;
     let mut image = Image::default();
