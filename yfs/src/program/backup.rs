@@ -30,7 +30,7 @@ use tokio::time::sleep;
 use super::contents::Contents;
 use super::flags::BackupFlags;
 use super::progress::Progress;
-use super::{PROGRAM, check, verify_backup};
+use super::{PROGRAM, check, directories, verify_backup};
 use crate::client::bucket::ReadError;
 use crate::client::copies::Copies;
 use crate::client::primary::{Extents, StoreClient};
@@ -71,13 +71,13 @@ impl Outcome {
 
 pub(super) async fn run(flags: BackupFlags) -> ExitCode {
     PROGRAM.start_log("warn");
-    let outcome = match flags.verify {
-        true => {
-            verify_backup::verify(&flags.directory).map_err(|error| format!("{}: {error}", flags.directory.display()))
-        }
-        false => Box::pin(back_up(&flags)).await,
-    };
+    let outcome = if flags.verify { verify(&flags.directory) } else { Box::pin(back_up(&flags)).await };
     outcome.map_or_else(|line| PROGRAM.complain(&line), Outcome::print)
+}
+
+fn verify(dir: &Path) -> Result<Outcome, String> {
+    directories::require("the backup", dir)?;
+    verify_backup::verify(dir).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
 /// Keeps other commands from changing a complete backup.
@@ -91,6 +91,7 @@ pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
 }
 
 async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
+    directories::exists("the backup", &flags.directory)?;
     let ((endpoints, tls), store, dir) = (flags.access.store()?, flags.access.client()?, &flags.directory);
     let copies = Copies::new(&endpoints, tls);
     let id =
@@ -126,7 +127,8 @@ fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     }
     let id_line = format!("{id:032x}\n");
     let mut found = Vec::new();
-    file.read_to_end(&mut found)?;
+    // One more byte is enough to reject a longer file.
+    (&file).take(id_line.len() as u64 + 1).read_to_end(&mut found)?;
     let file_has_id = found == id_line.as_bytes();
 
     // The id in the database takes precedence, because it has a checksum and the id file has none.

@@ -13,6 +13,10 @@ use crate::client::credentials::Credentials;
 use crate::client::primary::StoreClient;
 use crate::model::change::{BucketAddress, Command};
 
+/// Longest bucket argument, endpoint or region in bytes. S3 allows 1,024 for an object's name, to which yfs adds up
+/// to 75.
+const TEXT_MAX_BYTES: usize = 900;
+
 pub(super) async fn run(flags: BucketFlags) -> ExitCode {
     let run = async {
         let (address, (endpoints, tls)) =
@@ -48,6 +52,12 @@ pub(super) async fn set(
 
 /// Validates the parts of an address from the command line. `bucket` is `s3://NAME` or `s3://NAME/PREFIX`.
 pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<BucketAddress, String> {
+    for (argument, text) in [("the bucket", bucket), ("--endpoint", endpoint), ("--region", region)] {
+        if text.len() > TEXT_MAX_BYTES {
+            return Err(format!("{argument} must be at most {TEXT_MAX_BYTES} bytes long, not {}", text.len()));
+        }
+    }
+
     let shown = quoted(bucket);
     let Some(path) = bucket.strip_prefix("s3://") else {
         return Err(format!("invalid bucket {shown}: expected s3://NAME or s3://NAME/PREFIX"));

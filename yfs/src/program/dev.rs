@@ -13,6 +13,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use super::flags::DevFlags;
 use super::mount::is_mounted;
 use super::{PROGRAM, bucket};
+use crate::model::change::BucketAddress;
 
 /// Longest wait until all mounts are usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,6 +22,9 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Sizes of the logs in MiB. A member writes its whole log at its first start.
 const LOCKS_LOG_MIB: u64 = 16;
 const STORE_LOG_MIB: u64 = 40;
+/// Largest file of addresses in bytes. It has at most ten lines.
+const ADDRESSES_MAX_BYTES: u64 = 4096;
+const COLON: &str = "--dir must not contain a colon, because colons separate the mount points in YFS_MOUNTS";
 
 /// The servers, and where the file system is.
 struct Dev {
@@ -30,6 +34,7 @@ struct Dev {
     locks: String,
     /// Addresses of the store's members.
     store: String,
+    bucket: Option<BucketAddress>,
 }
 
 /// Runs everything until a signal arrives or the command of `--exec` ends.
@@ -39,13 +44,17 @@ pub(super) async fn run(flags: DevFlags) -> ExitCode {
 
 async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     let mut signals = StopSignals::new()?;
+    let bucket = bucket_address(flags)?;
+    if flags.exec.is_some() && flags.dir.as_ref().is_some_and(|dir| dir.to_string_lossy().contains(':')) {
+        return Err(COLON.into());
+    }
     let dir = DataDir::new(&PROGRAM, "--dir", flags.dir.as_deref())?;
     if flags.dir.is_none() {
         // Other users of this host can then use the mounts, but not see the data beside them.
         let passable = std::fs::Permissions::from_mode(0o711);
         std::fs::set_permissions(dir.path(), passable).map_err(|error| format!("{}: {error}", dir.path().display()))?;
     }
-    let dev = Dev::new(dir.path(), flags)?;
+    let dev = Dev::new(dir.path(), flags, bucket)?;
     let mut processes = Processes::new(&dir)?;
     let result = dev.run(flags, &mut processes, &mut signals).await;
     // The mounts need the servers to write their last changes.
@@ -59,7 +68,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
 }
 
 impl Dev {
-    fn new(dir: &Path, flags: &DevFlags) -> Result<Self, String> {
+    fn new(dir: &Path, flags: &DevFlags, bucket: Option<BucketAddress>) -> Result<Self, String> {
         let mounts: Vec<PathBuf> = (1..=flags.mounts).map(|number| dir.join(number.to_string())).collect();
         for mount in &mounts {
             match std::fs::create_dir(mount) {
@@ -71,7 +80,7 @@ impl Dev {
         }
         let addresses = addresses(dir, 2 * flags.replicas)?;
         let (locks, store) = addresses.split_at(flags.replicas.into());
-        Ok(Dev { dir: dir.to_owned(), mounts, locks: locks.join(","), store: store.join(",") })
+        Ok(Dev { dir: dir.to_owned(), mounts, locks: locks.join(","), store: store.join(","), bucket })
     }
 
     async fn run(
@@ -92,7 +101,7 @@ impl Dev {
         }
         let exec = match &flags.exec {
             Some(command) => {
-                let mounts = std::env::join_paths(&self.mounts).map_err(|_| "--dir must not contain a colon")?;
+                let mounts = std::env::join_paths(&self.mounts).map_err(|_| COLON)?;
                 let mut exec = shell(command);
                 exec.env("YFS_MOUNTS", mounts).env("YFS_STORE", &self.store).env("LOCK_ENDPOINTS", &self.locks);
                 exec.env_remove(wire::credentials::VARIABLE);
@@ -107,9 +116,9 @@ impl Dev {
     }
 
     async fn set_bucket(&self, flags: &DevFlags) -> Result<(), String> {
-        let (Some(bucket), Some(endpoint)) = (&flags.bucket, &flags.endpoint) else { return Ok(()) };
+        let Some(address) = &self.bucket else { return Ok(()) };
         let members = self.store.split(',').filter_map(|address| address.parse().ok()).collect();
-        bucket::set(&bucket::address(bucket, endpoint, &flags.region)?, flags.credentials.read()?, members, None).await
+        bucket::set(address, flags.credentials.read()?, members, None).await
     }
 
     fn start_servers(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
@@ -185,6 +194,11 @@ impl Dev {
     }
 }
 
+fn bucket_address(flags: &DevFlags) -> Result<Option<BucketAddress>, String> {
+    let (Some(bucket), Some(endpoint)) = (&flags.bucket, &flags.endpoint) else { return Ok(None) };
+    bucket::address(bucket, endpoint, &flags.region).map(Some)
+}
+
 fn credentials(flags: &DevFlags) -> Option<String> {
     flags.credentials.bucket_credentials.as_ref().map(|source| format!("--bucket-credentials={}", source.display()))
 }
@@ -196,7 +210,9 @@ fn credentials(flags: &DevFlags) -> Option<String> {
 /// ports before its server starts or while it restarts.
 fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let file = dir.join("addresses");
-    if let Ok(text) = std::fs::read_to_string(&file) {
+    if file.exists() {
+        let text = wire::input::read_text(&file, ADDRESSES_MAX_BYTES);
+        let text = text.map_err(|problem| format!("{}: {problem}", file.display()))?;
         let addresses: Vec<String> = text.lines().map(str::to_owned).collect();
         if addresses.len() != usize::from(count) {
             let (dir, before) = (dir.display(), addresses.len() / 2);

@@ -6,6 +6,7 @@ mod bucket;
 mod check;
 mod contents;
 mod dev;
+mod directories;
 mod flags;
 mod init;
 mod losses;

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use wire::{Endpoint, Tls};
 
 use super::flags::MountFlags;
-use super::{PROGRAM, boot, umount_helper};
+use super::{PROGRAM, boot, directories, umount_helper};
 use crate::model::change::Place;
 use crate::mount::keeper::{Mount, MountSettings};
 use crate::mount::serving::{Changes, FileSystem};
@@ -53,6 +53,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let (store, store_tls) = flags.access.store()?;
     let directory = &flags.directory;
     detach_dead_mount(directory);
+    directories::require("the mount point", directory)?;
     let absolute = directory.canonicalize().map_err(|error| format!("{}: {error}", directory.display()))?;
     let _running = umount_helper::show_running(&absolute);
     let uname = rustix::system::uname();

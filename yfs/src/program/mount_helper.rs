@@ -5,7 +5,7 @@
 //! mounted. Until then, it prints what the mount waits for.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -45,6 +45,8 @@ const OPPOSITES: [(&str, &str); 5] =
 const SATISFIED: &str = "_netdev allow_other atime auto comment default_permissions defaults diratime group helper \
     lazytime loud noatime noauto nodiratime nofail nogroup noiversion nolazytime nomand noowner norelatime \
     nostrictatime nouser nousers owner relatime silent symfollow uhelper user users";
+/// How much of the log is searched for the error of a failed mount, in bytes. The log can be huge.
+const TAIL_BYTES: u64 = 64 << 10;
 /// Exit status for a failed mount or unmount.
 pub(super) const EXIT_FAILED: u8 = 32;
 /// Pause between two looks at the mount.
@@ -112,8 +114,8 @@ fn mount(arguments: &[String]) -> Result<(), String> {
     while !is_mounted(&dir) {
         if let Ok(Some(status)) = process.try_wait() {
             // The process has written its error to the log just before it ended.
-            let text = std::fs::read_to_string(&log).unwrap_or_default();
-            let line = text.lines().last().unwrap_or("the mount has failed");
+            let text = read_tail(&log).unwrap_or_default();
+            let line = text.lines().last().unwrap_or("the mount failed");
             return Err(format!("{} ({status})", line.strip_prefix("yfs: ").unwrap_or(line)));
         }
         std::thread::sleep(LOOK);
@@ -123,6 +125,13 @@ fn mount(arguments: &[String]) -> Result<(), String> {
         PROGRAM.warn(&line);
     }
     Ok(())
+}
+
+fn read_tail(log: &Path) -> io::Result<String> {
+    let (mut file, mut tail) = (std::fs::File::open(log)?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+    file.take(TAIL_BYTES).read_to_end(&mut tail)?;
+    Ok(String::from_utf8_lossy(&tail).into_owned())
 }
 
 /// Starts this binary as `yfs`, with its stderr appended to `log`.
@@ -162,7 +171,9 @@ fn translate(arguments: &[String]) -> Result<Request, String> {
     let mut arguments = vec!["mount".to_owned(), format!("--locks={locks}"), format!("--store={store}")];
     arguments.extend(flags);
     // The path must be absolute, because the mount's process runs in the root directory.
-    let dir = Path::new(dir).canonicalize().map_err(|error| format!("{dir}: {error}"))?;
+    let dir = Path::new(dir)
+        .canonicalize()
+        .map_err(|error| format!("cannot use the mount point {}: {error}", quoted(dir)))?;
     arguments.push(dir.display().to_string());
     Ok(Request { arguments, source: source.to_owned(), dir, log, is_fake: switches.contains('f') })
 }

@@ -12,11 +12,11 @@ use std::process::ExitCode;
 
 use rsm::NodeSettings;
 
-use super::PROGRAM;
 use super::backup::{self, Outcome};
 use super::contents::Contents;
 use super::flags::{RestoreFlags, StoreFlags};
 use super::progress::Progress;
+use super::{PROGRAM, directories};
 use crate::model::change::ExtentId;
 use crate::model::limits::BLOCK_BYTES;
 use crate::plural::counted;
@@ -46,6 +46,7 @@ pub(super) fn run(flags: RestoreFlags) -> ExitCode {
 }
 
 fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
+    directories::require("the backup", backup)?;
     let _lock = backup::lock_to_read(backup)?;
     let dir = std::path::absolute(&settings.data_dir)?.components().collect::<std::path::PathBuf>();
     if fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {

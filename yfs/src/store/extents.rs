@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +31,8 @@ const CHECKSUM_BYTES: usize = 4;
 const LABEL_BYTES: usize = 16 + CHECKSUM_BYTES;
 /// File with the id of the directory.
 const ID: &str = "id";
+/// How much of that file is read, in bytes. An id has at most 39 digits.
+const ID_MAX_BYTES: u64 = 64;
 /// Extents that are being written have this ending.
 const UNFINISHED: &str = "new";
 
@@ -55,8 +57,9 @@ impl ExtentDir {
     /// Opens or creates the directory.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         daemon::files::create_dir(dir, 0o700)?;
-        let stored = match fs::read(dir.join(ID)) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
+        let mut bytes = Vec::new();
+        let stored = match File::open(dir.join(ID)).and_then(|file| file.take(ID_MAX_BYTES).read_to_end(&mut bytes)) {
+            Ok(_) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
@@ -170,6 +173,9 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
     let (file, first) = (File::open(dir.join(name(extent)))?, first as usize);
     let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     let blocks = size / (BLOCK_BYTES + CHECKSUM_BYTES);
+    if blocks > EXTENT_MAX_BLOCKS as usize {
+        return Err(io::Error::other("its file is too large"));
+    }
     if size % (BLOCK_BYTES + CHECKSUM_BYTES) == LABEL_BYTES {
         let mut found = [0; LABEL_BYTES];
         file.read_exact_at(&mut found, (size - LABEL_BYTES) as u64)?;
@@ -269,6 +275,19 @@ mod tests {
             extents.put(other, &[2; BLOCK_BYTES]).expect("replaced");
             assert_eq!(extents.get(other, 0, 1).as_deref(), Some(&[2; BLOCK_BYTES][..]));
         }
+    }
+
+    #[test]
+    fn a_file_that_is_too_large_for_an_extent_is_not_read() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let extents = ExtentDir::open(dir.path()).expect("created");
+        extents.put(EXTENT, &vec![1; EXTENT_MAX_BLOCKS as usize * BLOCK_BYTES]).expect("stored");
+        assert!(extents.verify(EXTENT));
+        for name in [ID, &name(EXTENT)] {
+            File::create(dir.path().join(name)).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
+        }
+        assert!(!ExtentDir::open(dir.path()).expect("opened").verify(EXTENT));
+        assert!(read_blocks(dir.path(), EXTENT).is_empty());
     }
 
     #[test]

@@ -102,6 +102,16 @@ fn the_file_of_another_extent_in_a_backup_is_found_and_repaired() {
 }
 
 #[test]
+fn huge_unrelated_files_in_a_backup_are_replaced_without_being_read() {
+    let Some((cluster, backup)) = store_with_backup(2) else { return };
+    for path in [extent_of(&backup, 1), backup.join("file-system"), backup.join("extents/id")] {
+        fs::File::create(path).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
+    }
+    assert_names_only(&verify(&backup), "/1");
+    assert_eq!((back_up(&cluster, &backup).0, verify(&backup).0), (0, 0));
+}
+
+#[test]
 fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_kept() {
     let Some((cluster, backup)) = store_with_backup(3) else { return };
     fs::create_dir(cluster.mount(1).join("new")).expect("created");

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpListener;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Output, Stdio};
 
@@ -34,6 +35,64 @@ fn variables_are_read_as_env_files_leave_them() {
     assert!(line.contains("the variable YFS_STORE: ") && line.contains("';'"), "{line}");
     let line = status(&first, "/x.key");
     assert!(line.contains("TLS needs --tls-cert"), "{line}");
+}
+
+/// No server runs, so a command that checked its input too late would report another error.
+#[test]
+fn bad_input_is_rejected_before_it_is_used() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for name in ["backup", "dev"] {
+        std::fs::create_dir(dir.path().join(name)).expect("created");
+    }
+    for name in ["huge", "backup/file-system", "backup/state.redb", "dev/addresses"] {
+        std::fs::File::create(dir.path().join(name)).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
+    }
+    let (long, member) = ("x".repeat(100_000), "--id=1 --cluster=1=127.0.0.1:1 --allow-volatile");
+    let mut cases = vec![
+        ("backup huge".to_owned(), "the backup huge must be a directory"),
+        ("backup --verify huge".into(), "the backup huge must be a directory"),
+        ("backup --verify missing".into(), "the backup missing does not exist"),
+        (format!("backup {long}"), "cannot use the backup"),
+        (format!("restore huge {member} --data-dir=new"), "the backup huge must be a directory"),
+        (format!("restore backup {member} --data-dir=new"), "no files can be recovered"),
+        (format!("bucket set s3://a/{long} --endpoint=http://127.0.0.1:1"), "the bucket must be at most 900 bytes"),
+        (format!("bucket set s3://a --endpoint=http://127.0.0.1:1/{long}"), "--endpoint must be at most"),
+        (format!("bucket set s3://a --endpoint=http://127.0.0.1:1 --region={long}"), "--region must be at most"),
+        ("dev --dir=new --bucket=a --endpoint=http://127.0.0.1:1".into(), "invalid bucket 'a'"),
+        ("dev --dir=new:er --exec=true".into(), "--dir must not contain a colon"),
+        ("dev --dir=dev".into(), "dev/addresses: "),
+        ("dev --mounts=17".into(), "expected a whole number from 1 to 16"),
+        ("mount --lease=30s new".into(), "expected a whole number of seconds from 1 to 300"),
+        ("members remove one".into(), "expected a member id"),
+    ];
+    if can_mount() {
+        cases.push(("mount huge".into(), "the mount point huge must be a directory"));
+        cases.push(("mount missing".into(), "the mount point missing does not exist"));
+    }
+    let nobody = format!("unix:{}/socket", dir.path().display());
+    for (arguments, expected) in cases {
+        let mut yfs = yfs_command();
+        yfs.args(arguments.split(' ')).current_dir(&dir).envs([("YFS_STORE", &nobody), ("LOCK_ENDPOINTS", &nobody)]);
+        let output = yfs.output().expect("yfs runs");
+        let line = text(&output);
+        assert!(output.status.code() == Some(2) && line.contains(expected), "wanted: {expected}\n{line}");
+        assert!(line.len() < 1000, "{expected}: the error repeats the input");
+    }
+    assert!(!dir.path().join("new").exists() && !dir.path().join("new:er").exists());
+}
+
+#[test]
+fn the_helper_finds_the_error_of_a_mount_in_a_huge_log() {
+    if !can_mount() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("log");
+    std::fs::File::create(&log).and_then(|file| file.write_all_at(b"\xff\n", 1 << 40)).expect("a sparse file");
+    let mut helper = yfs_command();
+    helper.arg0("mount.yfs").arg("127.0.0.1:1/127.0.0.1:1").arg(dir.path());
+    let output = helper.arg("-o").arg(format!("lease=0,log={}", log.display())).output().expect("the helper runs");
+    assert!(output.status.code() == Some(32) && text(&output).contains("from 1 to 300"), "{output:?}");
 }
 
 #[test]
