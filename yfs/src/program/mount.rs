@@ -11,7 +11,7 @@ use rsm_service::StopSignals;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::{Endpoint, Tls};
 
 use super::flags::MountFlags;
@@ -44,6 +44,8 @@ pub(super) fn run(flags: MountFlags) -> ExitCode {
 }
 
 async fn serve(flags: MountFlags) -> Result<(), String> {
+    // Without a handler, SIGHUP would kill the mount. This comes first, because the following steps can block.
+    let hangups = signal(SignalKind::hangup()).map_err(|error| format!("cannot install signal handlers: {error}"))?;
     if !rustix::process::geteuid().is_root() {
         return Err(
             "only root can mount yfs, because every user on this host gets access to the files; use sudo".into()
@@ -68,7 +70,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let settings =
         MountSettings { locks, store, locks_tls, store_tls, credentials, lease, outage_grace, on_loss, place };
     let mut signals = StopSignals::new()?;
-    read_certificates_on_hangup(&settings)?;
+    read_certificates_on_hangup(hangups, &settings);
     let source = source(&settings);
     let mount = tokio::select! {
         mount = boot::start(settings, &absolute, &flags) => mount?,
@@ -87,17 +89,14 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     served.and(stopped.map_err(|error| format!("the last changes may be lost: {error}")))
 }
 
-/// SIGHUP means the same as for a member. Without a handler, it would end the mount and lose its changes.
-fn read_certificates_on_hangup(settings: &MountSettings) -> Result<(), String> {
-    let mut hangups =
-        signal(SignalKind::hangup()).map_err(|error| format!("cannot install signal handlers: {error}"))?;
+/// SIGHUP means the same as for a member.
+fn read_certificates_on_hangup(mut hangups: Signal, settings: &MountSettings) {
     let certificates = [settings.locks_tls.clone(), settings.store_tls.clone()];
     drop(tokio::spawn(async move {
         while hangups.recv().await.is_some() {
             certificates.iter().flatten().for_each(Tls::read_again);
         }
     }));
-    Ok(())
 }
 
 /// The source of the mount as in `/etc/fstab`, by which `mount -a` sees that it is mounted.

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpListener;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::{Output, Stdio};
 
@@ -131,6 +131,31 @@ fn empty_members_create_a_store_only_for_init() {
         let ended = yfs_command().args(["init", "--store", &format!("{first},{second}")]).output().expect("yfs runs");
         assert!(ended.status.success() && ended.stdout == expected.as_bytes(), "{ended:?}");
     }
+}
+
+#[test]
+fn a_reload_does_not_kill_a_mount_that_is_still_reading_its_settings() {
+    if !can_mount() {
+        return;
+    }
+    let (dir, store) = (tempfile::tempdir().expect("a directory"), TcpListener::bind("127.0.0.1:0").expect("a port"));
+    store.set_nonblocking(true).expect("set");
+    let (address, keys) = (store.local_addr().expect("an address").to_string(), dir.path().join("keys"));
+    nix::unistd::mkfifo(&keys, nix::sys::stat::Mode::S_IRWXU).expect("a named pipe");
+    let mut yfs = yfs_command();
+    yfs.args(["mount", "--locks", &address, "--store", &address, "--bucket-credentials"]).arg(&keys).arg(dir.path());
+    let mut mount = Process(yfs.stderr(Stdio::null()).spawn().expect("yfs starts"));
+
+    let mut pipe = None;
+    wait_until("the mount waits for its keys", || {
+        pipe = std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&keys).ok();
+        pipe.is_some()
+    });
+    kill_process(Pid::from_child(&mount.0), Signal::HUP).expect("it runs");
+    pipe.expect("it is open").write_all(b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n").expect("written");
+    wait_until("the mount dials the store", || store.accept().is_ok());
+    kill_process(Pid::from_child(&mount.0), Signal::TERM).expect("it runs");
+    assert!(mount.0.wait().expect("it exits").success());
 }
 
 /// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.
