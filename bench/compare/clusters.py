@@ -3,6 +3,8 @@
 import contextlib
 import json
 import os
+import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -71,6 +73,25 @@ def ask(endpoint: str, question: bytes) -> str:
     with socket.create_connection((host, int(port)), timeout=2) as connection:
         connection.sendall(question)
         return connection.makefile().read()
+
+
+@contextlib.contextmanager
+def http_service(
+    lockctl: Path, endpoints: str, variables: dict[str, str]
+) -> Iterator[str]:
+    """Runs `lockctl serve`, and yields its address."""
+    [address] = addresses(1)
+    flags = [f"--listen={address}", f"--endpoints={endpoints}"]
+    serve = guarded([lockctl, "--config=/dev/null", "serve", *flags])
+    # Older versions reject the flag --trust-local, but ignore its variable.
+    variables = variables | {"LOCK_TRUST_LOCAL": "true"}
+    with subprocess.Popen(serve, env=variables, stdout=subprocess.PIPE) as service:
+        try:
+            if not (service.stdout and service.stdout.readline()):
+                raise RuntimeError("the service does not start")
+            yield address
+        finally:
+            service.kill()
 
 
 class Cluster:
@@ -258,6 +279,46 @@ class Etcd(Cluster):
                 return None
             leads.append(b"\netcd_server_is_leader 1" in metrics)
         return leads.index(True) if any(leads) else None
+
+
+class PostgreSQL(Cluster):
+    """One server, which flushes each commit."""
+
+    system = "postgresql"
+
+    def __init__(self, data: Path) -> None:
+        super().__init__(data, 1)
+        debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+        if not (server := shutil.which("postgres") or (debian and debian[-1])):
+            raise RuntimeError("cannot find `postgres`; install PostgreSQL")
+        self.programs = Path(server).resolve().parent
+        self.as_user: Command = []
+        # PostgreSQL refuses to run as root. A change of user clears the death signal.
+        if os.geteuid() == 0:
+            shutil.chown(self.dir, "nobody")
+            self.as_user = ["setpriv", "--reuid=nobody", "--pdeathsig=KILL"]
+        flags = [f"-D{self.dir}/0", "-Ubench", "-Atrust", "--no-locale", "--no-sync"]
+        initdb = [*self.as_user, self.programs / "initdb", "-EUTF8", *flags]
+        subprocess.run(initdb, check=True, capture_output=True, cwd=self.dir)
+
+    def command(self, member: int) -> Command:
+        host, port = self.endpoints[member].split(":")
+        flags = [f"-D{self.dir}/0", f"-h{host}", f"-p{port}", "-k", ""]
+        # The default has no room for a listing of 10,000 locks.
+        flags += ["--max_locks_per_transaction=256"]
+        return [*self.as_user, self.programs / "postgres", *flags]
+
+    def find_primary(self) -> int | None:
+        url = f"postgresql://bench@{self.endpoints[0]}/postgres"
+        ready = subprocess.run([self.programs / "pg_isready", "--quiet", "-d", url])
+        return None if ready.returncode else 0
+
+    def __exit__(self, *error: object) -> None:
+        # After SIGKILL, its other processes and its shared memory would remain.
+        for member in self.members:
+            member.send_signal(signal.SIGQUIT)
+            member.wait()
+        super().__exit__(*error)
 
 
 class ZooKeeper(Cluster):

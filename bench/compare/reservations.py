@@ -4,15 +4,13 @@ import argparse
 import http.client
 import json
 import statistics
-import subprocess
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
-from clusters import MEMBERS, Command, Plumeria, addresses, ask, guarded
+from clusters import MEMBERS, Command, Plumeria, addresses, ask, http_service
 
 RULES = '[[rule]]\nclient = "worker"\nmay = ["acquire", "list", "reserve"]\n'
 TERM_S = 5
@@ -30,23 +28,9 @@ class Scraped(Plumeria):
         return [*super().command(member), f"--metrics-listen={self.metrics[member]}"]
 
 
-@contextmanager
-def http_service(cluster: Plumeria) -> Iterator[str]:
-    """Runs `lockctl serve`, and yields its address."""
-    [address] = addresses(1)
-    flags = [f"--listen={address}", f"--endpoints={','.join(cluster.endpoints)}"]
-    serve = guarded(
-        [cluster.programs / "lockctl", "--config=/dev/null", "serve", *flags]
-    )
-    # Older versions reject the flag --trust-local, but ignore its variable.
-    variables = cluster.variables("worker") | {"LOCK_TRUST_LOCAL": "true"}
-    with subprocess.Popen(serve, env=variables, stdout=subprocess.PIPE) as service:
-        try:
-            if not (service.stdout and service.stdout.readline()):
-                raise RuntimeError("the service does not start")
-            yield address
-        finally:
-            service.kill()
+def secure_service(cluster: Plumeria) -> AbstractContextManager[str]:
+    lockctl, endpoints = cluster.programs / "lockctl", ",".join(cluster.endpoints)
+    return http_service(lockctl, endpoints, cluster.variables("worker"))
 
 
 class Caller:
@@ -151,7 +135,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="use small sizes")
     options = parser.parse_args()
     cluster = Scraped(options.data, options.programs.resolve())
-    with cluster, http_service(cluster) as address:
+    with cluster, secure_service(cluster) as address:
         measure(cluster, address, options.quick)
 
 

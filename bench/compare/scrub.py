@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from clusters import MEMBERS, ask
-from reservations import FILLERS, Caller, Scraped, fill, http_service
+from reservations import FILLERS, Caller, Scraped, fill, secure_service
 
 # Keeps the preparation short on a slow machine.
 FILL_MAX_S = 35
@@ -111,7 +111,7 @@ def main() -> None:
     parser.add_argument("--held", type=int, default=30_000, help="locks that stay held")
     options = parser.parse_args()
     cluster = Scraped(options.data, options.programs.resolve())
-    with cluster, http_service(cluster) as address:
+    with cluster, secure_service(cluster) as address:
         print(f"{hold_locks(address, options.held)} locks are held")
         report(measure(cluster, Caller(address), options.seconds))
         for name in ("log_bytes", "snapshot_last_bytes", "scrubbed_bytes_total"):

@@ -8,7 +8,7 @@
     <relativePath>../../../clients/java</relativePath>
   </parent>
   <artifactId>plumeria-bench</artifactId>
-  <description>The worker in Java, for bench/run compare</description>
+  <description>The worker in Java, for bench/run compare and features</description>
   <properties>
     <maven.install.skip>true</maven.install.skip>
     <maven.javadoc.skip>true</maven.javadoc.skip>
@@ -18,6 +18,12 @@
       <groupId>org.example.plumeria</groupId>
       <artifactId>plumeria</artifactId>
       <version>${project.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.postgresql</groupId>
+      <artifactId>postgresql</artifactId>
+      <version>42.7.14</version>
+      <scope>runtime</scope>
     </dependency>
     <dependency>
       <groupId>org.redisson</groupId>

@@ -4,6 +4,10 @@ import { createInterface } from 'node:readline';
 
 const require = createRequire(import.meta.url);
 const [system, endpoints, , work] = process.argv.slice(2);
+if (work === 'features') {
+  await (await import('./features.mjs')).serve(endpoints);
+  process.exit();
+}
 
 /** @returns {Promise<(name: string) => Promise<unknown>>} A function that acquires and releases a lock. */
 async function connect() {

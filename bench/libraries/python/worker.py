@@ -41,6 +41,11 @@ def on_valkey(endpoints: str, waits: bool) -> Callable[[str], None]:
 def main() -> None:
     """Works until the input ends."""
     system, endpoints, _, work = sys.argv[1:]
+    if work == "features":
+        import features
+
+        features.serve(endpoints)
+        return
     if system == "plumeria":
         use = on_plumeria(endpoints)
     else:

@@ -3,9 +3,11 @@ module worker
 go 1.26.0
 
 require (
-	example.org/plumeria/clients/go v0.0.0
+	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go/pgxfence v0.0.0
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/go-zookeeper/zk v1.0.4
+	github.com/jackc/pgx/v5 v5.13.0
 	github.com/redis/go-redis/v9 v9.24.0
 	go.etcd.io/etcd/client/v3 v3.6.17
 	go.uber.org/zap v1.27.0
@@ -18,6 +20,8 @@ require (
 	github.com/gogo/protobuf v1.3.2 // indirect
 	github.com/golang/protobuf v1.5.4 // indirect
 	github.com/grpc-ecosystem/grpc-gateway/v2 v2.29.0 // indirect
+	github.com/jackc/pgpassfile v1.0.0 // indirect
+	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect
 	go.etcd.io/etcd/api/v3 v3.6.17 // indirect
 	go.etcd.io/etcd/client/pkg/v3 v3.6.17 // indirect
 	go.uber.org/atomic v1.12.0 // indirect
@@ -32,3 +36,5 @@ require (
 )
 
 replace example.org/plumeria/clients/go => ../../../../clients/go
+
+replace example.org/plumeria/clients/go/pgxfence => ../../../../clients/go/pgxfence

@@ -26,6 +26,10 @@ func main() {
 		log.Fatal("usage: worker SYSTEM ENDPOINTS TASKS WORK")
 	}
 	system, endpoints, work := os.Args[1], strings.Split(os.Args[2], ","), os.Args[4]
+	if work == "features" {
+		serveFeatures(system, endpoints)
+		return
+	}
 	tasks := must(strconv.Atoi(os.Args[3]))
 	var step func()
 	passes := work == "waiter" || work == "revoke"

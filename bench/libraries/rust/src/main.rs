@@ -1,6 +1,7 @@
 //! The worker in Rust, and the minimal client. `bench/compare/workers.py` describes its arguments and
 //! its output.
 
+mod features;
 mod libraries;
 mod minimal;
 
@@ -29,6 +30,7 @@ fn main() -> Result<()> {
     let session = async |task| Session::open(primary, tls.as_ref(), task).await;
     let one_thread = || Builder::new_current_thread().enable_all().build();
     match (system.as_str(), work.as_str()) {
+        ("plumeria", "features") => features::serve(&endpoints),
         ("plumeria", "minimal") => serve(&one_thread()?, tasks, session),
         ("plumeria", "greedy") => serve(&one_thread()?, tasks, async |task| session(task).await.map(Greedy)),
         ("plumeria", "hold") => serve(&one_thread()?, tasks, async |task| session(task).await.map(Holder)),

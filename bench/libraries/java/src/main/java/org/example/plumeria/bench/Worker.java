@@ -33,8 +33,12 @@ public final class Worker {
     public static void main(String[] arguments) {
         try {
             String[] endpoints = arguments[1].split(",", -1);
-            Use use = arguments[0].equals("plumeria") ? onPlumeria(endpoints) : onValkey(endpoints);
-            serve(use, Integer.parseInt(arguments[2]), arguments[3].equals("cached"));
+            if (arguments[3].equals("features")) {
+                new Features(endpoints).serve();
+            } else {
+                Use use = arguments[0].equals("plumeria") ? onPlumeria(endpoints) : onValkey(endpoints);
+                serve(use, Integer.parseInt(arguments[2]), arguments[3].equals("cached"));
+            }
             System.exit(0);
         } catch (Exception error) {
             // Other threads would keep the process alive.

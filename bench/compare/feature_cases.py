@@ -1,0 +1,90 @@
+"""The cases of `bench/run features`."""
+
+from dataclasses import dataclass
+
+from feature_workers import LIBRARIES, OURS, PEERS
+
+ETCD = (*OURS, "etcd")
+POSTGRESQL = (*OURS, "postgresql")
+BOTH = (*OURS, "etcd", "postgresql")
+# lockctl watches one name per process, and the HTTP service allows 100 streams.
+WATCHES_MAX = {"lockctl": 1, "http": 100}
+
+
+@dataclass(frozen=True)
+class Case:
+    # The row's heading, in which {} stands for the size.
+    title: str
+    step: str
+    interfaces: tuple[str, ...] = OURS
+    sizes: tuple[int, ...] = (1,)
+    # Whether the result is the time of a step divided by the size.
+    per_element: bool = False
+    # Whether each step has a name that was never used, so that nothing is cached.
+    new_names: bool = False
+    # A step that another client with the same interface runs first.
+    holder: str = ""
+    # A step that the helper runs first, once for all interfaces of a service.
+    helper: str = ""
+    # A step that a third client repeats during the measurement, unless the size is 0.
+    rival: str = ""
+
+
+CASES = {
+    "plain": Case("plain acquire", "lock", (*OURS, *PEERS), new_names=True),
+    "shared": Case("shared lock", "shared", POSTGRESQL, new_names=True),
+    "try-free": Case("try a free lock", "try", BOTH, new_names=True),
+    "try-busy": Case("try a busy lock", "busy", BOTH, holder="hold"),
+    "try-writer": Case(
+        "shared lock, writers trying: {}",
+        "shared",
+        POSTGRESQL,
+        (0, 1),
+        holder="hold-shared",
+        rival="busy",
+    ),
+    "semaphore": Case(
+        "permit, {} held", "permit", sizes=(10, 1000), helper="fill-permits"
+    ),
+    "semaphore-tasks": Case(
+        "permit, {} tasks trying, each",
+        "permits",
+        LIBRARIES,
+        (100, 10_000),
+        per_element=True,
+    ),
+    "set": Case(
+        "set of {}, each", "set", POSTGRESQL, (2, 64), per_element=True, new_names=True
+    ),
+    "any": Case("any of {}", "any", ("lockctl",), (2, 64), new_names=True),
+    "leader": Case("lead, publish and resign", "lead", ETCD, new_names=True),
+    "once": Case("run a job once", "once", new_names=True),
+    "once-running": Case("skip a running job", "skip", helper="start-job"),
+    "reservation": Case("reservation", "reserve", ("http", "lockctl"), new_names=True),
+    "transfer": Case("acquire, transfer and claim", "transfer", new_names=True),
+    "fence": Case(
+        "fenced write, set of {}, each",
+        "fence",
+        (*LIBRARIES, "postgresql"),
+        (1, 64),
+        per_element=True,
+    ),
+    "connect": Case(
+        "connect and close", "connect", (*LIBRARIES, "http", "etcd", "postgresql")
+    ),
+    "inspect": Case("inspect a lock", "inspect", ETCD, holder="hold"),
+    "cpu": Case("CPU time, {} more processes", "cpu", ("lockctl",), (0, 3000)),
+    # These cases come last, because the servers then have to clean up after them.
+    "list": Case(
+        "list {} locks, each",
+        "list",
+        BOTH,
+        (100, 10_000),
+        per_element=True,
+        helper="fill",
+    ),
+    "watches": Case("p99 delay, watches: {}", "watch", ETCD, (1, 100, 10_000)),
+    "waiters": Case(
+        "median delay, waiters: {}", "watch", OURS, (10, 1000), helper="queue"
+    ),
+}

@@ -1,0 +1,132 @@
+"""Runs the workers of `bench/run features`.
+
+    PROGRAM SYSTEM ENDPOINTS 1 features
+
+SYSTEM is `plumeria`, or in Go also `etcd` or `postgresql`. DATABASE_URL leads to
+PostgreSQL. For each input line `STEP NAME SIZE MS`, the worker repeats the step for MS
+milliseconds, at least once, and prints the mean time in ns. It replaces a `*` in NAME
+with the number of the repetition. After a wrong answer, it exits with a message.
+
+feature_cases.py describes the steps that are timed. A step with several names uses
+NAME/0, NAME/1 and so on. These steps prepare a case, and last until the worker exits:
+
+- `hold` and `hold-shared` acquire a lock.
+- `watch` opens SIZE watches, and from then on prints each value that is published.
+- `fill` and `fill-permits` acquire SIZE locks or permits (Go).
+- `publish` sets the value of a lock from `fill` to SIZE (Go).
+- `queue` lets SIZE new clients wait for a lock (Go).
+- `start-job` starts a run-once job that never finishes (Go).
+- `create-tables` creates the fence table and `counter` (Go).
+"""
+
+import os
+import select
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from clusters import VARIABLES, Cluster, Command, Etcd, Plumeria, PostgreSQL, guarded
+
+LIBRARIES = ("rust", "go", "java", "python", "node")
+OURS = (*LIBRARIES, "http", "lockctl")
+PEERS = ("etcd", "postgresql", "etcdctl")
+ETCDCTL = "etcdctl/etcdctl"
+TIMEOUT_S = 10
+
+
+class Failure(Exception):
+    """A worker has exited or does not answer."""
+
+
+class Worker:
+    def __init__(self, command: Command, variables: dict[str, str]) -> None:
+        self.errors = tempfile.TemporaryFile("w+")
+        self.unread = b""
+        self.process = subprocess.Popen(
+            guarded(command),
+            env=variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=self.errors,
+            bufsize=0,
+        )
+
+    def close(self) -> None:
+        with self.errors, self.process:
+            self.process.kill()
+
+    def send(self, step: str, name: str, size: int = 1, ms: int = 0) -> None:
+        assert self.process.stdin
+        # `poll` reports a worker that has exited.
+        with suppress(BrokenPipeError):
+            self.process.stdin.write(f"{step} {name} {size} {ms}\n".encode())
+
+    def poll(self, deadline: float) -> int | None:
+        """Returns the next line of the output, or None at the deadline."""
+        assert (output := self.process.stdout)
+        while b"\n" not in self.unread:
+            left_s = max(0, deadline - time.monotonic())
+            if not select.select([output], [], [], left_s)[0]:
+                return None
+            if not (data := os.read(output.fileno(), 65536)):
+                self.errors.seek(0)
+                raise Failure(f"exited: {' '.join(self.errors.read().split())[-400:]}")
+            self.unread += data
+        line, self.unread = self.unread.split(b"\n", 1)
+        return int(line)
+
+    def receive(self) -> int:
+        if (answer := self.poll(time.monotonic() + TIMEOUT_S)) is None:
+            raise Failure(f"timed out after {TIMEOUT_S} s")
+        return answer
+
+    def run(self, step: str, name: str, size: int = 1, ms: int = 0) -> int:
+        self.send(step, name, size, ms)
+        return self.receive()
+
+
+class Team:
+    """The three services, and workers that start on demand. All end with the stack."""
+
+    def __init__(
+        self, stack: ExitStack, programs: Path, peers: Path, data: Path
+    ) -> None:
+        self.programs, self.peers = programs, peers
+        self.plumeria = stack.enter_context(Plumeria(data, programs))
+        self.etcd = stack.enter_context(Etcd(data, peers))
+        self.postgresql = stack.enter_context(PostgreSQL(data))
+        self.workers: dict[tuple[str, str], Worker] = {}
+        stack.callback(self.stop)
+        self.helper("go").run("create-tables", "counter")
+
+    def worker(self, interface: str, role: str = "main") -> Worker:
+        """Each role has its own process, and so its own client."""
+        if (interface, role) not in self.workers:
+            url = f"postgresql://bench@{self.postgresql.endpoints[0]}/postgres"
+            variables = VARIABLES | {"DATABASE_URL": url}
+            self.workers[interface, role] = Worker(self.command(interface), variables)
+        return self.workers[interface, role]
+
+    def helper(self, interface: str) -> Worker:
+        """The worker in Go that prepares a case on this interface's service."""
+        return self.worker("go" if interface in OURS else interface, "helper")
+
+    def stop(self, interface: str | None = None, role: str | None = None) -> None:
+        for key in list(self.workers):
+            if interface in (None, key[0]) and role in (None, key[1]):
+                self.workers.pop(key).close()
+
+    def command(self, interface: str) -> Command:
+        peers = {"etcd": self.etcd, "etcdctl": self.etcd, "postgresql": self.postgresql}
+        cluster: Cluster = peers.get(interface, self.plumeria)
+        endpoints = ",".join(cluster.for_clients(fails=False))
+        if interface in ("http", "lockctl", "etcdctl"):
+            is_ours = interface in OURS
+            tool = self.programs / "lockctl" if is_ours else self.peers / ETCDCTL
+            script = Path(__file__).with_name("tool_worker.py")
+            return [sys.executable, "-uB", script, interface, tool, endpoints]
+        program = self.programs / (interface if interface in LIBRARIES else "go")
+        return [program, cluster.system, endpoints, "1", "features"]
