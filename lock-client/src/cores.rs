@@ -61,6 +61,13 @@ pub fn unused(client: &LockClient, name: &str) -> Option<Unused> {
     client.wanted(name).ok().map(|wanted| Unused::new(wanted.local()))
 }
 
+/// Asks once, before an acquire, whether another session uses one of these locks. False also means "unknown".
+pub async fn is_used_elsewhere(client: &LockClient, locks: &[(&str, Mode)]) -> bool {
+    // The acquire reports the error.
+    let Ok((_wanted, locals)) = client.locals(locks) else { return false };
+    tries::ask_before_acquire(&client.parts().locks, &locals).await
+}
+
 /// Resolves when an acquire of these locks waits, and the primary says that another session uses one of them.
 pub async fn until_used_elsewhere(client: &LockClient, locks: &[(&str, Mode)]) {
     match client.locals(locks) {

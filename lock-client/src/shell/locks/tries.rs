@@ -65,8 +65,9 @@ pub(super) async fn attempt<T>(
     let tried = async {
         let asked = Instant::now();
         let mut first = Box::pin(is_used_elsewhere(shared, locals));
-        let expects_success = locks.successful_tries.load(Relaxed) >= SUCCESSES_TO_SKIP;
-        let first_answer = if !expects_success && let Some(_begun) = begin_first_question(locals) {
+        let first_answer = if !expects_success(locks)
+            && let Some(_begun) = begin_first_question(locals)
+        {
             shared.within(FIRST_QUESTION_MAX, &mut first).await
         } else {
             wait_for_first_questions(locals).await;
@@ -92,12 +93,29 @@ pub(super) async fn attempt<T>(
         }
     };
     let outcome = shared.confine(AcquireError::SessionLost, tried).await?;
-    if outcome.is_some() {
+    count_try(locks, outcome.is_some());
+    Ok(outcome)
+}
+
+fn expects_success(locks: &Locks) -> bool {
+    locks.successful_tries.load(Relaxed) >= SUCCESSES_TO_SKIP
+}
+
+/// The first question of a try whose caller acquires the locks itself. After a "no", the try counts as successful
+/// unless [`until_used_elsewhere`] resolves.
+pub(crate) async fn ask_before_acquire(locks: &Locks, locals: &LocalLocks) -> bool {
+    let question = locks.shared.within(FIRST_QUESTION_MAX, is_used_elsewhere(&locks.shared, locals));
+    let is_in_use = !expects_success(locks) && question.await == Some(true);
+    count_try(locks, !is_in_use);
+    is_in_use
+}
+
+fn count_try(locks: &Locks, has_succeeded: bool) {
+    if has_succeeded {
         locks.successful_tries.fetch_add(1, Relaxed);
     } else {
         locks.successful_tries.store(0, Relaxed);
     }
-    Ok(outcome)
 }
 
 /// Returns `None` if the client already has or wants one of the locks, so that a question would save no request.
@@ -118,6 +136,7 @@ pub(crate) async fn until_used_elsewhere(locks: &Locks, locals: &LocalLocks) {
     loop {
         until_reported_in_use(locks, locals).await;
         if is_used_elsewhere(&locks.shared, locals).await {
+            count_try(locks, false);
             return;
         }
         locks.shared.sleep(pause).await;

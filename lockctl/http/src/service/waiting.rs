@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
-use lock_client::cores::{until_used_elsewhere, wait_before_run};
-use lock_client::{LockClient, QueryError};
+use lock_client::cores::{is_used_elsewhere, until_used_elsewhere, wait_before_run};
+use lock_client::{LockClient, Mode, QueryError};
 use serde::Serialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Service, TICK};
 use crate::listed::{HolderOf, ListedLock, ListedPermit};
@@ -52,6 +52,10 @@ impl Service {
     /// A background task does the acquiring, and this request waits for it. When its wait is over, the request asks the
     /// cluster every [`TICK`] for the holders. That ends with a grant, with a final report, or after [`REPORT_WAIT`].
     pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Result<Acquired, Refusal> {
+        if let Some(holders) = self.holders_that_fail_try(key, sent, request).await? {
+            return Ok(Acquired::InUse(holders));
+        }
+
         let mut caller = WaitingCaller { service: self, request, id: None };
         let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + REPORT_WAIT;
@@ -98,13 +102,35 @@ impl Service {
         }
     }
 
-    /// Resolves when a request for locks without `wait` need not wait any longer, because a holder uses one of them.
+    /// Asks before a try joins the queue, where it would revoke the lock and delay shared acquires (L45). Returns the
+    /// holders if one of them uses a lock.
+    async fn holders_that_fail_try(
+        &self,
+        key: SessionKey,
+        sent: Sent,
+        request: &Acquire,
+    ) -> Result<Option<Holders>, Refusal> {
+        let (Some(locks), Some(Ok(client))) = (tried_locks(request), self.link(key).map(|link| link.current())) else {
+            return Ok(None);
+        };
+        let is_new = self.decide(|sessions, now| sessions.is_new(now, key, sent, &request.wanted))?;
+        if !is_new || !is_used_elsewhere(&client, &locks).await {
+            return Ok(None);
+        }
+        // If the holder has left meanwhile, or the cluster is slow, the try continues as usual.
+        Ok(match timeout(TRY_WAIT, self.report(key, &request.wanted)).await {
+            Ok(Report { answer: Ok(Holders::OfLocks(holders)), is_final }) if is_final || !holders.is_empty() => {
+                Some(Holders::OfLocks(holders))
+            }
+            _ => None,
+        })
+    }
+
+    /// Resolves when a try need not wait in the queue any longer, because a holder uses one of its locks.
     async fn until_try_has_failed(&self, key: SessionKey, request: &Acquire) {
-        let (None, GrantKind::Lock { mode, .. }, Some(link)) = (request.wait, &request.wanted.kind, self.link(key))
-        else {
+        let (Some(locks), Some(link)) = (tried_locks(request), self.link(key)) else {
             return std::future::pending().await;
         };
-        let locks: Vec<_> = request.wanted.items.iter().map(|item| (item.name().as_str(), *mode)).collect();
         until_used_elsewhere(&link.client().await, &locks).await;
     }
 
@@ -152,6 +178,12 @@ impl Service {
         }
         Ok(Report { is_final: is_queued && !holders.is_empty(), answer: Ok(Holders::OfLocks(holders)) })
     }
+}
+
+/// Returns the locks of a request that has no `wait`, or `None` for any other request.
+fn tried_locks(request: &Acquire) -> Option<Vec<(&str, Mode)>> {
+    let (None, GrantKind::Lock { mode, .. }) = (request.wait, &request.wanted.kind) else { return None };
+    Some(request.wanted.items.iter().map(|item| (item.name().as_str(), *mode)).collect())
 }
 
 async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, QueryError> {

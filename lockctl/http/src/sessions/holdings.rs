@@ -48,6 +48,11 @@ impl<G: Grant> Holdings<G> {
         self.locks.insert(item, Lock::Granted(grant, Promise::default()));
     }
 
+    /// Whether the session holds this lock, or has lost or transferred it.
+    pub(super) fn knows(&self, item: &Item) -> bool {
+        self.locks.contains_key(item) || self.unreported.contains_key(item)
+    }
+
     /// The answer to a renewal.
     pub(super) fn report(&mut self, now: Duration, sent: Sent) -> Locks {
         let mut locks = Locks::default();

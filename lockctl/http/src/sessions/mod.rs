@@ -118,6 +118,18 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, effects| Ok(session.close(sent, effects)))
     }
 
+    /// Renews the session. Returns whether [`Sessions::ask`] would only begin a new wait, so that the request can fail
+    /// without it.
+    pub(crate) fn is_new(
+        &mut self,
+        now: Duration,
+        key: SessionKey,
+        sent: Sent,
+        wanted: &Wanted,
+    ) -> Result<bool, Refusal> {
+        self.request(now, key, |session, _| Ok(session.is_new(sent, &wanted.items)))
+    }
+
     /// Asks for locks. `earlier` is the id that this caller got before, if it is waiting already.
     pub(crate) fn ask(
         &mut self,

@@ -91,6 +91,13 @@ impl<G: Grant> Session<G> {
         places.chain(self.holdings.expire(now, effects)).chain(self.lease_end()).min()
     }
 
+    /// Whether the session has nothing to do with these locks: no grant, loss or wait, and no later release.
+    pub(super) fn is_new(&self, sent: Sent, items: &[Item]) -> bool {
+        let is_waited_for = |item| self.waits.iter().any(|wait| wait.wanted.items.contains(item));
+        !self.releases.have_overtaken(sent, items, None)
+            && !items.iter().any(|item| self.holdings.knows(item) || is_waited_for(item))
+    }
+
     /// Answers a request for locks that the session holds or waits for. `None` if it must begin to wait.
     ///
     /// A waiting request calls this again each time it wakes. `earlier` is then the id of its wait.

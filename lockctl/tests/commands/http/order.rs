@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use lock_client::{Mode, WatchEvent};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -79,6 +80,26 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
     }
     // A busy machine can need more than the time that a try waits for a release.
     assert!(failed <= TURNS / 10, "{failed}");
+}
+
+#[test]
+fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
+    let server = Server::start();
+    let (service, client) = (Service::start(&server.endpoint), server.connect());
+    let (holder, trier) = (service.open("holder", 60_000), service.open("trier", 60_000));
+    service.acquire(&holder, "a");
+    let mut attempt = 0;
+    // On a busy machine, the holder's answer can take longer than the try waits for it.
+    until("a try that changes nothing", || {
+        let mut watch = client.watch("a");
+        assert!(matches!(watch.next(), Some(Ok(WatchEvent::State(_)))));
+        let (status, answer) = service.of(&trier, "POST", LOCK);
+        assert_eq!((status, &answer["holders"][0]["client"]), (409, &json!("holder")), "{answer}");
+        attempt += 1;
+        let marker = format!("a/{attempt}");
+        let _guard = client.acquire(&marker, Mode::Exclusive).expect("it is free");
+        matches!(watch.next(), Some(Ok(WatchEvent::Change(event))) if event.name.as_str() == marker)
+    });
 }
 
 #[test]
