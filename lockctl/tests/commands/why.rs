@@ -3,8 +3,9 @@
 use lock_client::{Mode, blocking};
 use serde_json::{Value, json};
 
+use crate::http::caller::Process;
 use crate::job::Job;
-use crate::program::{TIMEOUT, until};
+use crate::program::{TIMEOUT, exit_of, lockctl, until};
 use crate::server::Server;
 
 fn until_waiting(server: &Server, count: usize) {
@@ -84,4 +85,31 @@ fn two_clients_that_wait_for_each_other_are_listed_and_keep_waiting() {
     assert!(guards.iter().all(|guard| guard.is_valid()) && !waits.iter().any(|wait| wait.is_finished()));
     drop(guards);
     assert!(waits.into_iter().all(|wait| wait.join().expect("it ends")));
+}
+
+#[test]
+fn the_lock_name_or_process_id_of_a_job_leads_to_the_holder_that_blocks_its_inner_run() {
+    let server = Server::start();
+    let culprit = Job::spawn(&server, "--name pg-dump db/schema");
+    culprit.started();
+    let inner = [env!("CARGO_BIN_EXE_lockctl"), "run", "--name", "migrate", "db/schema", "--", "true"];
+    let mut outer = lockctl(&server.endpoint, &[&["run", "--name", "report", "nightly", "--"][..], &inner].concat());
+    let mut outer = Process(outer.spawn().expect("it starts"));
+    until_waiting(&server, 1);
+
+    for job in ["nightly", "report", &outer.0.id().to_string()] {
+        let chain = server.json(&["why", job]);
+        let step = &chain["steps"][0];
+        assert_eq!(
+            json!([step["depth"], step["name"], step["waiters"][0]["client"]]),
+            json!([1, "db/schema", "migrate"])
+        );
+        assert_eq!(chain["blockers"][0]["pid"], culprit.pid());
+        let text = server.text(&["why", job]);
+        assert!(text.contains("waiting:\n") && text.contains("pg-dump") && !text.contains("no client"), "{text}");
+    }
+    assert!(server.text(&["why", "repo"]).contains("  db/schema  migrate"));
+    assert_eq!(server.json(&["why", "pg-dump"])["steps"], json!([]));
+    culprit.end(0);
+    assert_eq!(exit_of(&mut outer.0), Some(0));
 }

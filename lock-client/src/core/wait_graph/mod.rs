@@ -31,7 +31,7 @@ pub struct WaitGraph {
     by_request: BTreeMap<u64, Vec<Place>>,
 }
 
-/// One lock or semaphore in the result of [`WaitGraph::chain`].
+/// One lock or semaphore in the result of [`WaitGraph::chain`] or [`WaitGraph::chain_from`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainStep<'a> {
     /// Distance from the first step. A step's parent is the closest preceding step with a lower depth.
@@ -108,13 +108,26 @@ impl WaitGraph {
     /// other locks. If a session is reached again, only its first wait is repeated, which keeps the
     /// result linear in the size of the graph.
     pub fn chain(&self, resource: &Resource) -> Vec<ChainStep<'_>> {
-        let mut open: Vec<_> = self.index_of(resource).map(|at| (0, at, None)).into_iter().collect();
+        self.follow(self.index_of(resource).map(|at| (0, at, None)).into_iter().collect())
+    }
+
+    /// Like [`WaitGraph::chain`], but starts at whatever these sessions and their inner sessions are
+    /// waiting for. Those steps have depth 1, as if the sessions held a lock at depth 0. This explains
+    /// a job that is stuck although it has its own lock.
+    pub fn chain_from(&self, sessions: impl IntoIterator<Item = SessionId>) -> Vec<ChainStep<'_>> {
+        let places: BTreeSet<_> = sessions.into_iter().flat_map(|session| self.places_of(session)).collect();
+        let steps = self.follow(places.into_iter().rev().map(|&(at, position)| (0, at, Some(position))).collect());
+        steps.into_iter().map(|step| ChainStep { depth: step.depth + 1, ..step }).collect()
+    }
+
+    /// Walks depth first from a stack of depths, queues, and positions of the waiters that lead there.
+    fn follow(&self, mut open: Vec<(usize, usize, Option<usize>)>) -> Vec<ChainStep<'_>> {
         let (mut steps, mut path) = (Vec::new(), Vec::new());
         let (mut depths, mut sessions, mut sets) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         while let Some((depth, at, position)) = open.pop() {
             path.truncate(depth);
             let queue = &self.queues[at];
-            let waiter = position.map(|position: usize| &queue.waiters[position]);
+            let waiter = position.map(|position| &queue.waiters[position]);
             let earlier = depths.get(&at).copied();
             let is_cycle = earlier.is_some_and(|earlier: usize| path.get(earlier) == Some(&at));
             steps.push(ChainStep { depth, queue, waiter, is_repeated: earlier.is_some(), is_cycle });

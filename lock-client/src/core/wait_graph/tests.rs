@@ -154,3 +154,13 @@ fn an_inner_session_that_waits_for_a_sibling_or_a_working_holder_is_no_deadlock(
     let pool = queue("pool", &[(1, one, 1), (2, one, 2)], &[(4, one, 10)]);
     assert_eq!(nested_cycles(vec![pool, queue("a", &[(9, X, 3)], &[(3, X, 11)])], &[(3, 1), (4, 2)]), [""; 0]);
 }
+
+#[test]
+fn a_chain_from_an_outer_session_starts_at_the_wait_of_its_inner_session() {
+    let queues = vec![queue("a", &[(2, X, 1)], &[(9, X, 10), (3, X, 11)]), queue("b", &[(4, X, 2)], &[(2, X, 12)])];
+    let graph = WaitGraph::nested(queues, [Nesting { session: SessionId(3), parent: SessionId(1) }]);
+    let steps = graph.chain_from([1, 3].map(SessionId));
+    let steps: Vec<_> = steps.iter().map(|step| (step.depth, step.waiter.map(|waiter| waiter.session.0))).collect();
+    assert_eq!(steps, [(1, Some(3)), (2, Some(2))]);
+    assert_eq!(graph.chain_from([SessionId(4)]), []);
+}

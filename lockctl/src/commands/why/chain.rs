@@ -70,7 +70,15 @@ struct BlockerJson<'a> {
 impl<'a> Chain<'a> {
     pub(super) fn new(graph: &'a WaitGraph, name: &'a LockName) -> Self {
         let resources = [Resource::Lock(name.clone()), Resource::Semaphore(name.clone())];
-        let steps: Vec<_> = resources.iter().flat_map(|resource| graph.chain(resource)).collect();
+        Chain::of_steps(graph, name, resources.iter().flat_map(|resource| graph.chain(resource)).collect())
+    }
+
+    /// The chain from whatever these sessions and their inner runs are waiting for.
+    pub(super) fn of_sessions(graph: &'a WaitGraph, name: &'a LockName, sessions: Vec<SessionId>) -> Self {
+        Chain::of_steps(graph, name, graph.chain_from(sessions))
+    }
+
+    fn of_steps(graph: &'a WaitGraph, name: &'a LockName, steps: Vec<ChainStep<'a>>) -> Self {
         let mut blockers = Vec::new();
         for step in &steps {
             let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
@@ -118,7 +126,7 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Whether no client waits for the name.
+    /// Whether the chain has no waits.
     pub(super) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }

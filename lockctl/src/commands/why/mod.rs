@@ -5,8 +5,11 @@
 mod chain;
 mod waiters;
 
-use lock_client::{LockName, Operator, QueryError, WaitGraph};
+use std::collections::BTreeSet;
 
+use lock_client::{LockName, Operator, QueryError, SessionEntry, SessionId, WaitGraph};
+
+use crate::cluster::listings::lock_with_values;
 use crate::cluster::session::ask;
 use crate::commands::locks::Named;
 use crate::commands::why::chain::Chain;
@@ -46,17 +49,29 @@ async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Fail
 
 async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
     let (graph, layout) = (visible_graph(client, name, prefix).await?, layout(false));
-    let mut chain = Chain::new(&graph, name);
+    let (mut chain, mut title, mut runs) = (Chain::new(&graph, name), String::new(), Vec::new());
+    // A job can be stuck although it has its own lock.
+    if chain.is_empty() && !graph.queues().is_empty() {
+        chain = Chain::of_sessions(&graph, name, holders(client, name).await?);
+        title = format!("the holder of {} is itself waiting:", lock_name(name.as_str()));
+    }
+    if chain.is_empty() {
+        runs = outer_runs(client, &graph).await?;
+        let named = runs.iter().filter(|run| run.client == name.as_str() || run.pid.to_string() == name.as_str());
+        chain = Chain::of_sessions(&graph, name, named.map(|run| run.session).collect());
+        title = format!("a command inside the run {} is waiting:", quoted(name.as_str()));
+    }
     chain.read_values(client).await?;
     if is_json {
         return print_json(&chain.json());
     }
     if !chain.is_empty() {
-        return print(&chain.text(layout));
+        let title = if title.is_empty() { title } else { layout.wrap(&title) + "\n" };
+        return print(&(title + &chain.text(layout)));
     }
     let mut text = layout.wrap(&format!("no client waits for {}", lock_name(name.as_str())));
     let named = Named::read(name, client).await?;
-    let similar = Waiters::all(&graph).matching(name.as_str());
+    let similar = Waiters::all(&graph).matching(name.as_str(), &graph, &runs);
     if !named.is_unused() {
         text += &named.text(layout);
     }
@@ -66,6 +81,23 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
         text += "'lockctl why' lists all clients that wait\n";
     }
     print(&text)
+}
+
+/// The sessions that hold the lock or a permit with this name.
+async fn holders(client: &Operator, name: &LockName) -> Result<Vec<SessionId>, QueryError> {
+    let (lock, semaphore) = (lock_with_values(client, name).await?, client.inspect_semaphore(name.as_str()).await?);
+    let of_lock = lock.holders.iter().map(|held| held.holder.session);
+    Ok(of_lock.chain(semaphore.holders.iter().map(|permit| permit.session)).collect())
+}
+
+/// The sessions of the runs that enclose a waiter, as far as the access rules show them.
+async fn outer_runs(client: &Operator, graph: &WaitGraph) -> Result<Vec<SessionEntry>, QueryError> {
+    let waiters = graph.queues().iter().flat_map(|queue| &queue.waiters);
+    let outer: BTreeSet<_> = waiters.flat_map(|waiter| graph.outer_sessions(waiter.session)).collect();
+    if outer.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(client.sessions().await?.into_iter().filter(|entry| outer.contains(&entry.session)).collect())
 }
 
 /// The waits under `prefix`, or only those under `name` if the access rules hide the others.

@@ -1,8 +1,9 @@
 //! The list of all clients that wait.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
-use lock_client::{Party, WaitGraph, WaitQueue};
+use lock_client::{Party, SessionEntry, WaitGraph, WaitQueue};
 use serde::Serialize;
 
 use crate::commands::parties::{PartyJson, ResourceJson};
@@ -29,12 +30,18 @@ impl<'a> Waiters<'a> {
         Waiters(all)
     }
 
-    /// Those with `text` in the name, the client or the host in any case, or as the process id.
-    pub(super) fn matching(mut self, text: &str) -> Self {
+    /// Those with `text` in the name, the client or the host in any case, or as the process id. A waiter also matches
+    /// if one of the `runs` around it does.
+    pub(super) fn matching(mut self, text: &str, graph: &WaitGraph, runs: &[SessionEntry]) -> Self {
         let text = text.to_lowercase();
+        let matches = |fields: &[&str], pid: u32| {
+            fields.iter().any(|field| field.to_lowercase().contains(&text)) || pid.to_string() == text
+        };
+        let runs = runs.iter().filter(|run| matches(&[&run.client, &run.host], run.pid));
+        let runs: BTreeSet<_> = runs.map(|run| run.session).collect();
         self.0.retain(|(queue, waiter)| {
-            let fields = [queue.resource.name().as_str(), &waiter.client, &waiter.host];
-            fields.iter().any(|field| field.to_lowercase().contains(&text)) || waiter.pid.to_string() == text
+            matches(&[queue.resource.name().as_str(), &waiter.client, &waiter.host], waiter.pid)
+                || graph.outer_sessions(waiter.session).any(|outer| runs.contains(&outer))
         });
         self
     }
@@ -77,7 +84,9 @@ mod tests {
     #[test]
     fn the_longest_wait_is_first_and_a_search_finds_names_clients_and_process_ids() {
         let graph = WaitGraph::new(vec![lock("Orders/1", &[1], &[2, 3]), lock("users/1", &[1], &[5])]);
-        let found = |text| Waiters::all(&graph).matching(text).0.iter().map(|it| it.1.session.0).collect::<Vec<_>>();
+        let found = |text| {
+            Waiters::all(&graph).matching(text, &graph, &[]).0.iter().map(|it| it.1.session.0).collect::<Vec<_>>()
+        };
         assert_eq!(found("db1"), [5, 3, 2]);
         assert_eq!(found("orders"), [3, 2]);
         assert_eq!((found("JOB-2"), found("105"), found("10")), (vec![2], vec![5], vec![]));
