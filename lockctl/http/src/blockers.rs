@@ -3,15 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use lock_client::{Deadlock, FencingToken, LockValue, Operator, Party, Resource, Share, WaitGraph};
+use lock_client::{
+    Deadlock, FencingToken, LockValue, Operator, Party, QueryError, Resource, SessionId, Share, WaitGraph,
+};
 use serde_json::{Value, json};
 
 /// Most steps of a chain, cycles, and holders or waiters of one step in an answer.
 const LISTED_MAX: usize = 100;
 
-/// The chain from a lock or semaphore to its holders, and on to what they wait for.
-pub(crate) async fn chain(reader: &Operator, graph: &WaitGraph, resource: &Resource) -> Value {
-    let chain = graph.chain(resource);
+/// The chain from a lock or semaphore to its holders, and on to what they wait for. Without waiters, it starts at
+/// whatever the holders are waiting for.
+pub(crate) async fn chain(reader: &Operator, graph: &WaitGraph, resource: &Resource) -> Result<Value, QueryError> {
+    let mut chain = graph.chain(resource);
+    if chain.is_empty() && !graph.queues().is_empty() {
+        chain = graph.chain_from(holders(reader, resource).await?);
+    }
     let values = Values::read(reader, chain.iter().map(|step| &step.queue.resource).collect()).await;
     let steps = chain.iter().take(LISTED_MAX).map(|step| {
         let holders = step.queue.holders.iter().take(LISTED_MAX).map(|it| values.holder(&step.queue.resource, it));
@@ -31,7 +37,16 @@ pub(crate) async fn chain(reader: &Operator, graph: &WaitGraph, resource: &Resou
             "cycle": step.is_cycle,
         })
     });
-    json!({ "chain": steps.collect::<Vec<_>>(), "more": chain.len() > LISTED_MAX })
+    Ok(json!({ "chain": steps.collect::<Vec<_>>(), "more": chain.len() > LISTED_MAX }))
+}
+
+async fn holders(reader: &Operator, resource: &Resource) -> Result<Vec<SessionId>, QueryError> {
+    Ok(match resource {
+        Resource::Lock(name) => reader.inspect(name.as_str()).await?.holders.iter().map(|it| it.session).collect(),
+        Resource::Semaphore(name) => {
+            reader.inspect_semaphore(name.as_str()).await?.holders.iter().map(|it| it.session).collect()
+        }
+    })
 }
 
 /// Cycles of sessions that wait for each other.

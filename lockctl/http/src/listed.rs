@@ -1,10 +1,12 @@
-//! Locks and semaphores, as the service lists them.
+//! Locks, semaphores and reservations, as the service lists them.
 
+use lock_client::reservation::Reservation;
 use lock_client::{
     FencingToken, Holder, LockName, LockValue, PermitEntry, PermitSize, SemaphoreEntry, SessionId, Waiter,
     WatchedHolder, WatchedLock,
 };
 use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Whether a program uses a lock that its session holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -134,4 +136,23 @@ pub(crate) fn apply(semaphore: &mut SemaphoreEntry, permit: PermitEntry, has_end
     if let Err(index) = find(permits) {
         permits.insert(index, permit);
     }
+}
+
+/// A reservation, without its token.
+pub(crate) fn reservation(reservation: &Reservation) -> Value {
+    json!({
+        "id": reservation.id,
+        "kind": if reservation.permit.is_some() { "semaphore" } else { "lock" },
+        "name": reservation.name,
+        "holder": reservation.holder,
+        "identity": reservation.identity,
+        "note": reservation.note,
+        "limit": reservation.permit.map(PermitSize::limit),
+        "weight": reservation.permit.map(PermitSize::weight),
+        "slot": reservation.slot,
+        "borrower": reservation.borrower,
+        "since_ms": reservation.since_ms,
+        "left_ms": reservation.left_ms,
+        "forced": reservation.is_forced,
+    })
 }

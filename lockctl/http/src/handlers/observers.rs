@@ -36,18 +36,15 @@ impl Api {
                 let resource = input.resource().map_err(bad)?;
                 let reader = cluster.reader()?;
                 let prefixes = self.scope.around(resource.name().as_str()).await?;
-                let chain = blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await;
-                ok(&self.with_reservations(chain, "chain").await)
+                let chain = blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await?;
+                ok(&self.with_reservations(chain).await)
             }
             ReadRoute::Deadlocks => {
                 input.nothing().map_err(bad)?;
                 let reader = cluster.reader()?;
                 ok(&blockers::deadlocks(&reader, &reader.deadlocks_among(&self.scope.prefixes().await).await?).await)
             }
-            ReadRoute::Search => {
-                let found = self.survey.search(input.search().map_err(bad)?).await?;
-                ok(&self.with_reservations(found, "rows").await)
-            }
+            ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
             ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),
         }
     }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use hyper::StatusCode;
 use lock_client::reservation::{RESERVED_BY, Reservation, ReservationAnswer, ReservationCall, Reserved, Take};
-use lock_client::{LockName, PermitSize, QueryError, SessionId, lease_margin};
+use lock_client::{LockName, QueryError, SessionId, lease_margin};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::Api;
 use super::observers::other_answer;
 use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
-use crate::listed::{ListedLock, ListedPermit};
+use crate::listed::{self, ListedLock, ListedPermit};
 use crate::requests::{Input, Page};
 use crate::routes::ReservationRoute;
 use crate::sessions::Refusal;
@@ -58,7 +58,9 @@ impl Api {
         let page = reader.reservations_page(names.prefix(), after.map(|name| (name, after_id))).await?;
         let found: Vec<_> = page.entries.iter().filter(|it| names.admits(&it.name)).collect();
         let more = found.len() > limit || page.more && found.len() == page.entries.len();
-        ok(&json!({ "reservations": found.into_iter().take(limit).map(listed).collect::<Vec<_>>(), "more": more }))
+        ok(
+            &json!({ "reservations": found.into_iter().take(limit).map(listed::reservation).collect::<Vec<_>>(), "more": more }),
+        )
     }
 
     /// Both lists are empty if the service cannot list the name.
@@ -72,7 +74,7 @@ impl Api {
             (None, None) => format!("'{name}' is in use"),
         };
         let holders = holders.ok().and_then(Result::ok).unwrap_or_default();
-        let found: Vec<_> = found.iter().map(listed).collect();
+        let found: Vec<_> = found.iter().map(listed::reservation).collect();
         json_answer(StatusCode::CONFLICT, &json!({ "error": error, "holders": holders, "reservations": found }))
     }
 
@@ -88,10 +90,10 @@ impl Api {
         Ok(holders.map(|holder| json!(holder)).collect())
     }
 
-    /// Adds the field `reservation` to each holder in `answer[list]` that is a reservation. It asks the cluster about
+    /// Adds the field `reservation` to each holder in a chain that is a reservation. It asks the cluster about
     /// at most [`DETAILS_MAX`] names, all at the same time.
-    pub(super) async fn with_reservations(&self, mut answer: Value, list: &str) -> Value {
-        let Some(entries) = answer[list].as_array_mut() else { return answer };
+    pub(super) async fn with_reservations(&self, mut answer: Value) -> Value {
+        let Some(entries) = answer["chain"].as_array_mut() else { return answer };
         let mut lookups = Vec::new();
         for entry in entries {
             let Some(Ok(name)) = entry["name"].as_str().map(LockName::new) else { continue };
@@ -109,7 +111,7 @@ impl Api {
     async fn add_reservations(&self, name: LockName, holders: &mut [Value]) {
         for reservation in self.reservations_of(&name).await {
             if let Some(holder) = holders.iter_mut().find(|holder| holder["session"] == reservation.id.0) {
-                holder["reservation"] = listed(&reservation);
+                holder["reservation"] = listed::reservation(&reservation);
             }
         }
     }
@@ -128,7 +130,7 @@ fn is_named_like_reservation(holder: &Value) -> bool {
 
 /// The status is 200 only with a promise, so a caller that checks only the status does not work without one.
 fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
-    let mut answer = listed(reservation);
+    let mut answer = listed::reservation(reservation);
     let (Some(token), Some(promise)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
         let cause = if reservation.token.is_none() { "a command has borrowed the lock" } else { "a take-over waits" };
         answer["error"] = json!(format!("the reservation lasts, but {cause}; do not begin work under it"));
@@ -137,22 +139,4 @@ fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     answer["token"] = json!(token);
     answer["valid_ms"] = json!(promise.saturating_sub(lease_margin(promise)).as_millis());
     json_answer(StatusCode::OK, &answer)
-}
-
-fn listed(reservation: &Reservation) -> Value {
-    json!({
-        "id": reservation.id,
-        "kind": if reservation.permit.is_some() { "semaphore" } else { "lock" },
-        "name": reservation.name,
-        "holder": reservation.holder,
-        "identity": reservation.identity,
-        "note": reservation.note,
-        "limit": reservation.permit.map(PermitSize::limit),
-        "weight": reservation.permit.map(PermitSize::weight),
-        "slot": reservation.slot,
-        "borrower": reservation.borrower,
-        "since_ms": reservation.since_ms,
-        "left_ms": reservation.left_ms,
-        "forced": reservation.is_forced,
-    })
 }

@@ -28,8 +28,8 @@ const REQUEST_ID_MIN_BYTES: usize = 16;
 const PAGE: usize = 100;
 /// Highest limit that a caller can set for the locks in one answer.
 const PAGE_MAX: usize = 1000;
-/// Longest text of a search.
-const SEARCH_MAX_BYTES: usize = 512;
+/// Longest text of a search. A whole row of the web page fits in.
+const SEARCH_MAX_BYTES: usize = 2048;
 
 /// The query and the body of a request. All errors of its methods are for the caller.
 #[derive(Clone, Copy, Debug)]

@@ -3,9 +3,11 @@
 //! The cluster reports ages, which grow. The index stores the age that each holder and waiter will have
 //! at the time [`HORIZON_MS`]. That number stays the same, and has the order of the ages.
 
+use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
+use lock_client::reservation::RESERVED_BY;
 use lock_client::{
     FencingToken, Holder, LockChange, LockEvent, LockName, PermitChange, PermitEntry, PermitEvent, Resource,
     SemaphoreEntry, SessionId, Share, WaitQueue, Waiter, WatchedHolder, WatchedLock, WatchedState,
@@ -13,6 +15,7 @@ use lock_client::{
 use serde_json::{Value, json};
 
 use super::history::{History, Who};
+use super::holders::HolderFacts;
 use super::search::{Matcher, Party, page};
 use crate::listed::{self, Usage};
 use crate::requests::{Search, Sort};
@@ -165,15 +168,21 @@ impl Index {
     }
 
     /// `is_caller` selects the sessions of this service's callers.
-    pub(super) fn search(&self, search: &Search, now_ms: u64, is_caller: impl Fn(SessionId) -> bool) -> Value {
+    pub(super) fn search(
+        &self,
+        search: &Search,
+        now_ms: u64,
+        facts: &HolderFacts,
+        is_caller: impl Fn(SessionId) -> bool,
+    ) -> Value {
         let mut matcher = Matcher::new(&search.text);
-        let found = self.rows().filter(|row| matcher.matches(row.name().as_str(), row.holders().chain(row.waiters())));
+        let found = self.rows().filter(|row| matcher.matches(&row.text(facts), row.holders().chain(row.waiters())));
         let found: Vec<Row<'_>> = found.collect();
         page(
             found,
             search,
             |one, other| one.compare(*other, search.sort),
-            |row| row.listed(&mut matcher, now_ms, &is_caller),
+            |row| row.listed(&mut matcher, now_ms, facts, &is_caller),
         )
     }
 }
@@ -197,6 +206,21 @@ impl<'a> Row<'a> {
             Row::Lock(lock) => &lock.name,
             Row::Semaphore(semaphore) => &semaphore.name,
         }
+    }
+
+    /// What a search matches apart from the sessions: the name, the values, and a reservation that a holder has borrowed.
+    fn text(self, facts: &HolderFacts) -> Cow<'a, str> {
+        let mut text = Cow::Borrowed(self.name().as_str());
+        let Row::Lock(lock) = self else { return text };
+        for held in &lock.holders {
+            if let Some(value) = &held.value {
+                text.to_mut().extend([" ", value.as_str()]);
+            }
+            if let Some(reservation) = facts.reservation(&lock.name, held.holder.session) {
+                text.to_mut().extend([" ", RESERVED_BY, &reservation.holder, ": ", &reservation.note]);
+            }
+        }
+        text
     }
 
     /// Numbers of holders and waiters.
@@ -247,8 +271,14 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the row as JSON. It has at most [`PARTIES_MAX`] holders and waiters, preferably those that match.
-    fn listed(self, matcher: &mut Matcher, now_ms: u64, is_caller: impl Fn(SessionId) -> bool) -> Value {
-        let mut some = |parties: Vec<Party<'_>>| {
+    fn listed(
+        self,
+        matcher: &mut Matcher,
+        now_ms: u64,
+        facts: &HolderFacts,
+        is_caller: impl Fn(SessionId) -> bool,
+    ) -> Value {
+        let mut some = |parties: Vec<Party<'_>>, facts: Option<&HolderFacts>| {
             // The search selects the sessions, but does not change their order.
             let mut shown: Vec<usize> = (0..parties.len()).collect();
             shown.sort_by_cached_key(|&index| !matcher.matches("", std::iter::once(parties[index])));
@@ -258,15 +288,18 @@ impl<'a> Row<'a> {
                 let since_ms = parties[index].since_ms.saturating_sub(HORIZON_MS - now_ms);
                 let mut listed = json!(Party { since_ms, ..parties[index] });
                 listed["position"] = json!(index + 1);
+                if let Some(facts) = facts {
+                    facts.describe(self.name(), parties[index].session, &mut listed);
+                }
                 listed
             };
             shown.into_iter().map(list).collect::<Value>()
         };
         let mut listed = json!({
             "name": self.name(),
-            "holders": some(self.holders().collect()),
+            "holders": some(self.holders().collect(), Some(facts)),
             "holder_count": self.counts().0,
-            "waiters": some(self.waiters().collect()),
+            "waiters": some(self.waiters().collect(), None),
             "waiter_count": self.counts().1,
         });
         match self {
@@ -333,7 +366,7 @@ mod tests {
                 offset: 0,
                 limit: 9,
             };
-            Index::of_queues(&queues, 1000).search(&search, 1500, |_| false)["rows"].take()
+            Index::of_queues(&queues, 1000).search(&search, 1500, &HolderFacts::default(), |_| false)["rows"].take()
         };
         let all = rows("");
         assert_eq!([&all[0]["used"], &all[0]["limit"], &all[0]["waiter_count"]], [2, 3, 5]);

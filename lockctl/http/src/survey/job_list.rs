@@ -9,10 +9,9 @@ use std::sync::Arc;
 
 use lock_client::{Job, LockName, Operator, QueryError};
 use serde_json::{Value, json};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
 
-use super::{LOAD_WAIT, read_pause, search};
+use super::refreshed::{Latest, Refreshed};
+use super::search;
 use crate::jobs::{now_ms, urgency};
 use crate::requests::Search;
 use crate::scope::Prefixes;
@@ -21,19 +20,8 @@ use crate::sessions::Refusal;
 /// Most jobs in the copy.
 const JOBS_MAX: usize = 10_000;
 
-#[derive(Clone, Default)]
-pub(super) struct JobList(watch::Sender<State>);
-
-#[derive(Clone, Default)]
-struct State {
-    /// Result of the last complete reading.
-    copy: Option<Arc<Selection>>,
-    /// Why the last reading has failed.
-    problem: Option<Refusal>,
-    is_reading: bool,
-    /// Earliest start of the next reading.
-    due: Option<Instant>,
-}
+#[derive(Default)]
+pub(super) struct JobList(Refreshed<Selection>);
 
 /// The jobs that matter most: first those with a schedule, then urgent ones, then recent ones.
 #[derive(Default)]
@@ -54,9 +42,10 @@ impl Selection {
         }
     }
 
-    async fn read(reader: &Operator, prefixes: &[String]) -> Result<Self, QueryError> {
+    /// Also returns the number of jobs that it has read.
+    async fn read(reader: Operator, prefixes: Prefixes) -> Result<(Self, usize), QueryError> {
         let (mut selection, mut after) = (Selection::default(), None);
-        for prefix in prefixes {
+        for prefix in prefixes.iter() {
             loop {
                 let page = reader.jobs_page(prefix, after).await?;
                 after = if page.more { page.entries.last().map(|last| last.run.name.clone()) } else { None };
@@ -66,7 +55,8 @@ impl Selection {
                 }
             }
         }
-        Ok(selection)
+        let rows = selection.jobs.len() + selection.omitted;
+        Ok((selection, rows))
     }
 }
 
@@ -81,7 +71,8 @@ impl JobList {
         prefixes: Prefixes,
         search: Search,
     ) -> Result<impl FnOnce() -> Value + use<>, Refusal> {
-        let State { copy, problem, .. } = self.current(&reader, &prefixes).await;
+        let Latest { copy, updated_ms, problem } =
+            self.0.get(Selection::read(reader.clone(), Arc::clone(&prefixes))).await;
         let is_partial = copy.is_none();
         let is_stale = problem.is_some();
         // After a failure, an old copy is still useful. But it must not show what the access rules deny.
@@ -107,6 +98,7 @@ impl JobList {
             let by_name: BTreeMap<_, _> = copy.jobs.iter().chain(&further).map(|job| (&job.run.name, job)).collect();
             let mut found = search::jobs(by_name.into_values(), &search, now_ms());
             found["stale"] = json!(is_stale);
+            found["updated_ms"] = json!(updated_ms);
             found["partial"] = json!(is_partial);
             found["omitted"] = json!(copy.omitted);
             found
@@ -115,36 +107,7 @@ impl JobList {
 
     /// Drops the copy, so that the next search reads the jobs again.
     pub(super) fn forget(&self) {
-        self.0.send_modify(|state| *state = State { is_reading: state.is_reading, ..State::default() });
-    }
-
-    /// Starts a reading if one is due, waits at most [`LOAD_WAIT`] for its end, and returns the state.
-    async fn current(&self, reader: &Operator, prefixes: &Prefixes) -> State {
-        let must_read = self.0.send_if_modified(|state| {
-            let is_due = state.due.is_none_or(|due| due <= Instant::now());
-            if !is_due || state.is_reading {
-                return false;
-            }
-            state.is_reading = true;
-            true
-        });
-        if must_read {
-            drop(tokio::spawn(self.clone().read(reader.clone(), Arc::clone(prefixes))));
-        }
-        drop(timeout(LOAD_WAIT, self.0.subscribe().wait_for(|state| !state.is_reading)).await);
-        self.0.borrow().clone()
-    }
-
-    async fn read(self, reader: Operator, prefixes: Prefixes) {
-        let read = Selection::read(&reader, &prefixes).await;
-        let due = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |it| it.jobs.len() + it.omitted)));
-        self.0.send_modify(|state| {
-            let (copy, problem) = match read {
-                Ok(selection) => (Some(Arc::new(selection)), None),
-                Err(error) => (state.copy.take(), Some(error.into())),
-            };
-            *state = State { copy, problem, is_reading: false, due };
-        });
+        self.0.forget();
     }
 }
 

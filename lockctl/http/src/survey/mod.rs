@@ -1,15 +1,17 @@
 //! The service's copy of the cluster's lists, in which the web page searches and sorts.
 //!
 //! The cluster lists only by name. So the service watches all locks and semaphores in its scope, but
-//! only while the page is in use. It reads sessions, marks and jobs on demand. Searches run on threads of their
+//! only while the page is in use. It reads everything else on demand. Searches run on threads of their
 //! own, so that they do not delay the callers.
 //!
 //! If the locks change faster than the service follows them, it reads the whole list every few seconds
 //! instead. The page then misses changes.
 
 mod history;
+mod holders;
 mod index;
 mod job_list;
+mod refreshed;
 mod search;
 
 use std::collections::BTreeMap;
@@ -23,11 +25,13 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::holders::HolderFacts;
 use self::index::Index;
 use self::job_list::JobList;
+use self::refreshed::{Latest, Refreshed};
 use crate::cluster::Cluster;
 use crate::requests::{List, Search};
-use crate::scope::Scope;
+use crate::scope::{Prefixes, Scope};
 use crate::sessions::Refusal;
 
 /// Time without a request after which the service drops its copy.
@@ -52,6 +56,7 @@ pub(crate) struct Survey {
     /// Why the locks of a prefix are missing or old.
     problems: parking_lot::Mutex<BTreeMap<String, Option<Refusal>>>,
     used: Notify,
+    holders: Refreshed<HolderFacts>,
     sessions: Cached<SessionEntry>,
     marks: Cached<Mark>,
     jobs: JobList,
@@ -66,6 +71,7 @@ impl Survey {
             index: Arc::default(),
             problems: parking_lot::Mutex::default(),
             used: Notify::new(),
+            holders: Refreshed::default(),
             sessions: Cached(Mutex::default()),
             jobs: JobList::default(),
             marks: Cached(Mutex::default()),
@@ -99,11 +105,16 @@ impl Survey {
     }
 
     /// Starts a search among the locks and semaphores. Its answer is `partial` if it covers only those with waiters,
-    /// and `stale` if the service currently cannot update its copy.
-    async fn spawn_lock_search(&self, prefixes: &[String], search: Search) -> Result<JoinHandle<Value>, Refusal> {
+    /// and `stale` if the service currently cannot update its copy. A quiet watch proves nothing about the cluster, so
+    /// `updated_ms` is the time of the last reading of the holders' facts.
+    async fn spawn_lock_search(&self, prefixes: &Prefixes, search: Search) -> Result<JoinHandle<Value>, Refusal> {
+        // This comes first, because `loaded` keeps the watches from updating the index.
+        let (reader, scope) = (self.cluster.reader(), Arc::clone(prefixes));
+        let read = async move { HolderFacts::read(&reader?, &scope).await };
+        let Latest { copy: facts, updated_ms, problem } = self.holders.get(read).await;
         let loaded = self.loaded(prefixes).await?;
         let is_partial = loaded.is_none();
-        let is_stale = self.problem().is_some();
+        let is_stale = self.problem().is_some() || problem.is_some();
         let index = match loaded {
             Some(index) => index,
             None => self.index_of_queues(prefixes).await?,
@@ -111,7 +122,9 @@ impl Survey {
 
         let (now_ms, cluster) = (self.now_ms(), Arc::clone(&self.cluster));
         Ok(spawn_blocking(move || {
-            let mut found = index.search(&search, now_ms, |session| cluster.is_caller(session));
+            let mut found =
+                index.search(&search, now_ms, &facts.unwrap_or_default(), |session| cluster.is_caller(session));
+            found["updated_ms"] = json!(updated_ms);
             found["stale"] = json!(is_stale);
             found["partial"] = json!(is_partial);
             found
@@ -184,6 +197,7 @@ impl Survey {
             }
             *self.index.lock().await = Index::default();
             self.problems.lock().clear();
+            self.holders.forget();
             self.sessions.0.lock().await.take();
             self.forget_marks().await;
         }

@@ -30,17 +30,21 @@ impl Party<'_> {
 }
 
 /// A row matches if it contains each word of the search: in its name, or in the name, host or process
-/// id of one of its sessions. Case does not matter. The word `session:7` asks for that session.
+/// id of one of its sessions. Case does not matter. A number also matches the session with that id,
+/// and the word `session:7` asks for only that session.
 pub(super) struct Matcher {
     words: Vec<String>,
     sessions: Vec<SessionId>,
+    /// The words that are numbers. An id is so long that it contains many process ids, so it only matches as a whole.
+    numbers: Vec<u64>,
     /// The text of the current row.
     buffer: String,
 }
 
 impl Matcher {
     pub(super) fn new(text: &str) -> Self {
-        let mut matcher = Matcher { words: Vec::new(), sessions: Vec::new(), buffer: String::new() };
+        let numbers = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let mut matcher = Matcher { words: Vec::new(), sessions: Vec::new(), numbers, buffer: String::new() };
         for word in text.split_whitespace() {
             match word.strip_prefix("session:").and_then(|id| id.parse().ok()) {
                 Some(id) => matcher.sessions.push(SessionId(id)),
@@ -65,6 +69,9 @@ impl Matcher {
         for Party { session, client, host, pid, .. } in parties {
             missing.retain(|wanted| *wanted != session);
             write!(self.buffer, " {client} {host} {pid}").ok();
+            if self.numbers.contains(&session.0) {
+                write!(self.buffer, " {session}").ok();
+            }
         }
 
         // A word such as `session:7` can also be a part of the name.
@@ -165,7 +172,7 @@ mod tests {
     fn a_row_matches_if_its_name_and_its_sessions_contain_all_words() {
         let party = Party { session: SessionId(7), client: "Müller-Job", host: "db1", pid: 4242, since_ms: 0 };
         let matches = |text| Matcher::new(text).matches("orders/42", once(party));
-        for text in ["", "DERS/4", "MÜLLER db1", " 4242 ", "session:7 orders"] {
+        for text in ["", "DERS/4", "MÜLLER db1", " 4242 ", "session:7 orders", "7"] {
             assert!(matches(text), "{text}");
         }
         for text in ["db2", "orders db2", "session:71", "jobdb1"] {

@@ -1,0 +1,79 @@
+//! A copy of a list that is read again in the background, so that a slow or silent cluster does not delay a search.
+
+use std::sync::Arc;
+
+use lock_client::QueryError;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::{LOAD_WAIT, read_pause};
+use crate::jobs::now_ms;
+use crate::sessions::Refusal;
+
+#[derive(Default)]
+pub(super) struct Refreshed<T>(watch::Sender<State<T>>);
+
+#[derive(Default)]
+struct State<T> {
+    latest: Latest<T>,
+    is_reading: bool,
+    /// Earliest start of the next reading.
+    due: Option<Instant>,
+}
+
+/// What the readings so far have produced.
+#[derive(Default)]
+pub(super) struct Latest<T> {
+    /// Result of the last complete reading.
+    pub(super) copy: Option<Arc<T>>,
+    /// When that reading ended, in ms since 1970.
+    pub(super) updated_ms: Option<u64>,
+    /// Why the last reading has failed.
+    pub(super) problem: Option<Refusal>,
+}
+
+impl<T: Default + Send + Sync + 'static> Refreshed<T> {
+    /// Starts `read` if a reading is due, and waits at most [`LOAD_WAIT`] for it. Besides the copy, `read` returns the
+    /// number of rows that it has read, which lengthens the pause before the next reading.
+    pub(super) async fn get(
+        &self,
+        read: impl Future<Output = Result<(T, usize), QueryError>> + Send + 'static,
+    ) -> Latest<T> {
+        let must_read = self.0.send_if_modified(|state| {
+            let is_due = state.due.is_none_or(|due| due <= Instant::now());
+            if !is_due || state.is_reading {
+                return false;
+            }
+            state.is_reading = true;
+            true
+        });
+        if must_read {
+            let (state, read) = (self.0.clone(), Box::pin(read));
+            drop(tokio::spawn(async move {
+                let read = read.await;
+                state.send_modify(|state| state.finish(read));
+            }));
+        }
+        drop(timeout(LOAD_WAIT, self.0.subscribe().wait_for(|state| !state.is_reading)).await);
+        let latest = &self.0.borrow().latest;
+        Latest { copy: latest.copy.clone(), updated_ms: latest.updated_ms, problem: latest.problem.clone() }
+    }
+
+    /// Drops the copy, so that the next search reads the list again.
+    pub(super) fn forget(&self) {
+        self.0.send_modify(|state| *state = State { is_reading: state.is_reading, ..State::default() });
+    }
+}
+
+impl<T> State<T> {
+    fn finish(&mut self, read: Result<(T, usize), QueryError>) {
+        self.is_reading = false;
+        self.due = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |(_, rows)| *rows)));
+        match read {
+            Ok((copy, _)) => {
+                self.latest = Latest { copy: Some(Arc::new(copy)), updated_ms: Some(now_ms()), problem: None };
+            }
+            Err(error) => self.latest.problem = Some(error.into()),
+        }
+    }
+}
