@@ -100,6 +100,19 @@ impl Problem {
         Problem { status, body: json!({ "error": reason.into() }), header: None }
     }
 
+    /// The answer to a change without a session. A proxy can send a 503 too, so the service's own says what it means.
+    pub(crate) fn of_change(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Unavailable(reason) => Problem::unavailable(reason, "not_executed"),
+            refusal => refusal.into(),
+        }
+    }
+
+    fn unavailable(reason: String, outcome: &str) -> Self {
+        let body = json!({ "error": reason, "outcome": outcome });
+        Problem { status: StatusCode::SERVICE_UNAVAILABLE, body, header: None }
+    }
+
     pub(crate) fn with_header(self, name: HeaderName, value: &str) -> Self {
         Problem { header: HeaderValue::from_str(value).ok().map(|value| Box::new((name, value))), ..self }
     }
@@ -129,6 +142,7 @@ impl From<Refusal> for Problem {
             Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
             Refusal::Denied(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
             Refusal::Unavailable(reason) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason),
+            Refusal::Unknown(reason) => Problem::unavailable(reason, "unknown"),
             Refusal::Stopping => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the service is stopping, and serves only sessions that hold a lock",

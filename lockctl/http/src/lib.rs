@@ -10,6 +10,7 @@
 //! | `numbers` | the forms of a number, and the refusal of an id or token that may have been rounded |
 //! | `sessions` | the sessions of callers with their locks and promises, without I/O |
 //! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
+//! | `changes` | whether a change has failed, or its outcome is unknown |
 //! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |
 //! | `survey` | the service's copy of all locks and of the jobs, in which the web page searches |
 //! | `scope` | the prefixes that the service may list |
@@ -28,6 +29,7 @@
 
 mod answers;
 mod blockers;
+mod changes;
 mod cluster;
 mod events;
 mod feed;

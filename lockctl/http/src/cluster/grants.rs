@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{NOT_CONNECTED, SessionLink};
 use crate::blockers::values_of;
+use crate::changes::Change;
 use crate::listed::ListedHolder;
 use crate::sessions::{Grant, GrantKind, Item, Refusal, Skipped, Wanted};
 
@@ -71,7 +72,7 @@ impl Held {
             Ok(()) => {}
             Err(PublishError::NotHeld) => return Ok(false),
             Err(PublishError::Limit(limit)) => return Err(Refusal::Limit(limit)),
-            Err(PublishError::Query(error)) => return Err(error.into()),
+            Err(PublishError::Query(error)) => return Err(Change::PUBLISH.refusal(error)),
             Err(error) => return Err(Refusal::Conflict(error.to_string())),
         }
         if let GrantKind::Lock { value, .. } = &mut *self.0.kind.lock() {
@@ -124,7 +125,7 @@ impl Held {
             _ if outcome == RunOutcome::Succeeded && matches!(self.kind(), GrantKind::Run { retry: false, .. }) => {
                 Ok(true)
             }
-            _ => Err(Refusal::Unavailable(format!("no primary answered within {OUTCOME_WAIT:?}"))),
+            _ => Err(Change::REPORT.unknown()),
         }
     }
 

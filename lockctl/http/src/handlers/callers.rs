@@ -87,7 +87,7 @@ impl Api {
         let (status, body) = match error {
             TransferError::NotHeld => (StatusCode::GONE, json!({ "lost": [LostLock { item, token: held.token() }] })),
             TransferError::Unknown(ticket) => {
-                (StatusCode::SERVICE_UNAVAILABLE, json!({ "error": reason, "ticket": ticket }))
+                (StatusCode::SERVICE_UNAVAILABLE, json!({ "error": reason, "outcome": "unknown", "ticket": ticket }))
             }
             TransferError::Denied(_) => return Err(Refusal::Denied(reason).into()),
             TransferError::Limit(_) => return Err(Refusal::Limit(reason).into()),

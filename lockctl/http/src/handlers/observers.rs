@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::Api;
 use crate::answers::{self, HttpAnswer, Problem, bad, ok};
+use crate::changes::Change;
 use crate::listed::{self, ListedLock, ListedSemaphore};
 use crate::requests::{Input, Names, Page};
 use crate::routes::{OperatorRoute, ReadRoute};
@@ -55,21 +56,30 @@ impl Api {
             OperatorRoute::ForceRelease => {
                 let (resource, token) = input.force().map_err(bad)?;
                 let force = ForceRelease { name: resource.name().clone(), token, now: false };
-                let (ended, what) = match resource {
-                    Resource::Lock(_) => (cluster.reader()?.force_release(force).await?, "this lock"),
-                    Resource::Semaphore(_) => (cluster.reader()?.force_permit(force).await?, "a permit"),
+                let ended = match resource {
+                    Resource::Lock(_) => {
+                        Change::FORCE_LOCK.send(cluster, |it| async move { it.force_release(force).await }).await?
+                    }
+                    Resource::Semaphore(_) => {
+                        Change::FORCE_PERMIT.send(cluster, |it| async move { it.force_permit(force).await }).await?
+                    }
                 };
                 if ended.is_empty() {
-                    Err(Problem::new(StatusCode::NOT_FOUND, format!("no session holds {what} with this token")))
+                    // This is also the answer if the request took effect before a failover, and was then repeated.
+                    let (kind, name) = (resource.kind(), resource.name());
+                    let reason =
+                        format!("the {kind} '{name}' is not held with token {token}, or has just been released");
+                    Err(Problem::new(StatusCode::NOT_FOUND, reason))
                 } else {
                     ok(&json!({ "ended": ended }))
                 }
             }
             OperatorRoute::DeleteMark => {
                 let name = input.name().map_err(bad)?;
-                let deleted = cluster.reader()?.delete_mark(name.as_str()).await?;
+                let job = name.as_str();
+                let deleted = Change::DELETE_MARK.send(cluster, |it| async move { it.delete_mark(job).await }).await?;
                 self.survey.forget_marks().await;
-                let missing = || Problem::new(StatusCode::NOT_FOUND, "there is no mark with this name");
+                let missing = || Problem::new(StatusCode::NOT_FOUND, format!("the job '{name}' has no mark"));
                 ok(&json!({ "deleted": deleted.ok_or_else(missing)? }))
             }
         }

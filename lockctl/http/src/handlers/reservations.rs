@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::Api;
 use super::observers::other_answer;
 use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
+use crate::changes::Change;
 use crate::listed::{self, ListedLock, ListedPermit};
 use crate::requests::{Input, Page};
 use crate::routes::ReservationRoute;
@@ -28,18 +29,20 @@ impl Api {
         let answer = match route {
             ReservationRoute::Take => {
                 let (take, wait) = input.take().map_err(bad)?;
-                match self.service.reserve(&take, wait).await? {
+                match self.service.reserve(&take, wait).await.map_err(Problem::of_change)? {
                     ReservationAnswer::InUse { .. } => return Ok(self.in_use(&take).await),
                     answer => answer,
                 }
             }
             ReservationRoute::Extend => {
                 let (id, term) = input.extension().map_err(bad)?;
-                cluster.reader()?.reservation_call(ReservationCall::Extend { id, term }).await?
+                let call = ReservationCall::Extend { id, term };
+                Change::EXTEND.send(cluster, |it| async move { it.reservation_call(call).await }).await?
             }
             ReservationRoute::Free => {
                 let id = input.reservation_id().map_err(bad)?;
-                cluster.reader()?.reservation_call(ReservationCall::Free { id }).await?
+                let call = ReservationCall::Free { id };
+                Change::UNRESERVE.send(cluster, |it| async move { it.reservation_call(call).await }).await?
             }
             ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad)?).await,
         };

@@ -6,11 +6,12 @@ use std::time::Duration;
 use lock_client::cores::Hold;
 use lock_client::cores::RefusalClass;
 use lock_client::reservation::{ReservationAnswer, ReservationCall, Take};
-use lock_client::{LockClient, Mode, QueryError};
+use lock_client::{LockClient, Mode, Operator, QueryError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::waiting::{REPORT_WAIT, unanswered};
+use super::waiting::REPORT_WAIT;
 use super::{Service, TICK, TRY_WAIT};
+use crate::changes::Change;
 use crate::cluster::{self, ClusterSession, Failure};
 use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 
@@ -23,29 +24,39 @@ pub const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
 /// Why one attempt has no answer.
 enum Failed {
     /// The connection, the session or the primary is missing. The next attempt can succeed.
-    Outage(Refusal),
+    Outage,
     Refused(Refusal),
 }
 
 impl Service {
-    /// The answer is `InUse` only if the cluster has said so last. After an error, the take may have succeeded.
+    /// The answer is `InUse` only if the cluster has said so last. After [`Refusal::Unknown`], the take may succeed.
     pub(crate) async fn reserve(&self, take: &Take, wait: Option<Duration>) -> Result<ReservationAnswer, Refusal> {
         let end = Instant::now() + wait.unwrap_or(TRY_WAIT);
         let attempts = async {
+            let mut was_sent = false;
             loop {
-                match self.attempt(take, wait.map(|_| end)).await {
-                    Ok(answer) => return Ok(answer),
-                    Err(Failed::Outage(_)) if Instant::now() < end => sleep(TICK).await,
-                    Err(Failed::Outage(refusal) | Failed::Refused(refusal)) => return Err(refusal),
+                if let Ok(reader) = self.cluster.reader() {
+                    was_sent = true;
+                    match self.attempt(&reader, take, wait.map(|_| end)).await {
+                        Ok(answer) => return Ok(answer),
+                        // A stop can interrupt the wait while one of its takes is unanswered.
+                        Err(Failed::Refused(Refusal::Stopping)) => return Err(Change::RESERVE.unknown()),
+                        Err(Failed::Refused(refusal)) => return Err(refusal),
+                        Err(Failed::Outage) => {}
+                    }
                 }
+                if Instant::now() >= end {
+                    return Err(if was_sent { Change::RESERVE.unknown() } else { QueryError::Closed.into() });
+                }
+                sleep(TICK).await;
             }
         };
-        timeout_at(end + REPORT_WAIT, attempts).await.map_err(|_| unanswered())?
+        timeout_at(end + REPORT_WAIT, attempts).await.map_err(|_| Change::RESERVE.unknown())?
     }
 
     /// `end` is the end of the wait, if the caller waits.
-    async fn attempt(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
-        match self.cluster.reader()?.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
+    async fn attempt(&self, reader: &Operator, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+        match reader.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
             // A client may only have the lock cached, and only an acquire revokes it.
             ReservationAnswer::InUse { is_reserved } if end.is_some() || !(is_reserved || take.permit.is_some()) => {
                 Box::pin(self.take_in_session(take, end)).await
@@ -106,7 +117,7 @@ impl Drop for Closing {
 impl From<QueryError> for Failed {
     fn from(error: QueryError) -> Self {
         match error {
-            QueryError::NoPrimary { .. } | QueryError::Closed => Failed::Outage(error.into()),
+            QueryError::NoPrimary { .. } | QueryError::Closed => Failed::Outage,
             QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => {
                 Failed::Refused(Refusal::Conflict(why))
             }
@@ -119,7 +130,7 @@ impl From<Failure> for Failed {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Refused(refusal) => Failed::Refused(refusal),
-            Failure::SessionLost | Failure::Again => QueryError::Closed.into(),
+            Failure::SessionLost | Failure::Again => Failed::Outage,
         }
     }
 }

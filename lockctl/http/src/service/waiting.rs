@@ -198,7 +198,7 @@ fn time_to_period(request: &Acquire) -> Duration {
     wait_before_run(period, SystemTime::now()).unwrap_or_default()
 }
 
-pub(super) fn unanswered() -> Refusal {
+fn unanswered() -> Refusal {
     Refusal::Unavailable(format!("no primary answered within {REPORT_WAIT:?}"))
 }
 

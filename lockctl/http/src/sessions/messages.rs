@@ -181,6 +181,8 @@ pub(crate) enum Refusal {
     Denied(String),
     /// The cluster does not answer or cannot do this yet.
     Unavailable(String),
+    /// The cluster has not confirmed a change, which may still take effect.
+    Unknown(String),
     /// The service serves only sessions that hold something.
     Stopping,
     /// The caller must not run its job.

@@ -1,0 +1,56 @@
+//! Tells a change that has failed from one whose outcome is unknown.
+//!
+//! A request that has reached a primary can be committed long after the service has stopped waiting. So a change has
+//! failed only if the cluster rejected it, or if the service never sent it.
+
+use lock_client::{Operator, QueryError};
+
+use crate::answers::Problem;
+use crate::cluster::Cluster;
+use crate::sessions::Refusal;
+
+/// A request that changes the cluster's state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change {
+    what: &'static str,
+    /// How the caller can learn the outcome.
+    check: &'static str,
+}
+
+impl Change {
+    pub(crate) const FORCE_LOCK: Change = Change { what: "forced release", check: "check with GET /v1/locks" };
+    pub(crate) const FORCE_PERMIT: Change = Change { what: "forced release", check: "check with GET /v1/semaphores" };
+    pub(crate) const DELETE_MARK: Change = Change { what: "deletion", check: "check with GET /v1/marks" };
+    pub(crate) const RESERVE: Change = Change { what: "reservation", check: REPEAT };
+    pub(crate) const EXTEND: Change = Change { what: "extension", check: REPEAT };
+    pub(crate) const UNRESERVE: Change = Change { what: "release", check: REPEAT };
+    pub(crate) const PUBLISH: Change = Change { what: "new value", check: REPEAT };
+    pub(crate) const REPORT: Change = Change { what: "report", check: "check with GET /v1/jobs" };
+
+    /// Sends the change without a session.
+    pub(crate) async fn send<T, Sending: Future<Output = Result<T, QueryError>>>(
+        self,
+        cluster: &Cluster,
+        send: impl FnOnce(Operator) -> Sending,
+    ) -> Result<T, Problem> {
+        let reader = cluster.reader().map_err(|error| Problem::of_change(error.into()))?;
+        send(reader).await.map_err(|error| Problem::of_change(self.refusal(error)))
+    }
+
+    /// Interprets the error of a call that may have been sent.
+    pub(crate) fn refusal(self, error: QueryError) -> Refusal {
+        match error {
+            QueryError::Refused(_) | QueryError::Denied(_) | QueryError::Name(_) => error.into(),
+            QueryError::NoPrimary { .. } | QueryError::Closed => self.unknown(),
+        }
+    }
+
+    pub(crate) fn unknown(self) -> Refusal {
+        let Change { what, check } = self;
+        Refusal::Unknown(format!(
+            "the outcome is unknown: the cluster did not confirm the {what}, but it may still take effect; {check}"
+        ))
+    }
+}
+
+const REPEAT: &str = "repeat the request to find out";
