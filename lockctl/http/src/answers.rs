@@ -47,7 +47,11 @@ fn full(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, Infallible> {
 pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAnswer {
     match serde_json::to_vec(value) {
         Ok(text) => answer(status, "application/json", full(text)),
-        Err(error) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot write JSON: {error}")).into(),
+        Err(error) => Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("internal error: cannot encode the response as JSON ({error})"),
+        )
+        .into(),
     }
 }
 
@@ -132,11 +136,12 @@ impl From<Refusal> for Problem {
             // Another service, or an earlier run of this one, may still have the session's locks.
             Refusal::Gone => Problem::new(
                 StatusCode::GONE,
-                "the session has ended, or this service has not opened it; its locks can stay taken until its lease ends",
+                "the session has ended, or was not opened by this service; stop using its locks, which may stay held \
+                 until its lease expires, and open a new session",
             ),
             Refusal::Overtaken => Problem::new(
                 StatusCode::BAD_REQUEST,
-                "a later request of this session has released what this one asks for",
+                "this request arrived out of order: a later request in the same session has already released the lock",
             ),
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
             Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
@@ -145,12 +150,12 @@ impl From<Refusal> for Problem {
             Refusal::Unknown(reason) => Problem::unavailable(reason, "unknown"),
             Refusal::Stopping => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "the service is stopping, and serves only sessions that hold a lock",
+                "the service is stopping, and only serves sessions that hold a lock; retry once it has restarted",
             ),
             Refusal::Spent => Problem::new(StatusCode::CONFLICT, ClaimError::Spent.to_string()),
             Refusal::Concurrent => Problem::new(
                 StatusCode::CONFLICT,
-                "another request of this session has overlapped with the transfer; repeat it with a new number",
+                "the transfer overlapped with another request in the same session; retry it with a new Lock-Sequence",
             ),
             Refusal::Skipped(skipped) => Problem { status: StatusCode::CONFLICT, body: json!(skipped), header: None },
         }
@@ -167,9 +172,10 @@ impl From<Refused> for Problem {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::Foreign(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
-            Refused::TokenUnset => {
-                Problem::new(StatusCode::FORBIDDEN, "the service has no token; start it with --token-file FILE")
-            }
+            Refused::TokenUnset => Problem::new(
+                StatusCode::FORBIDDEN,
+                "this request needs an access token, but the service has none; restart it with --token-file FILE",
+            ),
             Refused::NoToken => {
                 let reason = "the access token is missing or wrong; send the header 'Authorization: Bearer TOKEN', \
                               where TOKEN is the contents of the service's --token-file";

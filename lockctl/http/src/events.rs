@@ -72,7 +72,7 @@ impl Events {
 
     fn silent(&mut self) -> String {
         self.contact = Contact::Silent;
-        event("silent", &json!({ "error": "the cluster does not answer, so the locks may have changed" }))
+        event("silent", &json!({ "error": "the cluster is not responding, so the locks may have changed" }))
     }
 
     /// Waits for the next event that the observer must get. It opens a watch at the start, and after each failure.

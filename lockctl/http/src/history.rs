@@ -34,7 +34,7 @@ impl HistoryReader {
     }
 
     pub(crate) async fn read(&self, request: HistoryRequest) -> Result<History, Refusal> {
-        let busy = |_| Refusal::Limit("too many callers read the history; try again later".to_owned());
+        let busy = |_| Refusal::Limit("too many history queries are running; retry later".to_owned());
         let _turn = timeout(TURN_WAIT, self.turns.acquire()).await.map_err(busy)?;
         (self.ask)(request).await.map_err(|error| match error {
             HistoryError::Denied(reason) => Refusal::Denied(reason),

@@ -34,10 +34,11 @@ impl Certificate {
             let end = format_rfc3339_seconds(*validity.end());
             return Err(wrong(format!("this certificate expired at {end}; renew it")));
         }
+        let unusable = format!("this certificate cannot be used with the key in {}; check --https-key", key.display());
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
         let config = config.with_no_client_auth().with_single_cert(chain, private_key);
-        Ok(Certificate { config: Arc::new(config.map_err(|error| wrong(error.to_string()))?), validity })
+        Ok(Certificate { config: Arc::new(config.map_err(|_| wrong(unusable))?), validity })
     }
 
     /// Returns a line for the operator if callers refuse the certificate, or will soon.
@@ -49,14 +50,14 @@ impl Certificate {
         let (life, left) = (end.duration_since(start).unwrap_or_default(), end.duration_since(now).unwrap_or_default());
         let verb = if left.is_zero() { "expired" } else { "expires" };
         (left <= WARNING_BEFORE.min(life / 4))
-            .then(|| format!("the HTTPS certificate {verb} at {}: renew it", format_rfc3339_seconds(end)))
+            .then(|| format!("the HTTPS certificate {verb} at {}; renew it", format_rfc3339_seconds(end)))
     }
 }
 
 /// The verifier has no call for the dates, but it checks them first, and its errors contain them.
 fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<SystemTime>, String> {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+    roots.add(certificate.clone()).map_err(|_| "this is not a valid X.509 certificate; check --https-cert")?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
     let verifier = verifier.build().map_err(|error| error.to_string())?;
     let nearest_valid = |seconds| {

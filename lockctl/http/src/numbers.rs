@@ -12,7 +12,7 @@ const EXACT_MAX: f64 = (1u64 << 53) as f64;
 /// The cause and the remedy, in one line.
 pub fn id_or_token(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let remedy = "write all its digits without an exponent: keep it as a text, or print it with the format %.0f";
+    let remedy = "write all its digits without an exponent: keep it as a string, or format it with %.0f";
     match whole_number(text) {
         Some(number) if has_all_digits(text) => Ok(number),
         Some(_) => Err(format!("this number may have been rounded; {remedy}")),

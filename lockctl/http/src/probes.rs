@@ -82,7 +82,7 @@ fn obstacle(service: &Service, secrets: &Secrets) -> Option<&'static str> {
     if service.look(Sessions::is_stopping) {
         Some("the service is stopping")
     } else if secrets.certificate().is_some_and(|it| !it.validity.contains(&SystemTime::now())) {
-        Some("the HTTPS certificate is not valid at this time")
+        Some("the HTTPS certificate has expired or is not valid yet")
     } else {
         (!service.cluster.answers()).then_some(NOT_CONNECTED)
     }

@@ -55,13 +55,16 @@ impl Protection {
         // host name, because it does not know the token.
         if !self.always && !is_this_host(host) {
             return Err(Refused::Foreign(
-                "the header Host names another host than localhost; behind a proxy, start the service with --require-token",
+                "the Host header must be localhost or a loopback address; behind a proxy, start the service with \
+                 --require-token",
             ));
         }
         if let Some(origin) = headers.origin
             && origin.split_once("://").map(|(_, host)| host) != Some(host)
         {
-            return Err(Refused::Foreign("the request comes from a web page of another site"));
+            return Err(Refused::Foreign(
+                "requests from other websites are not allowed; behind a proxy, forward the Host header",
+            ));
         }
         if !self.always && !needs_token {
             return Ok(());

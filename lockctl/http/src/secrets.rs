@@ -74,7 +74,8 @@ impl Secrets {
             tls.refresh();
             is_tls_rejected = tls.is_rejected();
         }
-        let wrong = "a file of --tls-cert, --tls-key or --tls-ca is wrong; the service keeps what it read before";
+        let wrong =
+            "a changed --tls-cert, --tls-key or --tls-ca file is invalid; the service keeps using the previous ones";
         [
             ("token", self.token.as_ref().and_then(Reloaded::problem)),
             ("https", self.certificate.as_ref().and_then(Reloaded::problem)),
@@ -137,7 +138,11 @@ impl<T: Clone> Reloaded<T> {
 
     fn problem(&self) -> Option<String> {
         self.current(false);
-        self.last.lock().problem.as_ref().map(|problem| format!("{problem}; the service keeps what it read before"))
+        self.last
+            .lock()
+            .problem
+            .as_ref()
+            .map(|problem| format!("{problem}; the service keeps using the previous contents"))
     }
 }
 
@@ -146,7 +151,9 @@ fn create_token(file: &Path) -> Result<(), String> {
         return Ok(());
     }
     match files::create(file, format!("{:032x}\n", rand::random::<u128>()).as_bytes(), 0o600) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(format!("{}: {error}", file.display())),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            Err(format!("cannot create the token file {}: {error}", file.display()))
+        }
         // Another service may have created it at the same moment.
         _ => Ok(()),
     }
@@ -157,7 +164,8 @@ fn read_token(file: &Path) -> Result<String, String> {
     let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
     if token.len() < TOKEN_MIN_BYTES {
         return Err(wrong(format!(
-            "a token has at least {TOKEN_MIN_BYTES} characters; start without the file to get a random one"
+            "the access token must be at least {TOKEN_MIN_BYTES} characters long; delete the file and restart to get a \
+             random one"
         )));
     }
     Ok(token)

@@ -215,9 +215,10 @@ impl Running {
         self.service.decide(Sessions::stop);
         let counts = || self.service.look(Sessions::counts);
         if counts().busy > 0 && !limit.is_zero() {
-            let (busy, limit) = (counts().busy, humantime::format_duration(limit));
-            backend
-                .say(&format!("stopping within {limit}; sessions with locks: {busy}; a second signal stops at once"));
+            let (busy, limit) = (counts().busy, lock_client::readable(limit));
+            backend.say(&format!(
+                "waiting up to {limit} for sessions to release their locks ({busy} left); signal again to stop now"
+            ));
         }
 
         let finished = async {
@@ -234,7 +235,10 @@ impl Running {
         };
         let has_timed_out = timeout(limit, finished).await.is_err();
         if has_timed_out && counts().busy > 0 {
-            backend.say(&format!("sessions that keep their locks until their leases end: {}", counts().busy));
+            backend.say(&format!(
+                "stopping with sessions still open ({}); their locks stay held until their leases expire",
+                counts().busy
+            ));
         }
     }
 }

@@ -39,11 +39,12 @@ enum Bound {
 pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) -> Result<(u64, u64), String> {
     let read = |text: &str| {
         parse(text, now).ok_or_else(|| {
-            format!("{text:?} is not a time; write it like 02:00, yesterday, 2h, 2026-03-01, '2026-03-01 02:00' or 2026-03-01T02:00:00Z")
+            format!("{text:?} is not a time; use a form such as 02:00, yesterday, 2h, 2026-03-01, '2026-03-01 02:00' or 2026-03-01T02:00:00Z")
         })
     };
     let (since, until) = (since.map(read).transpose()?, until.map(read).transpose()?);
-    let (start, end) = resolve(since, until, now).map_err(|error| format!("the time is out of range: {error}"))?;
+    let (start, end) =
+        resolve(since, until, now).map_err(|_| "the time is out of range; use a year from 1970 to 9999".to_owned())?;
 
     let shown = |time: Timestamp| time.to_zoned_datetime(now.time_zone().clone()).strftime("%F %T %Z").to_string();
     if let Some(start) = start {

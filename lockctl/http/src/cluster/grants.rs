@@ -67,7 +67,8 @@ impl Held {
     /// Publishes a value with a lock. Returns false if the lock is lost.
     pub(crate) async fn publish(&self, new: LockValue) -> Result<bool, Refusal> {
         let Guard::Held(hold) = &self.0.guard else { return Ok(false) };
-        let guard = hold.lock().ok_or_else(|| Refusal::Conflict("a permit has no value".to_owned()))?;
+        let guard =
+            hold.lock().ok_or_else(|| Refusal::Conflict("only a lock can have a value, not a permit".to_owned()))?;
         match guard.publish(new.as_str()).await {
             Ok(()) => {}
             Err(PublishError::NotHeld) => return Ok(false),
@@ -85,7 +86,7 @@ impl Held {
     /// the grant is unchanged.
     pub(crate) fn begin_transfer(&mut self, within: Duration) -> Result<(), Refusal> {
         let Guard::Held(Hold::Lock(guard)) = &self.0.guard else {
-            return Err(Refusal::Conflict("the lock of a run cannot be transferred".to_owned()));
+            return Err(Refusal::Conflict("a lock acquired with POST /v1/once cannot be transferred".to_owned()));
         };
         if let Err(error @ TransferError::Invalid(_)) = guard.check_transfer(within) {
             return Err(Refusal::Conflict(error.to_string()));
@@ -132,7 +133,10 @@ impl Held {
     /// Like [`Held::end_run`], but the report ends with this future.
     pub(super) async fn report(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let Guard::Held(Hold::Run(run)) = &self.0.guard else {
-            return Err(Refusal::Conflict(format!("the session holds {} as a plain lock, not for a run", self.0.item)));
+            return Err(Refusal::Conflict(format!(
+                "the session did not acquire {} with POST /v1/once, so there is no run to report",
+                self.0.item
+            )));
         };
         let ended = if outcome == RunOutcome::Succeeded { run.succeeded().await } else { run.end(outcome).await };
         match ended.map_err(Failure::from) {

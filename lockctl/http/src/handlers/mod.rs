@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header;
 use hyper::{HeaderMap, Request, StatusCode};
+use lock_client::readable;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -62,7 +63,8 @@ impl Api {
     pub(crate) fn answer_probe(&self, request: &Request<Incoming>) -> HttpAnswer {
         match routes::find(request.method().as_str(), request.uri().path()) {
             Ok(Route::Probe(probe)) => self.probes.answer(probe, &self.service, &self.secrets),
-            _ => Problem::new(StatusCode::NOT_FOUND, "this address has only GET /healthz, /readyz and /metrics").into(),
+            _ => Problem::new(StatusCode::NOT_FOUND, "this address only serves GET /healthz, /readyz and /metrics")
+                .into(),
         }
     }
 
@@ -83,7 +85,7 @@ impl Api {
         let caller = head.extensions.get::<Caller>().expect("the listener adds it to each request");
         // Such a caller has given up on this request, and may have sent later ones.
         if !head.method.is_safe() && caller.has_closed() {
-            return Err(bad("the request was not executed, because its connection is closed".to_owned()));
+            return Err(bad("the request was not executed, because the caller closed the connection".to_owned()));
         }
 
         match route {
@@ -104,10 +106,10 @@ impl Api {
 
 fn no_route(missing: NoRoute) -> Problem {
     match missing {
-        NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/reference/http.md lists all"),
+        NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "unknown path; see /openapi.json for the available ones"),
         NoRoute::Method(known) => {
             let known = known.join(", ");
-            let reason = format!("this path has only {known}");
+            let reason = format!("this path only supports {known}");
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, reason).with_header(header::ALLOW, &known)
         }
     }
@@ -122,16 +124,25 @@ fn protecting(headers: &HeaderMap) -> Headers<'_> {
 
 fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, Sent), Problem> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let id = text(SESSION).ok_or_else(|| bad("the header Lock-Session is missing".to_owned()))?;
+    let id = text(SESSION)
+        .ok_or_else(|| bad("the header Lock-Session is missing; open a session with POST /v1/session".to_owned()))?;
     let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad)?;
     Ok((id.parse().map_err(bad)?, Sent { sequence, connected_at }))
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Problem> {
     let read = timeout(BODY_WAIT, Limited::new(body, BODY_MAX_BYTES).collect()).await;
-    let too_slow =
-        |_| Problem::new(StatusCode::REQUEST_TIMEOUT, format!("the body did not arrive within {BODY_WAIT:?}"));
-    let too_large =
-        |_| Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {BODY_MAX_BYTES} bytes"));
+    let too_slow = |_| {
+        Problem::new(
+            StatusCode::REQUEST_TIMEOUT,
+            format!("the request body did not arrive within {}", readable(BODY_WAIT)),
+        )
+    };
+    let too_large = |_| {
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the request body must be at most {} KiB", BODY_MAX_BYTES >> 10),
+        )
+    };
     read.map_err(too_slow)?.map(|body| body.to_bytes()).map_err(too_large)
 }

@@ -29,7 +29,8 @@ impl Api {
             }
             ReadRoute::Events => {
                 let followed = input.events().map_err(bad)?;
-                let too_many = |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many callers follow events");
+                let too_many =
+                    |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many event streams are open; retry later");
                 let permit = Arc::clone(&self.observers).try_acquire_owned().map_err(too_many)?;
                 Ok(answers::events(events::follow(Arc::clone(cluster), followed, permit)))
             }
@@ -157,5 +158,8 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
 }
 
 pub(super) fn other_answer() -> Problem {
-    QueryError::Refused("the server answered another question".to_owned()).into()
+    QueryError::Refused(
+        "the cluster sent an unexpected response; check that its version matches the service".to_owned(),
+    )
+    .into()
 }

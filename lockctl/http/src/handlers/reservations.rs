@@ -50,7 +50,9 @@ impl Api {
             ReservationAnswer::Reserved(reserved) => Ok(promised(&reserved)),
             // A call that was repeated after a failover finds nothing, so the answer does not say what it has found.
             ReservationAnswer::Found(_) => ok(&json!({})),
-            ReservationAnswer::Gone => Err(Problem::new(StatusCode::GONE, "the reservation has ended")),
+            ReservationAnswer::Gone => {
+                Err(Problem::new(StatusCode::GONE, "the reservation has ended; stop any work that depends on it"))
+            }
             ReservationAnswer::LimitReached(limit) => Err(Refusal::Limit(limit).into()),
             ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded => Err(other_answer()),
         }
@@ -72,7 +74,7 @@ impl Api {
         let (holders, mut found) = tokio::join!(timeout(DETAILS_WAIT, self.holders(take)), self.reservations_of(name));
         found.retain(|it| it.permit.is_some() == take.permit.is_some());
         let error = match (found.first(), take.permit) {
-            (_, Some(_)) => format!("no permit of '{name}' is free"),
+            (_, Some(_)) => format!("the semaphore '{name}' has too few free permits"),
             (Some(other), None) => format!("'{name}' is {RESERVED_BY}{}", other.holder),
             (None, None) => format!("'{name}' is in use"),
         };
@@ -135,8 +137,9 @@ fn is_named_like_reservation(holder: &Value) -> bool {
 fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     let mut answer = listed::reservation(reservation);
     let (Some(token), Some(promise)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
-        let cause = if reservation.token.is_none() { "a command has borrowed the lock" } else { "a take-over waits" };
-        answer["error"] = json!(format!("the reservation lasts, but {cause}; do not begin work under it"));
+        let cause =
+            if reservation.token.is_none() { "a command has borrowed the lock" } else { "a takeover is pending" };
+        answer["error"] = json!(format!("the reservation was extended, but {cause}; do not start any work yet"));
         return json_answer(StatusCode::LOCKED, &answer);
     };
     answer["token"] = json!(token);

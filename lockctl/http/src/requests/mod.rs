@@ -8,7 +8,7 @@ use std::time::Duration;
 use lock_client::history::{HistoryFilter, HistoryQuery, Order};
 use lock_client::{
     FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
-    RunOutcome, Ticket,
+    RunOutcome, Ticket, readable,
 };
 
 use self::parameters::{Parameters, required};
@@ -139,7 +139,7 @@ impl Input<'_> {
         let lease = given.number("lease_ms", ms(LEASE_MIN)..=ms(LEASE_MAX))?.map_or(LEASE, Duration::from_millis);
         let name = given.text("name")?.unwrap_or("http").to_owned();
         if name.is_empty() || name.len() > NAME_MAX_BYTES {
-            return Err(format!("name must have 1 to {NAME_MAX_BYTES} bytes"));
+            return Err(format!("name must be 1 to {NAME_MAX_BYTES} bytes long, not {}", name.len()));
         }
         Ok(NewSession { name, lease, request_id: request_id(&given)? })
     }
@@ -168,11 +168,12 @@ impl Input<'_> {
     /// A claim without a `request_id` gets the new `random_id`, so that no other request shares its lock.
     pub(crate) fn claim(self, random_id: u128) -> Result<Acquire, String> {
         if !self.query.is_empty() {
-            return Err(r#"proxies log URLs, so a claim has no query; send the body {"ticket": TICKET}"#.to_owned());
+            return Err(r#"a claim takes no query string, because proxies log URLs; send the body {"ticket": TICKET}"#
+                .to_owned());
         }
         let given = self.with(&["ticket", "request_id"])?;
         // The usual error would quote the value.
-        let text = required("ticket", given.text("ticket").map_err(|_| "ticket must be a text")?)?;
+        let text = required("ticket", given.text("ticket").map_err(|_| "ticket must be a string")?)?;
         let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
         let (items, id) = (vec![Item::Lock(ticket.name().clone())], request_id(&given)?);
         // With a wait, the grant is kept for a repeated request.
@@ -209,7 +210,9 @@ impl Input<'_> {
         let outcome = match (given.flag("failed")?, status) {
             (None | Some(false), None | Some(0)) => RunOutcome::Succeeded,
             (Some(true), Some(0)) | (Some(false), _) => {
-                return Err("failed contradicts status, where 0 means success".to_owned());
+                return Err(
+                    "failed and status contradict each other (status 0 means success); send only one".to_owned()
+                );
             }
             _ => RunOutcome::Failed { status },
         };
@@ -228,7 +231,8 @@ impl Input<'_> {
         filter.by_position = order.is_none();
         if let Some(after) = given.word("after")? {
             let below = after.parse().ok().filter(|_| filter.by_position);
-            filter.below = Some(below.ok_or("after needs order=number, and the value of next from such an answer")?);
+            filter.below =
+                Some(below.ok_or("after requires order=number, and must be the previous response's value of next")?);
         }
         let query = HistoryQuery {
             prefix: names.prefix().to_owned(),
@@ -273,7 +277,7 @@ impl Input<'_> {
         let sorts = [("waiting", Sort::Waiting), ("name", Sort::Name), ("holder", Sort::Holder), ("time", Sort::Time)];
         let text = given.text("text")?.unwrap_or_default().to_owned();
         if text.len() > SEARCH_MAX_BYTES {
-            return Err(format!("text has at most {SEARCH_MAX_BYTES} bytes"));
+            return Err(format!("text must be at most {SEARCH_MAX_BYTES} bytes long, not {}", text.len()));
         }
         Ok(Search {
             list: choice(&given, "list", &lists)?,
@@ -299,7 +303,7 @@ fn request_id(given: &Parameters) -> Result<Option<String>, String> {
     let request_id = given.text("request_id")?.map(str::to_owned);
     if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
         return Err(format!(
-            "request_id must have {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes; use a random one, such as a UUID"
+            "request_id must be {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes long; use a random one, such as a UUID"
         ));
     }
     Ok(request_id)
@@ -328,7 +332,9 @@ fn locks(given: &Parameters) -> Result<Vec<Item>, String> {
 
 fn permit(given: &Parameters) -> Result<Item, String> {
     match given.text("id")?.unwrap_or_default() {
-        id if id.len() > NAME_MAX_BYTES => Err(format!("id has at most {NAME_MAX_BYTES} bytes")),
+        id if id.len() > NAME_MAX_BYTES => {
+            Err(format!("id must be at most {NAME_MAX_BYTES} bytes long, not {}", id.len()))
+        }
         id => Ok(Item::Permit { name: name(given)?, id: id.to_owned() }),
     }
 }
@@ -359,7 +365,7 @@ fn resource(given: &Parameters) -> Result<Resource, String> {
 
 fn names(given: &Parameters) -> Result<Names, String> {
     match (given.text("name")?, given.word("prefix")?) {
-        (Some(_), Some(_)) => Err("write either name or prefix".to_owned()),
+        (Some(_), Some(_)) => Err("pass either name or prefix, not both".to_owned()),
         (Some(name), None) => lock_name(name).map(Names::Exact),
         (None, prefix) => Ok(Names::Prefix(prefix.unwrap_or_default().to_owned())),
     }
@@ -371,9 +377,11 @@ fn value(given: &Parameters) -> Result<Option<LockValue>, String> {
 
 fn wait(given: &Parameters) -> Result<Option<Duration>, String> {
     match given.duration("wait")? {
-        Some(wait) if wait > WAIT_MAX => {
-            Err(format!("wait is at most {}; ask again to wait longer", humantime::format_duration(WAIT_MAX)))
-        }
+        Some(wait) if wait > WAIT_MAX => Err(format!(
+            "wait must be at most {}, not {}; repeat the request to wait longer",
+            readable(WAIT_MAX),
+            readable(wait)
+        )),
         wait => Ok(wait.filter(|wait| !wait.is_zero())),
     }
 }
@@ -399,7 +407,10 @@ impl std::str::FromStr for SessionKey {
     fn from_str(text: &str) -> Result<Self, String> {
         let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let key = is_id.then(|| u128::from_str_radix(text, 16).ok()).flatten();
-        key.map(SessionKey).ok_or_else(|| "the header Lock-Session does not contain a session id".to_owned())
+        key.map(SessionKey).ok_or_else(|| {
+            "the header Lock-Session does not contain a session id; send the one that POST /v1/session returned"
+                .to_owned()
+        })
     }
 }
 
@@ -446,8 +457,8 @@ mod tests {
             ("", "'name' is missing"),
             ("name=", "empty"),
             ("name=%FC", "not UTF-8"),
-            ("name=a&wait=5", "write 500ms"),
-            ("name=a&wait=2m", "at most 1m"),
+            ("name=a&wait=5", "such as 500ms"),
+            ("name=a&wait=2m", "at most 1 min, not 2 min"),
             ("name=a&mode=x", "'exclusive' or 'shared'"),
             ("name=a&wiat=5s", "unknown parameter 'wiat'"),
             ("name=a&wait=1s&wait=2s", "given twice"),
@@ -460,9 +471,9 @@ mod tests {
             (r#"{"request_id": "1"}"#, "random"),
             (r#"{"name": ""}"#, "1 to 255 bytes"),
             (r#"{"lease": 1}"#, "unknown parameter 'lease'"),
-            (r#"{"name": 7}"#, "name must be a text"),
+            (r#"{"name": 7}"#, "name must be a string"),
             ("[]", "must be a JSON object"),
-            ("{", "not JSON"),
+            ("{", "not valid JSON"),
         ] {
             let error = input("", body).new_session().expect_err(body);
             assert!(error.contains(expected), "{body}: {error}");

@@ -26,8 +26,8 @@ impl Parameters {
         let mut all = Vec::new();
         for (key, value) in of_query(query)?.into_iter().chain(of_body(body)?) {
             if !known.contains(&key.as_str()) {
-                let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                return Err(format!("unknown parameter '{key}'; this request has {known}"));
+                let known = if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
+                return Err(format!("unknown parameter '{key}'; this request accepts {known}"));
             }
             // Null counts as absent.
             if value.is_null() {
@@ -66,7 +66,7 @@ impl Parameters {
     /// All values of a parameter.
     pub(crate) fn texts(&self, key: &str) -> Result<Vec<&str>, String> {
         let values = self.values.iter().filter(|(known, _)| known == key);
-        values.map(|(_, value)| value.as_str().ok_or_else(|| format!("{key} must be a text, not {value}"))).collect()
+        values.map(|(_, value)| value.as_str().ok_or_else(|| format!("{key} must be a string, not {value}"))).collect()
     }
 
     /// A text, which can be empty.
@@ -88,20 +88,22 @@ impl Parameters {
         let Some(text) = self.as_written(key) else { return Ok(None) };
         match whole_number(text).filter(|number| range.contains(number)) {
             Some(number) => Ok(Some(number)),
-            None => Err(format!("{key} must be a whole number from {} to {}", range.start(), range.end())),
+            None => {
+                Err(format!("{key} must be a whole number from {} to {}, not '{text}'", range.start(), range.end()))
+            }
         }
     }
 
     /// An id or a fencing token, with all its digits.
     pub(crate) fn id_or_token(&self, key: &str) -> Result<Option<u64>, String> {
         let Some(text) = self.as_written(key) else { return Ok(None) };
-        id_or_token(text).map(Some).map_err(|error| format!("{key} is '{text}': {error}"))
+        id_or_token(text).map(Some).map_err(|error| format!("invalid {key} '{text}': {error}"))
     }
 
     /// A time with its unit. `M` is a month, as `docs/reference/limits.md` promises for `period` and `offset`.
     pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
         let Some(text) = self.as_written(key) else { return Ok(None) };
-        let wrong = |_| format!("{key} is not a time with a unit: '{text}'; write 500ms, 30s or 1h");
+        let wrong = |_| format!("{key} must be a duration with a unit, such as 500ms, 30s or 1h, not '{text}'");
         humantime::parse_duration(text).map(Some).map_err(wrong)
     }
 
@@ -132,9 +134,9 @@ fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
         Ok(Value::Null) => Ok(Vec::new()),
         Ok(_) => Err(r#"the body must be a JSON object, such as {"name": "a"}"#.to_owned()),
         Err(_) if body.is_empty() => Ok(Vec::new()),
-        Err(error) if body.starts_with(b"{") => Err(format!("the body is not JSON: {error}")),
+        Err(error) if body.starts_with(b"{") => Err(format!("the body is not valid JSON at line {}, column {}", error.line(), error.column())),
         Err(_) => Err(
-            r#"the body is not JSON; send an object such as {"name": "a"}, or move the fields of a form into the query"#
+            r#"the body is not JSON; send an object such as {"name": "a"}, or move the form fields into the query string"#
                 .to_owned(),
         ),
     }
@@ -161,7 +163,7 @@ fn decode(text: &str) -> Result<String, String> {
         rest = &rest[length..];
     }
     String::from_utf8(bytes)
-        .map_err(|_| format!("'{text}' is not UTF-8; encode the text as UTF-8 before you escape it"))
+        .map_err(|_| format!("'{text}' is not UTF-8; encode the text as UTF-8 before percent-encoding it"))
 }
 
 #[cfg(test)]

@@ -66,7 +66,8 @@ impl Service {
     }
 
     async fn take_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
-        let too_many = |_| Refusal::Limit(format!("{TAKERS_MAX} callers wait for a reservation already"));
+        let too_many =
+            |_| Refusal::Limit(format!("{TAKERS_MAX} requests are already waiting for reservations; retry later"));
         let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
         // `lockctl unreserve` recognizes a take by this name and this lease.
         let lease = self.cluster.lease.min(TAKE_LEASE_MAX);

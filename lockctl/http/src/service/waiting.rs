@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
 use lock_client::cores::{is_used_elsewhere, until_used_elsewhere, wait_before_run};
-use lock_client::{LockClient, Mode, QueryError};
+use lock_client::{LockClient, Mode, QueryError, readable};
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -199,7 +199,7 @@ fn time_to_period(request: &Acquire) -> Duration {
 }
 
 fn unanswered() -> Refusal {
-    Refusal::Unavailable(format!("no primary answered within {REPORT_WAIT:?}"))
+    Refusal::Unavailable(format!("the cluster did not respond within {}; retry the request", readable(REPORT_WAIT)))
 }
 
 /// A caller that waits. It stops waiting when its connection closes.

@@ -110,7 +110,7 @@ impl<G: Grant> Holdings<G> {
         let grants: Vec<&G> = wanted.items.iter().filter_map(|item| self.valid_grant(item)).collect();
         let Some(first) = grants.first() else { return Ok(false) };
         if grants.len() < wanted.items.len() {
-            let reason = "release it first, because waiting for one lock while holding another can block for ever";
+            let reason = "release it first, because waiting for one lock while holding another can deadlock";
             return Err(Refusal::Conflict(format!("the session already holds {}: {reason}", first.item())));
         }
 
@@ -120,7 +120,10 @@ impl<G: Grant> Holdings<G> {
             if matches!(wanted.kind, GrantKind::Claim { .. }) {
                 return Err(Refusal::Spent);
             }
-            return Err(Refusal::Conflict(format!("the session holds {} {how}: release it first", grant.item())));
+            return Err(Refusal::Conflict(format!(
+                "the session already holds {} {how}; release it first",
+                grant.item()
+            )));
         }
         Ok(true)
     }
@@ -272,7 +275,9 @@ impl<G: Grant> Holdings<G> {
         if self.locks.len() <= room {
             Ok(())
         } else {
-            Err(Refusal::Limit(format!("a session has at most {LOCKS_MAX} locks")))
+            Err(Refusal::Limit(format!(
+                "a session can hold at most {LOCKS_MAX} locks and permits; use several sessions"
+            )))
         }
     }
 }

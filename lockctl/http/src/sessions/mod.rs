@@ -93,7 +93,9 @@ impl<G: Grant> Sessions<G> {
             return self.request(now, earlier, |_, _| Ok(earlier));
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            return Err(Refusal::Limit(format!("the service has {SESSIONS_MAX} sessions already")));
+            return Err(Refusal::Limit(format!(
+                "the service has reached its limit of {SESSIONS_MAX} sessions; retry later"
+            )));
         }
         if let Some(request_id) = &new.request_id {
             self.by_request_id.insert(request_id.clone(), key);

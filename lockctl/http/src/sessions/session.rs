@@ -179,10 +179,10 @@ impl<G: Grant> Session<G> {
         effects: &mut Vec<Effect<G>>,
     ) -> Result<WaitId, Refusal> {
         if let Some(item) = self.waits.iter().flat_map(|wait| &wait.wanted.items).find(|it| wanted.items.contains(it)) {
-            let reason = format!("another request of this session waits for {item}");
+            let reason = format!("another request in this session is already waiting for {item}");
             return Err(match wanted.kind {
                 GrantKind::Claim { .. } => {
-                    Refusal::Unavailable(format!("{reason}; repeat the claim when it has ended"))
+                    Refusal::Unavailable(format!("{reason}; retry the claim once that request has finished"))
                 }
                 _ => Refusal::Conflict(reason),
             });

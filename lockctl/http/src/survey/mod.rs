@@ -101,7 +101,7 @@ impl Survey {
                 spawn_blocking(move || search::marks(&marks, &search))
             }
         };
-        searched.await.map_err(|error| Refusal::Unavailable(format!("the search has failed: {error}")))
+        searched.await.map_err(|_| Refusal::Unavailable("internal error: the search failed".to_owned()))
     }
 
     /// Starts a search among the locks and semaphores. Its answer is `partial` if it covers only those with waiters,
@@ -142,7 +142,9 @@ impl Survey {
     pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
         self.used.notify_one();
         let loaded = self.loaded(&self.scope.around(resource.name().as_str()).await?).await?;
-        let index = loaded.ok_or_else(|| Refusal::Unavailable("the service is still reading the locks".to_owned()))?;
+        let index = loaded.ok_or_else(|| {
+            Refusal::Unavailable("the service is still loading the locks; retry in a few seconds".to_owned())
+        })?;
         Ok(index.history.of(resource, self.now_ms()))
     }
 
@@ -228,7 +230,7 @@ impl Survey {
         while rate.allows_one_more() {
             let event = watch.next().await?;
             let is_silent = event == WatchEvent::Silent;
-            let problem = is_silent.then(|| Refusal::Unavailable("the cluster does not answer".to_owned()));
+            let problem = is_silent.then(|| Refusal::Unavailable("the cluster is not responding".to_owned()));
             self.problems.lock().insert(prefix.to_owned(), problem);
             match event {
                 WatchEvent::State(state) => {

@@ -105,9 +105,7 @@ async fn visible_graph(client: &Operator, name: &LockName, prefix: &str) -> Resu
     match client.wait_graph(prefix).await {
         Err(QueryError::Denied(_)) if prefix.is_empty() => {
             let graph = client.wait_graph(name.as_str()).await?;
-            say(
-                "the access rules hide other names, so the chain can be incomplete; --prefix names those that this client may list",
-            );
+            say("the access rules hide other names, so the chain may be incomplete; pass a --prefix that you may list");
             Ok(graph)
         }
         graph => graph,

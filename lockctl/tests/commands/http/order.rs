@@ -111,7 +111,7 @@ fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
     for path in [LOCK, "/v1/session"] {
         let (status, answer) = other.of(&holder, "DELETE", path);
         let text = answer["error"].as_str().expect("a text");
-        assert!(status == 410 && text.contains("can stay taken") && !text.contains("released"), "{status} {text}");
+        assert!(status == 410 && text.contains("may stay held") && !text.contains("released"), "{status} {text}");
     }
     assert_eq!(service.of(&holder, "PUT", "/v1/session").1["held"][0]["token"], token);
 }

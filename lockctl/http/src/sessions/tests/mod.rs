@@ -288,7 +288,7 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     let other = script.open(2);
     assert!(matches!(script.ask(other, &["a"], None), Ok(Asked::Waits(_))));
     let Err(Refusal::Conflict(reason)) = script.ask(other, &["a", "b"], None) else { panic!("it would block") };
-    assert!(reason.contains("waits for 'a'"), "{reason}");
+    assert!(reason.contains("waiting for 'a'"), "{reason}");
 }
 
 #[test]
