@@ -1,14 +1,18 @@
 // Who blocks whom: the chain from a lock to the processes behind it, and possible deadlocks.
 
-import { $, age, ask, count, element, nameLink, number, patch, pill, quiet, term, who } from './common.js';
+import { $, age, ask, count, element, isOutage, nameLink, number, patch, pill, quiet, term, who } from './common.js';
 import { showValue } from './records.js';
+import { moment } from './span.js';
 
 const DEADLOCKS_SHOWN = 3;
+/** The key under which the tab keeps the last deadlocks, so that they survive a reload during an outage. */
+const DEADLOCKS = 'plumeria-deadlocks';
 
 /** What a holder's lease or term says about it. */
 function lease(holder) {
   if (holder.reservation) return term(holder.reservation);
-  if (holder.blocked_ms !== null) return pill('bad', `taken by force, blocks at most ${age(holder.blocked_ms)}`);
+  if (holder.lease_left_ms === undefined) return '';
+  if (holder.blocked_ms !== null) return pill('bad', `taken by force, free within ${age(holder.blocked_ms)}`);
   if (holder.lease_left_ms === null) return pill('bad', 'dead, its locks are retained');
   return quiet(`· lease left: ${age(holder.lease_left_ms)}`);
 }
@@ -29,7 +33,7 @@ const waitingSessions = (step) => (step.waiter ? [step.waiter.session, ...step.o
 function showWait(step, session) {
   const inner = step.waiter.session === session ? [] : ['its inner run ', who(step.waiter), ' '];
   const note = step.cycle ? [' ', pill('bad', 'possible deadlock')] : step.repeated ? [' ', quiet('(see above)')] : [];
-  return element('li', {}, ...inner, `waits ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
+  return element('li', {}, ...inner, `has waited ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
     ...(step.repeated ? [] : [showHolders(step)]));
 }
 
@@ -53,33 +57,59 @@ function ends(chain) {
   return [...holders.values()];
 }
 
-/** The section that answers why the waiters of a lock wait. Empty if it has none. */
-export function showChain({ chain, more }) {
+/** The first step for a lock without waiters: those of its holders that are waiting themselves. */
+function waitingHolders(chain, holders) {
+  const waiting = holders.filter((it) => chain.some((step) => step.depth === 1 && waitingSessions(step).includes(it.session)));
+  return { depth: 0, holders: waiting, holder_count: waiting.length };
+}
+
+/** The section that answers why the waiters of a lock wait, or else why its holders do. Empty if nobody is waiting. */
+export function showChain({ chain, more }, holders) {
   if (chain.length === 0) return [];
-  const [last, root] = [more ? [] : ends(chain), tree(chain)];
+  const hasWaiters = chain[0].depth === 0;
+  const [last, root] = [more ? [] : ends(chain), tree(hasWaiters ? chain : [waitingHolders(chain, holders), ...chain])];
+  // The chain and the holders come from separate requests.
+  if (!hasWaiters && root.holders.length === 0) return [];
   const named = last.slice(0, 3).flatMap((it, index) => [index > 0 ? '; ' : '', who(it), ...showValue(it.value)]);
   const verdict = (kind, ...text) => element('p', { className: `notice ${kind}` }, ...text);
   return [
-    element('h3', {}, 'Who blocks the waiters'),
+    element('h3', {}, `Who is blocking the ${hasWaiters ? 'waiters' : 'holder'}`),
     ...(last.length > 0 ? [verdict('', 'The chain ends at ', ...named, last.length > 3 ? ` and ${last.length - 3} more` : '', '.')] : []),
-    ...(chain.some((step) => step.cycle) ? [verdict('bad', 'Sessions in this chain wait for each other.')] : []),
-    element('p', {}, `${count(root.waiter_count, 'waiter')} for the ${root.kind} `, nameLink(root)),
+    ...(chain.some((step) => step.cycle) ? [verdict('bad', 'Sessions in this chain are waiting for each other.')] : []),
+    ...(hasWaiters ? [element('p', {}, `${count(root.waiter_count, 'waiter')} for the ${root.kind} `, nameLink(root))] : []),
     showHolders(root),
-    ...(more ? [element('p', { className: 'quiet' }, 'The chain goes on. Open one of its locks to follow it.')] : []),
+    ...(more ? [element('p', { className: 'quiet' }, 'The chain continues. Open one of its locks to follow it.')] : []),
   ];
 }
 
 function showDeadlock({ links }) {
   const inside = (waiter, outer) => (waiter.session === outer.session ? [] : [', inside the run of ', who(outer), ',']);
   const showLink = (link, index) => element('li', {}, who(link.waiter), ...inside(link.waiter, links.at(index - 1).blocker),
-    ` waits ${age(link.waiter.since_ms)} for `, nameLink(link),
+    ` has waited ${age(link.waiter.since_ms)} for `, nameLink(link),
     link.blocker_holds ? ', held by ' : ', behind ', element('span', { className: 'client' }, link.blocker.client), ...showValue(link.blocker.value));
   return element('div', { className: 'notice' }, element('strong', {}, 'Possible deadlock'), element('ul', {}, ...links.map(showLink)));
 }
 
+function listDeadlocks(deadlocks, ...notes) {
+  const rest = element('p', { className: 'notice' }, 'There are more. Run ', element('code', {}, 'lockctl deadlocks'), ' to list them all.');
+  patch($('deadlocks'), [...deadlocks.slice(0, DEADLOCKS_SHOWN).map(showDeadlock), ...(deadlocks.length > DEADLOCKS_SHOWN ? [rest] : []), ...notes]);
+}
+
+/** Shows the result of the last successful check with its time, since it may no longer be true. */
+export function showLastDeadlocks(reason) {
+  const { deadlocks = [], checkedMs } = JSON.parse(sessionStorage.getItem(DEADLOCKS)) ?? {};
+  const text = [reason, deadlocks.length > 0 && `This is the result from ${moment(checkedMs)}.`].filter(Boolean).join(' ');
+  listDeadlocks(deadlocks, element('p', { className: 'quiet note' }, text));
+}
+
 export async function showDeadlocks() {
-  // The list of locks reports a failure.
-  const { deadlocks } = await ask('v1/deadlocks').catch(() => ({ deadlocks: [] }));
-  const rest = element('p', { className: 'notice' }, 'There are more. ', element('code', {}, 'lockctl deadlocks'), ' lists all.');
-  patch($('deadlocks'), [...deadlocks.slice(0, DEADLOCKS_SHOWN).map(showDeadlock), ...(deadlocks.length > DEADLOCKS_SHOWN ? [rest] : [])]);
+  try {
+    const { deadlocks } = await ask('v1/deadlocks');
+    listDeadlocks(deadlocks);
+    sessionStorage.setItem(DEADLOCKS, JSON.stringify({ deadlocks: deadlocks.slice(0, DEADLOCKS_SHOWN + 1), checkedMs: Date.now() }));
+  } catch (error) {
+    // The list of locks reports why a request was rejected.
+    if (!isOutage(error)) sessionStorage.removeItem(DEADLOCKS);
+    showLastDeadlocks(isOutage(error) ? 'Cannot check for deadlocks right now.' : '');
+  }
 }

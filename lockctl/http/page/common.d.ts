@@ -4,12 +4,19 @@ export type Child = Node | string;
 export interface Client { session: number; client: string; host: string; pid: number }
 export interface Resource { kind: string; name: string }
 
+export const TOKEN: string;
+export const NO_DETAILS: Record<string, string>;
+export class Failure extends Error { status: number; outcome?: string }
+
 export function $(id: string): HTMLElement;
 export function element<Tag extends keyof HTMLElementTagNameMap>(
   tag: Tag, properties?: Partial<HTMLElementTagNameMap[Tag]>, ...children: Child[]): HTMLElementTagNameMap[Tag];
 export function write(target: Node, text: string): void;
 export function patch(target: Element, children: Child[]): void;
-export function ask<Answer>(path: string): Promise<Answer>;
+export function ask<Answer>(path: string, options?: { token?: string; body?: object }): Promise<Answer>;
+export function isOutage(error: unknown): boolean;
+export function report(text: string): void;
+export function searchWords(text: string): string[];
 export function problemOf(error: unknown): string;
 export function age(ms: number): string;
 export function number(value: number): string;
@@ -20,3 +27,4 @@ export function who(client: Client): HTMLElement;
 export function place(): URLSearchParams;
 export function link(changes: Record<string, string>): string;
 export function nameLink(resource: Resource): HTMLAnchorElement;
+export function firstItems<Entry>(entries: Entry[], limit: number, show: (entry: Entry) => Child): Child[];

@@ -19,31 +19,44 @@ export function write(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
 
-class Failure extends Error {
-  constructor(status, reason) {
-    super(reason);
-    this.status = status;
+/** An error response. `outcome` is set if the service says what became of a change. */
+export class Failure extends Error {
+  constructor(status, { error, outcome }) {
+    super(error);
+    Object.assign(this, { status, outcome });
   }
 }
 
-export async function ask(path, options = {}) {
-  const token = sessionStorage.getItem(TOKEN);
-  const headers = { ...(token && { Authorization: `Bearer ${token}` }), ...options.headers };
-  const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
-  const answer = await response.json();
-  if (response.status === 401 && !options.headers) $('sign-in').open || $('sign-in').showModal();
-  if (!response.ok) throw new Failure(response.status, answer.error);
-  return answer;
+/** Sends a request with the tab's access token, or with one that the user has just entered. A body makes it a POST. */
+export async function ask(path, { token: entered, body } = {}) {
+  const token = entered?.trim() ?? sessionStorage.getItem(TOKEN);
+  // The service accepts only ASCII, and with other characters fetch would fail as if the network were down.
+  if (/[^ -~]/.test(token ?? '')) throw new Failure(401, { error: 'the access token is wrong' });
+  const headers = { ...(token && { Authorization: `Bearer ${token}` }), ...(body && { 'Content-Type': 'application/json' }) };
+  const method = body ? 'POST' : 'GET';
+  const response = await fetch(path, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (response.ok) return response.json();
+  const answer = await response.json().catch(() => null);
+  // A response to a request from before the sign-in says nothing about the new token.
+  const needsToken = response.status === 401 && entered === undefined && token === sessionStorage.getItem(TOKEN);
+  if (needsToken && !$('sign-in').open) $('sign-in').showModal();
+  const ofProxy = { error: `a proxy in front of the service responded with status ${response.status}` };
+  throw new Failure(response.status, typeof answer?.error === 'string' ? answer : ofProxy);
 }
 
-/** "12 s", "7m 5s", "3h 20m", "2d 4h". */
+/** Whether the cluster or the service did not answer, as opposed to rejecting the request. */
+export const isOutage = (error) => !(error.status < 500);
+
+/** "12 s", "7 min 5 s", "3 h", "2 days 4 h". */
 export function age(ms) {
   const s = Math.floor(ms / 1000);
+  const [minutes, hours, days] = [60, 3600, 86_400].map((unit) => Math.floor(s / unit));
+  const rest = (value, unit) => (value > 0 ? ` ${value} ${unit}` : '');
   if (s < 1) return '<1 s';
-  if (s < 60) return `${s} s`;
-  if (s < 3600) return `${Math.floor(s / 60)}m ${s % 60}s`;
-  if (s < 86_400) return `${Math.floor(s / 3600)}h ${Math.floor((s % 3600) / 60)}m`;
-  return `${Math.floor(s / 86_400)}d ${Math.floor((s % 86_400) / 3600)}h`;
+  if (minutes < 1) return `${s} s`;
+  if (hours < 1) return `${minutes} min${rest(s % 60, 's')}`;
+  if (days < 1) return `${hours} h${rest(minutes % 60, 'min')}`;
+  return `${count(days, 'day')}${rest(hours % 24, 'h')}`;
 }
 
 export const number = (value) => (value === null || value === undefined ? '–' : value.toLocaleString('en'));
@@ -64,22 +77,33 @@ export async function follow(update, pauseMs = UPDATE_MS) {
   }
 }
 
-/** Gives `target` these children. It keeps the nodes that exist, and with them the focus and the selected text. */
-export function patch(target, children) {
-  const wanted = [...element('div', {}, ...children).childNodes];
+function reuseNodes(target, wanted) {
   wanted.forEach((node, index) => {
     const old = target.childNodes[index];
     if (!old) target.append(node);
     else if (old.nodeType === Node.TEXT_NODE && node.nodeType === Node.TEXT_NODE) write(old, node.textContent);
-    else if (old.cloneNode().isEqualNode(node.cloneNode())) patch(old, [...node.childNodes]);
+    else if (old.cloneNode().isEqualNode(node.cloneNode())) reuseNodes(old, [...node.childNodes]);
     else old.replaceWith(node);
   });
   while (target.childNodes.length > wanted.length) target.lastChild.remove();
 }
 
+/**
+ * Gives `target` these children. It keeps the nodes that exist, and with them the selected text. The focus follows its
+ * link or button, even if that moves to another row.
+ */
+export function patch(target, children) {
+  const describe = (it) => JSON.stringify([it.tagName, it.className, it.title, it.value, it.textContent]);
+  const focused = target.contains(document.activeElement) ? describe(document.activeElement) : null;
+  const alike = () => (focused ? [...target.querySelectorAll('a, button')].filter((it) => describe(it) === focused) : []);
+  const index = alike().indexOf(document.activeElement);
+  reuseNodes(target, [...element('div', {}, ...children).childNodes]);
+  alike()[index]?.focus({ preventScroll: true });
+}
+
 export const quiet = (...children) => element('span', { className: 'quiet' }, ...children);
 export const pill = (kind, text) => element('span', { className: `pill ${kind}` }, text);
-export const problemOf = (error) => (error.status ? error.message : 'The service does not answer.');
+export const problemOf = (error) => (error.status ? error.message : 'The service is not responding.');
 
 /** A session with its host and process. */
 export const who = (it) => element('span', { className: 'who' },
@@ -88,8 +112,15 @@ export const who = (it) => element('span', { className: 'who' },
 /** The rest of a reservation's term. */
 export function term({ left_ms: leftMs, forced }) {
   if (forced) return pill('bad', `taken by force, ends in ${age(leftMs)}`);
-  return pill('', leftMs === null ? 'no end' : `${age(leftMs)} left`);
+  return pill('', leftMs === null ? 'never expires' : `${age(leftMs)} left`);
 }
+
+/**
+ * The words of a search, without the labels and punctuation that come with text copied from the page, such as
+ * "backup on db1, pid 4242".
+ */
+export const searchWords = (text) => text.replace(/(^|\s)(on(?=\s+\S)|(pid|session)(?=\s+\d))/gi, ' ').split(/\s+/)
+  .map((word) => word.replace(/^[“(]+|[”),;.]+$/g, '') || word).filter(Boolean);
 
 /** What the page shows is in its address, so every view has a link. */
 export const place = () => new URLSearchParams(location.hash.slice(1));
@@ -104,6 +135,16 @@ export function link(changes) {
   return `#${parts}`;
 }
 
+/** The changes to the address that close the details. */
+export const NO_DETAILS = { lock: '', semaphore: '', page: '', record: '', all: '' };
+
 /** A link to the details of a lock or semaphore. */
 export const nameLink = ({ kind, name }) =>
-  element('a', { className: 'name', href: link({ lock: '', semaphore: '', [kind]: name }) }, name);
+  element('a', { className: 'name', href: link({ ...NO_DETAILS, [kind]: name }) }, name);
+
+/** List items for the first entries, followed by a link that shows the others too. */
+export function firstItems(entries, limit, show) {
+  if (entries.length <= limit || place().has('all')) return entries.map(show);
+  const all = element('a', { className: 'all', href: link({ all: 'true' }) }, `Show all ${number(entries.length)}`);
+  return [...entries.slice(0, limit).map(show), element('li', {}, all)];
+}

@@ -1,6 +1,6 @@
 // What a search finds outside the open list. A job that has ended holds no lock.
 
-import { $, element, link, nameLink, number, patch, quiet } from './common.js';
+import { $, element, link, nameLink, number, patch, quiet, searchWords } from './common.js';
 import { findJobs, showState } from './jobs.js';
 import { duration, recordLink } from './records.js';
 import { findWaits } from './waits.js';
@@ -29,14 +29,14 @@ function showMatches(title, list, found, show) {
 export async function updateElsewhere({ list, text }) {
   const key = `${list} ${text}`;
   if (key !== shown.key) shown = { key, isAsking: false };
-  const [asked, name] = [shown, text.trim()];
+  const [asked, name, words] = [shown, text.trim(), searchWords(text).join(' ')];
   if (!name || /^session:\d+$/.test(name)) return patch($('elsewhere'), []);
   if (asked.isAsking) return;
   asked.isAsking = true;
   // Each list reports its own failures when it is open.
   const [jobs, waits] = await Promise.all([
-    list === 'jobs' ? null : findJobs({ text, limit: `${MATCHES_SHOWN}` }).catch(() => null),
-    list === 'waits' ? null : findWaits({ text, offset: 0, limit: MATCHES_SHOWN }).catch(() => null),
+    list === 'jobs' ? null : findJobs({ text: words, limit: `${MATCHES_SHOWN}` }).catch(() => null),
+    list === 'waits' ? null : findWaits({ text: words, offset: 0, limit: MATCHES_SHOWN }).catch(() => null),
   ]);
   asked.isAsking = false;
   if (asked !== shown) return;

@@ -2,6 +2,7 @@
 
 import { $, count, element, link, number, patch, place, problemOf, quiet, who } from './common.js';
 import { VERBS, addressOf, askHistory, duration, longestWaits, omissions, outageNotes, showBlockers, showOutcome, showValue } from './records.js';
+import { selectedRun, updateRunWaits } from './runs.js';
 import { moment, spanChoice, wantedSpan } from './span.js';
 import { showTimeline } from './timeline.js';
 
@@ -34,7 +35,7 @@ function showMore({ more, next, records }) {
   const turn = (text, page) => [' ', element('a', { href: link({ page }) }, text)];
   return [element('p', { className: 'notice pages' },
     isFirst ? `These are only the latest ${number(records.length)} records.` : `This page has ${count(records.length, 'earlier record')}.`,
-    ...(next ? turn('Show earlier ones', listKey() + next) : more ? [' Choose a shorter span to see the others.'] : []),
+    ...(next ? turn('Show earlier ones', listKey() + next) : more ? [' Choose a shorter time range to see the others.'] : []),
     ...(isFirst ? [] : turn('Show the latest ones', '')))];
 }
 
@@ -59,11 +60,14 @@ export async function updateHistory(resource) {
     shown = { key };
     patch($('history'), [element('p', { className: 'empty' }, 'Loading')]);
     patch($('history-problem'), []);
+    updateRunWaits(undefined);
   }
   showSpan(shown.history);
   try {
     const history = await askHistory(parameters);
-    if (key !== shown.key || history === shown.history) return;
+    if (key !== shown.key) return;
+    updateRunWaits(selectedRun(history.records));
+    if (history === shown.history) return;
     shown.history = history;
     showSpan(history);
     patch($('history-problem'), []);
@@ -76,7 +80,7 @@ export async function updateHistory(resource) {
     ]);
   } catch (error) {
     if (key !== shown.key) return;
-    patch($('history-problem'), [shown.history ? 'This history is old: ' : '', problemOf(error)]);
+    patch($('history-problem'), [shown.history ? 'Cannot update the history: ' : '', problemOf(error)]);
     if (!shown.history) patch($('history'), []);
   }
 }

@@ -1,8 +1,8 @@
 // Jobs with their latest runs: their list, and the job whose details are open.
 
 import { $, age, ask, element, nameLink, number, patch, quiet, who } from './common.js';
-import { askHistory, duration, longestWaits, recordLink, showBlockers, showOutcome } from './records.js';
-import { ZONE, instant, moment } from './span.js';
+import { showOutcome } from './records.js';
+import { ZONE, moment } from './span.js';
 
 /** @import { Child, Client, Resource } from './common.js' */
 /**
@@ -10,8 +10,6 @@ import { ZONE, instant, moment } from './span.js';
  *   outcome: string, status: number | null, marked: boolean, hung: boolean, overdue: boolean,
  *   schedule: {expression: string, time_zone: string, next_start_ms: number} | null}} Job
  */
-
-const WAITS_SHOWN = 3;
 
 /** @param {Job} job */
 export const showState = (job) => [
@@ -26,7 +24,7 @@ function runTime(job) {
 /** @param {Job} job */
 const showSchedule = ({ schedule, period }) => (schedule
   ? [element('code', {}, schedule.expression), ' ', element('span', { className: 'quiet zone' }, schedule.time_zone)]
-  : [`once per ${age(period.until_ms - period.from_ms).replace(/ 0\w$/, '')}`]);
+  : [`once per ${age(period.until_ms - period.from_ms).replace(/^1 day$/, 'day')}`]);
 
 /** @param {Job} job */
 const showNext = (job) => [
@@ -35,10 +33,10 @@ const showNext = (job) => [
 
 /** @param {Record<string, string>} search */
 export async function findJobs(search) {
-  /** @type {{rows: Job[], total: number, stale: boolean, partial: boolean, omitted: number}} */
+  /** @type {{rows: Job[], total: number, stale: boolean, partial: boolean, omitted: number, updated_ms: number | null}} */
   const { partial, omitted, ...found } = await ask(`v1/search?${new URLSearchParams({ ...search, list: 'jobs' })}`);
   const notes = [
-    ...(partial ? ['The service is still reading the jobs.'] : []),
+    ...(partial ? ['The service is still loading the jobs.'] : []),
     ...(omitted > 0 ? [`The list omits ${number(omitted)} older jobs. To find one, search for the beginning of its name.`] : []),
     `Times are in the time zone ${ZONE}.`,
   ];
@@ -48,7 +46,7 @@ export async function findJobs(search) {
 export const JOBS = {
   title: 'Jobs',
   sort: 'waiting',
-  empty: ['No job has run. Try one:', "lockctl run --schedule '0 3 * * *' --time-zone UTC report -- date"],
+  empty: ['No jobs have run yet. To start one, run:', "lockctl run --schedule '0 3 * * *' --time-zone UTC report -- date"],
   find: findJobs,
   /** @type {{title: string, kind?: string, sort?: string[], cell: (job: Job) => Child[]}[]} */
   columns: [
@@ -62,22 +60,6 @@ export const JOBS = {
   ],
 };
 
-/**
- * The command of a job waits with sessions of its own, so only the host and the time connect its waits with the run.
- * @param {Job} job
- */
-async function showWaits(job) {
-  if (job.ended_ms === null && job.outcome !== 'running') return [];
-  const span = { since: instant(job.started_ms), until: job.ended_ms === null ? '' : instant(job.ended_ms + 1000) };
-  const latest = await askHistory(span);
-  const { records } = latest.more ? await askHistory({ ...span, order: 'longest_waits' }) : latest;
-  const waits = longestWaits(records).filter((it) => it.host === job.host && it.start_ms >= latest.since_ms).slice(0, WAITS_SHOWN);
-  const items = waits.map((it) =>
-    element('li', {}, who(it), ` waited ${duration(it)} for `, recordLink(it), ...showBlockers(it, latest.records), '.'));
-  const title = element('strong', {}, `Waits on ${job.host} during this run`);
-  return items.length > 0 ? [element('div', { className: 'notice' }, title, element('ul', {}, ...items))] : [];
-}
-
 /** The name whose job is on the page, and whether a request for it is open. */
 let shown = { name: '', isAsking: false };
 
@@ -86,7 +68,7 @@ export async function updateJob(resource) {
   const name = resource.kind === 'lock' ? resource.name : '';
   if (name !== shown.name) {
     shown = { name, isAsking: false };
-    ['job', 'job-waits'].forEach((id) => patch($(id), []));
+    patch($('job'), []);
   }
   const asked = shown;
   if (!name || asked.isAsking) return;
@@ -97,8 +79,6 @@ export async function updateJob(resource) {
     if (asked !== shown) return;
     patch($('job'), job ? [element('h3', {}, 'Latest run of this job'), element('dl', { className: 'facts' },
       ...JOBS.columns.slice(1).map(({ title, cell }) => element('div', {}, element('dt', {}, title), element('dd', {}, ...cell(job)))))] : []);
-    const waits = job ? await showWaits(job) : [];
-    if (asked === shown) patch($('job-waits'), waits);
   } catch {
     // The sections with the holders and the history report the same failure.
   } finally {

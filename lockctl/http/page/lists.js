@@ -1,16 +1,16 @@
 // The lists of locks, jobs, waits and sessions. The service searches and sorts, and the page shows one part.
 
-import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, term, who } from './common.js';
+import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, searchWords, term, who } from './common.js';
 import { updateElsewhere } from './elsewhere.js';
 import { JOBS } from './jobs.js';
-import { markOld } from './outage.js';
+import { markEmpty, markOld, markUpdated } from './outage.js';
 import { wantedSpan } from './span.js';
 import { WAITS } from './waits.js';
 
 const PAGE = 50;
 /** Pause in typing after which the search begins. */
 const TYPING_MS = 150;
-const READING = 'The service is reading all locks. Until then, the list has only those with waiters.';
+const READING = 'The service is still loading all locks. For now, the list shows only those with waiters.';
 
 const line = (...children) => element('p', {}, ...children);
 const small = (text) => element('p', { className: 'quiet small' }, text);
@@ -21,8 +21,17 @@ const position = ({ waiters }, waiter) => (waiters.at(-1).position > waiters.len
 function state(row) {
   if (row.kind === 'semaphore') return `${number(row.used)} of ${number(row.limit)} used`;
   if (row.holder_count === 0) return 'No holder';
-  if (row.holders.some((it) => it.reservation)) return 'Reserved';
+  const reservation = row.holders.find((it) => it.reservation)?.reservation;
+  if (reservation) return reservation.borrower === null ? 'Reserved' : 'Reserved, borrowed';
   return (row.use === 'in_use' ? 'In use' : 'Held') + (row.mode === 'shared' ? ', shared' : '');
+}
+
+function showHolder(it) {
+  const { reservation, waits_for: wanted } = it;
+  const lender = reservation?.borrower ? [element('br'), 'borrowed from ',
+    element('span', { className: 'client' }, [reservation.holder, reservation.note].filter(Boolean).join(': '))] : [];
+  const wait = wanted ? [element('br'), pill('warn', 'waiting'), ' for ', Object.assign(nameLink(wanted), { title: 'Show who is blocking it' })] : [];
+  return line(who(it), ...lender, ...(reservation ? [' ', term(reservation)] : []), ...wait);
 }
 
 /** Each column has a title, a class, the cell's content, and its order with that order's direction. */
@@ -30,13 +39,12 @@ const LISTS = {
   locks: {
     title: 'Locks and semaphores',
     sort: 'waiting',
-    empty: ['No program holds a lock. Try one:', 'lockctl run demo -- sleep 60'],
+    empty: ['No locks are held. To take one, run:', 'lockctl run demo -- sleep 60'],
     columns: [
       { title: 'Name', sort: ['name', 'ascending'], cell: (row) => [
         nameLink(row), ...(row.kind === 'semaphore' ? [' ', pill('', 'semaphore')] : []), ...(row.value ? [small(row.value)] : [])] },
       { title: 'State', kind: 'short', cell: (row) => [state(row)] },
-      { title: 'Holder', sort: ['holder', 'ascending'], cell: (row) => [
-        ...row.holders.map((it) => line(who(it), ...(it.reservation ? [' ', term(it.reservation)] : []))), ...more(row.holders.length, row.holder_count)] },
+      { title: 'Holder', sort: ['holder', 'ascending'], cell: (row) => [...row.holders.map(showHolder), ...more(row.holders.length, row.holder_count)] },
       { title: 'Held for', kind: 'number', sort: ['time', 'descending'],
         cell: (row) => row.holders.map((it) => line(age(it.since_ms))) },
       { title: 'Waiting', sort: ['waiting', 'descending'], cell: (row) => [
@@ -126,10 +134,13 @@ export async function updateList() {
     href: link({ list, sort: '', reverse: '', offset: '' }), ariaCurrent: list === search.list ? 'page' : null }, title)));
   $('list-span').hidden = search.list !== 'waits';
   updateElsewhere(search);
-  const asked = LISTS[search.list].find?.(search) ?? ask(`v1/search?${new URLSearchParams(search)}`);
+  const sent = { ...search, text: searchWords(search.text).join(' ') };
+  const asked = LISTS[search.list].find?.(sent) ?? ask(`v1/search?${new URLSearchParams(sent)}`);
   const [answer, error] = await asked.then((found) => [found], (failure) => [null, failure]);
   if (query !== wantedQuery()) return;
-  markOld('list', answer?.stale ?? query === shown);
+  markOld('list', answer?.stale ?? true);
+  if (answer) markUpdated('list', 'updated_ms' in answer ? answer.updated_ms : Date.now());
+  else if (query !== shown) markEmpty('list');
   if (answer || query !== shown) patch($('notes'), (answer?.notes ?? []).map((text) => element('p', { className: 'quiet note' }, text)));
   if (answer) show(search, answer);
   else if (query !== shown) showEmpty([problemOf(error)]);

@@ -3,20 +3,45 @@
 import { $, write } from './common.js';
 import { moment } from './span.js';
 
-/** Time at which each source stopped answering. @type {Map<string, number>} */
-const silentSince = new Map();
+/** @typedef {'list' | 'details'} Part */
+
+/** @type {Set<Part | 'status'>} */
+const failing = new Set();
+/** When each part with data was last updated. Null if the service cannot tell. @type {Map<Part, number | null>} */
+const updatedMs = new Map();
+
+/** @param {Part} part */
+function warning(part) {
+  const ms = updatedMs.get(part);
+  if (ms === undefined || !(failing.has(part) || failing.has('status'))) return '';
+  return ms === null ? 'Old data: the time of the last update is unknown.' : `Old data: last updated ${moment(ms)}.`;
+}
+
+function show() {
+  $('window').classList.toggle('stale', warning('list') !== '');
+  write($('list-old'), warning('list'));
+  write($('details-old'), warning('details'));
+}
 
 /**
- * The status reports an outage first, because the request for a list waits for a primary.
- * @param {'status' | 'list'} source
+ * The status reports an outage first, because the other requests wait for a primary.
+ * @param {Part | 'status'} source
  * @param {boolean} isOld
  */
 export function markOld(source, isOld) {
-  if (!isOld) silentSince.delete(source);
-  else if (!silentSince.has(source)) silentSince.set(source, Date.now());
-  $('window').classList.toggle('stale', silentSince.size > 0);
-  /** @param {number} ms */
-  const text = (ms) => (Number.isFinite(ms) ? `Old data: there has been no update since ${moment(ms)}.` : '');
-  write($('list-old'), text(Math.min(...silentSince.values())));
-  write($('details-old'), text(silentSince.get('status') ?? Infinity));
+  if (isOld) failing.add(source);
+  else failing.delete(source);
+  show();
+}
+
+/** @param {Part} part @param {number | null} ms */
+export function markUpdated(part, ms) {
+  updatedMs.set(part, ms);
+  show();
+}
+
+/** A part without data has nothing that could be old. @param {Part} part */
+export function markEmpty(part) {
+  updatedMs.delete(part);
+  show();
 }

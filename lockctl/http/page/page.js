@@ -1,10 +1,11 @@
 // The state of the cluster, and the start of the page.
 
-import { showDeadlocks } from './blockers.js';
-import { $, TOKEN, ask, count, element, follow, number, report, write } from './common.js';
+import { showDeadlocks, showLastDeadlocks } from './blockers.js';
+import { $, ask, count, element, follow, isOutage, number, report, write } from './common.js';
 import { updateDetails } from './details.js';
 import { updateList } from './lists.js';
 import { markOld } from './outage.js';
+import { handleSignIn } from './sign-in.js';
 
 /** Seconds that a chart shows. */
 const CHART = 120;
@@ -78,8 +79,8 @@ function isUnsafe(status) {
 }
 
 function condition(status) {
-  if (isUnsafe(status)) return 'More than one cluster serves';
-  return status.serving ? 'The cluster serves' : 'The cluster does not serve';
+  if (isUnsafe(status)) return 'More than one cluster is serving';
+  return status.serving ? 'The cluster is serving' : 'The cluster is not serving';
 }
 
 function reportChanges(status) {
@@ -90,7 +91,7 @@ function reportChanges(status) {
   for (const member of status.members) {
     const old = before.members.find((other) => other.id === member.id);
     const [was, is] = [old?.role === 'unreachable', member.role === 'unreachable'];
-    if (old && was !== is) report(`Member ${member.id} ${is ? 'does not answer' : 'answers again'}`);
+    if (old && was !== is) report(`Member ${member.id} ${is ? 'is not responding' : 'is responding again'}`);
   }
   if (condition(status) !== condition(before)) report(condition(status));
 }
@@ -111,8 +112,8 @@ async function updateStatus() {
     }
     $('members').replaceChildren(...status.members.map((member) => showMember(member, status.versions[member.address])));
     $('scope').hidden = status.prefixes.includes('');
-    write($('scope'), `The access rules limit this page to the names that begin with “${status.prefixes.join('” or “')}”, `
-      + 'and to the sessions of its own identity. Chains and deadlocks that pass through other names are incomplete or missing.');
+    write($('scope'), `The access rules limit this page to names starting with “${status.prefixes.join('” or “')}”, `
+      + 'and to sessions with the service’s identity. Chains and deadlocks that pass through other names are incomplete or missing.');
     showFigures(status);
     draw('grants', status.grants_per_second);
     draw('ops', status.ops_per_second);
@@ -121,22 +122,21 @@ async function updateStatus() {
   } catch (error) {
     if (error.status === 401) return setHealth('warn', 'Token needed');
     markOld('status', true);
-    setHealth('bad', error.status ? 'Refused' : 'Disconnected');
-    const reason = error.status ? `The service refuses to answer: ${error.message}.` : 'The service does not answer.';
-    showNotices([`${reason} This page shows the last known state and tries again.`], 'bad');
+    setHealth('bad', isOutage(error) ? 'Disconnected' : 'Rejected');
+    const reason = error.status ? `Cannot load the status: ${error.message}.` : 'The service is not responding.';
+    showNotices([`${reason} This page shows the last known state, and keeps retrying.`], 'bad');
     $('members').classList.add('stale');
     return;
   }
   $('members').classList.remove('stale');
 }
 
-$('sign-in-form').addEventListener('submit', () => {
-  sessionStorage.setItem(TOKEN, $('sign-in-token').value);
-  $('sign-in-token').value = '';
+handleSignIn(() => {
   updateStatus();
   updateList();
 });
 
+showLastDeadlocks('');
 follow(updateStatus);
 follow(updateList);
 follow(updateDetails);

@@ -1,9 +1,10 @@
 // The records of the members' history: how the page asks for them, and its words for them.
 
-import { age, ask, count, element, link, pill, who } from './common.js';
+import { NO_DETAILS, age, ask, count, element, link, pill, who } from './common.js';
 import { around, moment } from './span.js';
 
 /** @import { Client } from './common.js' */
+/** @import { Span } from './span.js' */
 /**
  * @typedef {Client & {kind: 'wait' | 'hold' | 'run', name: string, resource: string, start_ms: number, end_ms: number,
  *   start_estimated: boolean, outcome: string, status: number | null, mode: string | null, number: number,
@@ -18,6 +19,8 @@ import { around, moment } from './span.js';
 const KEPT_MS = 10_000;
 const FAILURE_KEPT_MS = 2000;
 const RECORDS_MAX = 1000;
+/** Most answers that one search for waits reads. */
+const PAGES_MAX = 5;
 const GAPS_SHOWN = 3;
 const OUTAGES_SHOWN = 5;
 
@@ -46,15 +49,15 @@ const CAUSES = {
   down: 'no member was recording',
   disk: 'a file could not be written or read',
   dropped: 'there were too many records',
-  unread: 'the query timed out, so choose a shorter span',
+  unread: 'the query timed out, so choose a shorter time range',
 };
 
 /** @type {Record<string, string>} */
 const IMPACTS = {
   no_sessions: 'No lease was in use.',
   harmless: 'All leases in use were long enough.',
-  lease_at_risk: 'Holders without an outage grace may have lost locks.',
-  lease_exceeded: 'Holders with that lease and no outage grace lost their locks.',
+  lease_at_risk: 'Holders without a grace period may have lost locks.',
+  lease_exceeded: 'Holders with that lease and no grace period lost their locks.',
 };
 
 export const VERBS = { wait: 'waited', hold: 'held', run: 'ran' };
@@ -81,14 +84,36 @@ export const duration = (record) => `${record.start_estimated ? '≥ ' : ''}${ag
 /** @param {HistoryRecord[]} records */
 export const longestWaits = (records) => records.filter((it) => it.kind === 'wait').sort((one, other) => lengthMs(other) - lengthMs(one));
 
+/**
+ * The waits in a span, longest first. The members can only select the longest one for each name, so this reads all
+ * records. If there are too many, a note says so.
+ * @param {Span} span
+ */
+export async function askWaits(span) {
+  /** @type {HistoryRecord[]} */
+  const records = [];
+  let after = '';
+  for (let page = 0; page < PAGES_MAX; page += 1) {
+    const history = await askHistory({ ...span, order: 'number', after });
+    records.push(...history.records);
+    if (!history.next) return { waits: longestWaits(records), records, notes: [] };
+    after = history.next;
+  }
+  const note = `This covers only the latest ${count(records.length, 'record')}, and the longest wait for each name.`;
+  /** @param {HistoryRecord} it */
+  const key = (it) => `${it.number} ${it.session} ${it.kind} ${it.resource} ${it.name}`;
+  const all = [...records, ...(await askHistory({ order: 'longest_waits', ...span })).records];
+  return { waits: longestWaits([...new Map(all.map((it) => [key(it), it])).values()]), records, notes: [note] };
+}
+
 /** @param {{outcome: string, status?: number | null}} ended */
 export function showOutcome({ outcome, status = null }) {
   const [colour, text] = OUTCOMES[outcome] ?? ['', outcome];
   return pill(colour, status === null ? text : `${text}, status ${status}`);
 }
 
-/** The address of the timeline around a record. @param {HistoryRecord} record */
-export const addressOf = (record) => link({ lock: '', semaphore: '', [record.resource]: record.name, ...around(record) });
+/** The address of the timeline around a record, which it selects. @param {HistoryRecord} record */
+export const addressOf = (record) => link({ ...NO_DETAILS, [record.resource]: record.name, record: `${record.number}`, ...around(record) });
 /** @param {HistoryRecord} record */
 export const recordLink = (record) => element('a', { className: 'name', href: addressOf(record) }, record.name);
 /** @param {string | null | undefined} value */
@@ -117,13 +142,13 @@ export const outageText = ({ start_ms: start, end_ms: end, start_estimated: isEs
 /** Sentences about the latest outages of the cluster. @param {History} history */
 export const outageNotes = ({ outages }) => [
   ...outages.slice(-OUTAGES_SHOWN).map(outageText),
-  ...(outages.length > OUTAGES_SHOWN ? [`The span has ${count(outages.length - OUTAGES_SHOWN, 'earlier outage')}.`] : []),
+  ...(outages.length > OUTAGES_SHOWN ? [`The time range has ${count(outages.length - OUTAGES_SHOWN, 'earlier outage')}.`] : []),
 ];
 
 /** Sentences about the records that an answer can lack. @param {History} history */
 export const omissions = ({ gaps, unanswered, threshold_ms: thresholdMs }) => [
   ...gaps.slice(-GAPS_SHOWN).map(gapText),
-  ...(gaps.length > GAPS_SHOWN ? [`The span has ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
+  ...(gaps.length > GAPS_SHOWN ? [`The time range has ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
   ...unanswered.map((member) => `No answer from ${member}.`),
-  ...(thresholdMs > 0 ? [`Holds and waits of less than ${thresholdMs / 1000} s are not recorded.`] : []),
+  ...(thresholdMs > 0 ? [`Holds and waits shorter than ${thresholdMs / 1000} s are not recorded.`] : []),
 ];

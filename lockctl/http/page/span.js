@@ -54,7 +54,7 @@ const inputValue = (ms) => instant(ms - new Date(ms).getTimezoneOffset() * MINUT
  * @returns {(answer?: {since_ms: number, until_ms: number}) => void}
  */
 export function spanChoice(target) {
-  const choices = element('nav', { className: 'choices', ariaLabel: 'Span of time' });
+  const choices = element('nav', { className: 'choices', ariaLabel: 'Time range' });
   const [from, to] = ['From', 'To'].map((ariaLabel) => element('input', { type: 'datetime-local', required: true, ariaLabel }));
   const form = element('form', {}, from, quiet('to'), to, element('button', {}, 'Show'), quiet(ZONE));
   let isEdited = false;

@@ -18,7 +18,7 @@ const KEYS = { hold: 'Held', wait: 'Waited', succeeded: 'Succeeded', failed: 'Fa
 
 /** Round local times within the span, with their labels. @param {History} history */
 function ticks({ since_ms: since, until_ms: until }) {
-  const leastS = Math.floor((until - since) / 1000 / TICKS_MAX);
+  const leastS = Math.round((until - since) / 1000 / TICKS_MAX);
   const stepS = STEPS_S.find((it) => it >= leastS) ?? Math.ceil(leastS / DAY_S) * DAY_S;
   const start = new Date(since);
   const first = Math.floor((start.getHours() * 3600 + start.getMinutes() * 60 + start.getSeconds()) / stepS);
@@ -101,5 +101,5 @@ export function showTimeline(history) {
   const chart = element('div', { className: 'timeline', role: 'img', ariaLabel: 'Timeline of the records in the table below' }, axis, ...groups);
   const keys = Object.entries(KEYS).filter(([kind]) => chart.querySelector(`.${kind}`))
     .map(([kind, text]) => element('span', {}, element('span', { className: `key ${kind}` }), text));
-  return [chart, element('div', { className: 'keys' }, ...keys, groups.length > 0 ? 'Select a bar to zoom in.' : 'No records in this span.')];
+  return [chart, element('div', { className: 'keys' }, ...keys, groups.length > 0 ? 'Select a bar to zoom in.' : 'No records in this time range.')];
 }

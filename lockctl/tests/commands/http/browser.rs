@@ -28,21 +28,25 @@ fn send(url: &str, body: &Value) -> Value {
     answer["value"].take()
 }
 
+/// Returns the driver with its port. It exits if the port that it has chosen for IPv6 is in use for IPv4.
+fn start_driver() -> Option<(Process, String)> {
+    let mut driver =
+        Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn().map(Process).expect("it starts");
+    let lines = Lines::of(driver.0.stdout.take());
+    loop {
+        if let Some(port) = lines.next()?.split("successfully on port ").nth(1) {
+            return Some((driver, port.trim_end_matches('.').to_owned()));
+        }
+    }
+}
+
 impl Browser {
     /// Opens a page in a window of this width. `None` if this host has no Chromium.
     pub(crate) fn open(url: &str, width: u32, scheme: &str) -> Option<Browser> {
         if !has("chromedriver") || !has("chromium") {
             return None;
         }
-        let mut driver =
-            Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn().expect("it starts");
-        let lines = Lines::of(driver.stdout.take());
-        let port = loop {
-            let line = lines.next().expect("the driver prints its port");
-            if let Some(port) = line.split("successfully on port ").nth(1) {
-                break port.trim_end_matches('.').to_owned();
-            }
-        };
+        let (driver, port) = (0..3).find_map(|_| start_driver()).expect("the driver prints its port");
         let mut arguments =
             vec!["--headless=new", "--disable-gpu", "--no-first-run", "--disable-quic", "--disable-sync"];
         arguments.extend(["--disable-background-networking", "--disable-component-update"]);
@@ -51,14 +55,31 @@ impl Browser {
             arguments.push("--no-sandbox");
         }
         let options = json!({ "args": arguments });
-        let wanted = json!({ "browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
+        // The tests of HTTPS sign their own certificate.
+        let wanted = json!({ "browserName": "chrome", "acceptInsecureCerts": true, "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
         let sessions = format!("http://127.0.0.1:{port}/session");
         let opened = send(&sessions, &json!({ "capabilities": { "alwaysMatch": wanted } }));
         let session = format!("{sessions}/{}", opened["sessionId"].as_str().expect("a session"));
-        let browser = Browser { session, _driver: Process(driver) };
+        let browser = Browser { session, _driver: driver };
         browser.emulate(width, scheme);
-        send(&format!("{}/url", browser.session), &json!({ "url": url }));
+        browser.go(url);
         Some(browser)
+    }
+
+    /// Loads another page.
+    pub(crate) fn go(&self, url: &str) {
+        send(&format!("{}/url", self.session), &json!({ "url": url }));
+    }
+
+    /// Returns when the page has been loaded again.
+    pub(crate) fn reload(&self) {
+        send(&format!("{}/refresh", self.session), &json!({}));
+    }
+
+    /// Delays each response.
+    pub(crate) fn add_latency(&self, latency_ms: u32) {
+        let conditions = json!({ "network_conditions": { "latency": latency_ms, "throughput": 1 << 30 } });
+        send(&format!("{}/chromium/network_conditions", self.session), &conditions);
     }
 
     /// Sets the width of the window and the colour scheme.
@@ -96,6 +117,17 @@ impl Browser {
     /// Waits for an element, and clicks it.
     pub(crate) fn click(&self, selector: &str) {
         self.wait(&format!("[...document.querySelectorAll('{selector}')].some((it) => !it.click())"));
+    }
+
+    /// The text of the first element with this selector.
+    pub(crate) fn text(&self, selector: &str) -> String {
+        self.value(&format!("document.querySelector('{selector}').textContent")).as_str().expect(selector).to_owned()
+    }
+
+    /// Enters an access token into the form with this id, and submits it.
+    pub(crate) fn submit_token(&self, form: &str, token: &str) {
+        self.value(&format!("document.getElementById('{form}-token').value = {}", json!(token)));
+        self.click(&format!("#{form} .buttons :last-child"));
     }
 
     /// Types a text into the search.

@@ -166,7 +166,8 @@ fn every_answer_is_as_its_description_says() {
         api.check(&alone, ("get", &format!("/v1/{path}"), 503), &[], "");
     }
     api.check(&alone, ("delete", "/v1/marks?name=a", 503), &operator, "");
-    api.check(&alone, ("post", "/v1/force-release", 503), &operator, &body(1));
+    let unsent = api.check(&alone, ("post", "/v1/force-release", 503), &operator, &body(1));
+    assert_eq!(unsent["outcome"], "not_executed");
     let status = api.check(&alone, ("get", "/v1/status", 200), &[], "");
     assert_eq!(
         (&status["serving"], &status["summary"][0]),
@@ -243,7 +244,8 @@ fn check_reservations(api: &mut Description, server: &Server, service: &Service,
         let answer = check(service, method, query, status);
         assert_eq!((answer.get("token"), answer.get("valid_ms")), (None, None));
         check(service, method, "x=y", 400);
-        check(alone, method, query, 503);
+        let unsent = check(alone, method, query, 503);
+        assert_eq!(unsent["outcome"] == "not_executed", method != "get");
     }
     check(service, "put", &extend, 410);
 }

@@ -36,8 +36,8 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
 
     let Some(page) = Browser::open(&format!("{}/#list=jobs", service.url), 390, "dark") else { return };
     page.click("#rows .name");
-    page.shows("#job-waits", "for db/schema behind <b>alice");
-    page.click("#job-waits .name");
+    page.shows("#run-waits .own", "for db/schema behind <b>alice");
+    page.click("#run-waits .name");
     page.shows("#history .notice", "<i>OPS-7");
     page.value("location.reload()");
     page.wait(

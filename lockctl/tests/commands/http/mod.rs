@@ -13,6 +13,8 @@ mod operation;
 mod order;
 mod outages;
 mod page;
+mod page_access;
+mod page_search;
 mod quotas;
 mod reservations;
 mod samples;
@@ -21,6 +23,7 @@ mod sessions;
 mod sockets;
 mod team;
 mod transfer;
+mod unknown_outcomes;
 
 /// Whether a program exists. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {

@@ -36,6 +36,7 @@ fn the_page_shows_a_silent_cluster() {
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Healthy'"));
+    page.shows("#empty", "No locks are held");
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
     page.wait(&format!("{HEALTH} === 'Not serving'"));
     assert_eq!(page.value("document.getElementById('window').classList.contains('stale')"), true);
@@ -53,7 +54,7 @@ fn the_page_tells_two_clusters_from_an_outage() {
     page.shows("#notices", "2 clusters serve");
     page.wait("document.getElementById('list-old').textContent === ''");
     second.kill(0);
-    page.shows("#events", "The cluster serves");
+    page.shows("#events", "The cluster is serving");
 }
 
 #[test]
@@ -80,7 +81,9 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
     page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
     page.wait(&format!("{DETAILS}.includes('Value: <img src=x>')"));
     page.value("document.querySelector('.take').click()");
-    for (token, expected) in [("wrong", "not the token"), (&service.token, "This lock was taken from <i>job")] {
+    for (token, expected) in
+        [("wrong", "That is not this service"), (&service.token, "This lock was taken from <i>job")]
+    {
         page.value(&format!("document.getElementById('force-token').value = '{token}'"));
         page.value("document.querySelector('#force .danger').click()");
         page.wait(&format!("document.getElementById('details').textContent.includes('{expected}')"));
@@ -111,7 +114,7 @@ fn a_refusal_is_shown_with_its_reason() {
     // Browsers resolve this name to the loopback address.
     let url = service.url.replace("127.0.0.1", "plumeria.localhost");
     let Some(page) = Browser::open(&url, 1280, "light") else { return };
-    page.wait("document.getElementById('notices').textContent.includes('names another host than localhost')");
+    page.wait("document.getElementById('notices').textContent.includes('must be localhost')");
 }
 
 #[test]
@@ -151,9 +154,11 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
     assert_eq!(page.value("location.hash.includes('semaphore=zone%2Fgpu')"), true);
 
     let _closes_the_cycle = service.wait_in_background(&last, permit);
-    page.wait(&format!("{DETAILS}.includes('Requested by {long_name}') && {DETAILS}.includes('wait for each other')"));
+    page.wait(&format!(
+        "{DETAILS}.includes('Requested by {long_name}') && {DETAILS}.includes('waiting for each other')"
+    ));
     page.wait("document.getElementById('deadlocks').textContent.includes('Possible deadlock')");
-    for (place, text) in [("list=sessions&text=encoder", "2m 0s"), ("list=marks", "vacuum")] {
+    for (place, text) in [("list=sessions&text=encoder", "2 min"), ("list=marks", "vacuum")] {
         page.value(&format!("location.hash = '{place}'"));
         page.wait(&format!("!document.getElementById('details').open && {ROWS}.length === 1 && {ROWS}[0].textContent.includes('{text}')"));
     }

@@ -262,7 +262,7 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     let _waits = wait_as_bob(&service);
     page.click("#rows .name");
     for part in ["#rows", ".reservation", "#details .chain"] {
-        ["<i>al", "<b>test", "2d 11h left"].iter().for_each(|text| page.shows(part, text));
+        ["<i>al", "<b>test", "2 days 11 h left"].iter().for_each(|text| page.shows(part, text));
     }
     page.shows("#history", "reserved by <i>al: <b>test");
     let borrowed = borrow(&server, "a", "<i>al");
@@ -276,7 +276,7 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     page.shows("#force-text", "Its holder is not notified");
     page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.click("#force .danger");
-    page.shows("#force-done", "The reservation ends when its promised time is over");
+    page.shows("#force-result", "The reservation ends when its guaranteed time is up");
     page.shows(".reservation", "taken by force");
     call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
     assert_eq!(page.errors(), [""; 0]);

@@ -1,0 +1,142 @@
+// The form that takes a lock or permit away from its holder.
+
+import { $, Failure, age, ask, isOutage, report, write } from './common.js';
+import { problemWithToken } from './sign-in.js';
+
+/** @import { Client, Resource } from './common.js' */
+/**
+ * @typedef {{holder: string, borrower: number | null}} Reservation
+ * @typedef {Client & {token: number, reservation?: Reservation}} Holder
+ * @typedef {Resource & {holders: Holder[] | null, reservations: Reservation[], parked?: object}} State Without holders while it loads.
+ * @typedef {{token: number, names: string, isReservation: boolean}} Grant What the operator wants to end.
+ * @typedef {{grant: Grant, text: string, status: 'sending' | 'done' | 'unknown'}} Result
+ */
+
+const form = /** @type {HTMLFormElement} */ ($('force'));
+const field = /** @type {HTMLInputElement} */ ($('force-token'));
+
+/** @type {State} */
+let state = { kind: '', name: '', holders: null, reservations: [] };
+/** The grant for which the form is open. @type {Grant | null} */
+let chosen = null;
+/** The latest request for each name that was not rejected. @type {Map<string, Result>} */
+const results = new Map();
+
+/** @param {Resource} resource */
+const keyOf = ({ kind, name }) => `${kind} ${name}`;
+/** Shared holders can have the same token. @param {number} token */
+const holdersWith = (token) => (state.holders ?? []).filter((it) => it.token === token);
+/** @param {Holder[]} holders */
+const namesOf = (holders) => holders.map((it) => it.reservation?.holder ?? `${it.client} on ${it.host}`).join(', ');
+
+/** What follows if the operator confirms. @param {Holder[]} losers */
+function consequence(losers) {
+  if (state.parked) return 'Its ticket becomes invalid immediately.';
+  if (losers[0].reservation) {
+    return 'The reservation ends immediately, or within about 15 minutes if an HTTP caller was guaranteed that time. '
+      + 'Its holder is not notified, and can reserve it again.';
+  }
+  if (losers.length !== state.holders?.length) return 'The other holders keep it.';
+  const lender = state.reservations.find((it) => it.borrower === losers[0].session);
+  const next = lender ? `The reservation of ${lender.holder} stays, and gets it back` : 'The next client gets it';
+  return `${next} once the holder confirms the loss or its lease expires.`;
+}
+
+/** @param {Grant} grant */
+const goneText = ({ names, token }) => `“${state.name}” is no longer held by ${names} with token ${token}.`;
+
+/** @param {Result} result */
+function resultText({ grant, text, status }) {
+  const isSettled = status === 'unknown' && state.holders !== null && holdersWith(grant.token).length === 0;
+  return isSettled ? `The forced release was never confirmed, but ${goneText(grant)}` : text;
+}
+
+function show() {
+  const result = results.get(keyOf(state));
+  write($('force-result'), result ? resultText(result) : '');
+  $('force-result').className = `notice ${result?.status ?? ''}`;
+  [form.hidden, form.inert] = [chosen === null, result?.status === 'sending'];
+  if (chosen === null || form.inert) return;
+  const losers = holdersWith(chosen.token);
+  const isGone = losers.length === 0;
+  // The request names the token, so it could not affect a later holder.
+  write($('force-text'), isGone ? `The holder has changed: ${goneText(chosen)} Check the holders above.`
+    : `This takes “${state.name}” from ${namesOf(losers)}. ${consequence(losers)}`);
+  [$('force-fields').hidden, $('force-confirm').hidden] = [isGone, isGone];
+  // Closing the form does not stop an earlier request.
+  write($('force-cancel'), isGone || result?.status === 'unknown' ? 'Close' : 'Keep it');
+}
+
+/** @param {Grant | null} grant */
+function choose(grant) {
+  chosen = grant;
+  form.reset();
+  write($('force-problem'), '');
+  show();
+}
+
+/** @param {State} current */
+export function updateForce(current) {
+  state = current;
+  if (current.holders !== null) return show();
+  // Reopening the details dismisses a success, but not a request that may still take effect.
+  if (results.get(keyOf(state))?.status === 'done') results.delete(keyOf(state));
+  choose(null);
+}
+
+/**
+ * Sends the request. It throws only if the request was definitely not executed.
+ * @param {Resource} resource
+ * @param {Grant} grant
+ * @returns {Promise<Result>}
+ */
+async function send({ kind, name }, grant) {
+  try {
+    /** @type {{ended: {withheld_ms: number | null}[]}} */
+    const { ended: [{ withheld_ms: withheldMs }] } = await ask('v1/force-release', { token: field.value, body: { kind, name, token: grant.token } });
+    const [what, when] = grant.isReservation ? ['reservation', 'its guaranteed time is up'] : ['grant', 'the holder confirms the loss'];
+    const next = withheldMs === null ? `The ${what} has ended.` : `The ${what} ends when ${when}, in ${age(withheldMs)} at the latest.`;
+    report(`“${name}” was taken from ${grant.names}`);
+    return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}. ${next}` };
+  } catch (error) {
+    if (!isOutage(error) || (error instanceof Failure && error.outcome === 'not_executed')) throw error;
+    const silent = error instanceof Failure && error.outcome ? 'cluster' : 'service';
+    report(`Outcome unknown: “${name}” may be taken from ${grant.names}`);
+    return { grant, status: 'unknown', text: `The outcome is unknown: the ${silent} did not confirm the forced release, but it may still `
+      + `take effect and cannot be cancelled. Once the ${silent} responds, check whether ${grant.names} is still listed as a holder.` };
+  }
+}
+
+$('details-content').addEventListener('click', ({ target }) => {
+  if (!(target instanceof HTMLButtonElement && target.matches('.take'))) return;
+  const token = Number(target.value);
+  const holders = holdersWith(token);
+  if (results.get(keyOf(state))?.status === 'done') results.delete(keyOf(state));
+  choose({ token, names: namesOf(holders), isReservation: holders.some((it) => it.reservation) });
+  field.focus();
+});
+
+$('force-cancel').addEventListener('click', () => choose(null));
+$('details').addEventListener('close', () => choose(null));
+
+form.addEventListener('submit', async (event) => {
+  event.preventDefault();
+  if (chosen === null || form.inert) return;
+  const [resource, grant, key] = [state, chosen, keyOf(state)];
+  const earlier = results.get(key);
+  results.set(key, { grant, status: 'sending', text: `Taking “${resource.name}” from ${grant.names} …` });
+  show();
+  try {
+    results.set(key, await send(resource, grant));
+    if (chosen === grant) chosen = null;
+    form.reset();
+  } catch (error) {
+    if (earlier) results.set(key, earlier);
+    else results.delete(key);
+    if (chosen === grant) write($('force-problem'), problemWithToken(error));
+    else report(`“${resource.name}” was not taken from ${grant.names}: ${problemWithToken(error)}`);
+  }
+  show();
+  if (chosen === grant) field.select();
+  else if (keyOf(state) === key) $('force-result').scrollIntoView({ block: 'nearest' });
+});
