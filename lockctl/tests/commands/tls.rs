@@ -119,7 +119,7 @@ fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
         ("run --limit 2 team/s -- echo ran", 0, "ran"),
         ("run --once-per 1d team/job -- echo ran", 0, "ran"),
         ("inspect team/job", 0, "mark of team/job"),
-        ("why team/s", 0, "the chain can be incomplete; --prefix"),
+        ("why team/s", 0, "the chain may be incomplete; pass a --prefix"),
         ("why --prefix team/", 0, "no client waits"),
         ("deadlocks team/", 0, "no clients wait"),
         ("why --prefix team/ other", 2, "does not start with"),
