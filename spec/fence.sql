@@ -6,7 +6,8 @@
 --
 -- A fenced transaction has these steps:
 --
--- 1. Read the tokens, refuse an invalid lock and the token 0, and sort the rows by name and slot.
+-- 1. Read the tokens, refuse an invalid lock and the token 0, and sort the rows by the name's UTF-8 bytes,
+--    and then by slot. Holders that lock their rows in one order cannot deadlock in the fence.
 -- 2. Begin the outermost transaction, and make an ORM forget the objects that it has loaded.
 -- 3. Raise each row, and refuse a token that is too small. Then check the locks again, because a later holder
 --    can have passed the fence in a transaction that rolled back.
@@ -50,6 +51,17 @@ CREATE TABLE IF NOT EXISTS {schema}.plumeria_fences (name TEXT NOT NULL, slot IN
 -- name: postgresql.raise (name, slot, token, written)
 -- A separate SELECT could scan the table, so that serializable transactions under different locks would conflict.
 -- The mark is the id of the transaction.
+--
+-- To raise several rows, a library repeats the parameters in VALUES, for at most 64 rows. The invariant is that this
+-- locks the same rows in the same order, and judges each token by the same values, as one statement per row would:
+--
+-- - PostgreSQL inserts and returns a VALUES list in the order given. The statement must not sort or group, because
+--   the database's collation can differ from the clients' order.
+-- - A statement can change a row only once, so a second token for a row begins the next statement.
+-- - Each token is judged by the returned row at its position, which must have its name. Another name or number of
+--   rows, or SQLSTATE 21000, means that the table treats different names as equal.
+--
+-- An adapter in Go or Rust reads only one row, so these libraries aggregate the result.
 INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES (?, ?, ?, ?)
 ON CONFLICT (name, slot) DO UPDATE SET seen = GREATEST(f.seen, excluded.seen),
     written = GREATEST(f.written, excluded.written)

@@ -3,6 +3,7 @@ package plumeria
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -114,36 +115,72 @@ func (h *hold) claims() ([]fenceRow, error) {
 // passFences raises the row of each claim. It returns an error if a conflicting holder with a greater token has
 // passed, or if the hold is invalid afterwards. The mark is the id of the transaction in PostgreSQL.
 func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, claims []fenceRow) (mark string, err error) {
+	if dialect == PostgreSQL {
+		mark, err = h.passInPostgreSQL(ctx, tx, claims)
+	} else {
+		err = h.passRowByRow(ctx, tx, dialect, claims)
+	}
+	if err != nil {
+		return "", err
+	}
+	// A later holder can have passed the fence in a transaction that rolled back.
+	return mark, h.check()
+}
+
+func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, claims []fenceRow) (mark string, err error) {
+	rows, err := raisePostgreSQLRows(ctx, tx, claims)
+	if sqlState(err) == cardinalityViolation || err == nil && len(rows) != len(claims) {
+		return "", &Error{Name: h.name, Kind: ErrUnsafeTransaction, inner: err,
+			Reason: "plumeria_fences treats different names as equal; its name column must compare them byte by byte"}
+	} else if err != nil {
+		return "", err
+	}
+	for i, row := range rows {
+		if err := h.judge(claims[i], fenceRow{name: row.Name, seen: row.Seen, written: row.Written}); err != nil {
+			return "", err
+		}
+	}
+	return rows[0].Mark, nil
+}
+
+func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect, claims []fenceRow) error {
 	if dialect == MySQL {
 		// The first SELECT takes the snapshot, so all rows must be locked before it.
 		for _, claim := range claims {
 			if _, err := tx.Exec(ctx, mysqlLock, claim.name, claim.slot); err != nil {
-				return "", err
+				return err
 			}
 		}
 	}
 	for _, claim := range claims {
-		var stored fenceRow
-		if stored, mark, err = dialect.raise(ctx, tx, claim); err != nil {
-			return "", err
+		stored, err := dialect.raise(ctx, tx, claim)
+		if err == nil {
+			err = h.judge(claim, stored)
 		}
-		if stored.name != claim.name {
-			return "", &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
-				"plumeria_fences treats this name and %q as equal; its column name must compare bytes", stored.name)}
-		}
-
-		// A writer conflicts with all later holders, and a reader only with later writers.
-		isReader := claim.written == 0
-		greatest := stored.seen
-		if isReader {
-			greatest = stored.written
-		}
-		if greatest > claim.seen && !h.session.hasAnyToken {
-			return "", h.refusal(claim.name, &FenceError{Token: uint64(claim.seen), Greatest: uint64(greatest)})
+		if err != nil {
+			return err
 		}
 	}
-	// A later holder can have passed the fence in a transaction that rolled back.
-	return mark, h.check()
+	return nil
+}
+
+// judge returns an error unless the stored row is the claim's own, and has no higher token from a conflicting holder.
+func (h *hold) judge(claim, stored fenceRow) error {
+	if stored.name != claim.name {
+		return &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
+			"plumeria_fences treats this name and %q as equal; its name column must compare them byte by byte", stored.name)}
+	}
+
+	// A writer conflicts with all later holders, and a reader only with later writers.
+	isReader := claim.written == 0
+	greatest := stored.seen
+	if isReader {
+		greatest = stored.written
+	}
+	if greatest > claim.seen && !h.session.hasAnyToken {
+		return h.refusal(claim.name, &FenceError{Token: uint64(claim.seen), Greatest: uint64(greatest)})
+	}
+	return nil
 }
 
 // refusal checks the hold after the fence has refused it. A later holder can exist only if it is invalid.
@@ -166,13 +203,44 @@ func (h *hold) refusal(name string, numbers *FenceError) error {
 			`"lockctl force-release --now"`, numbers.Greatest, numbers.Token)}
 }
 
-// raise raises the row to the claim. The row stays locked until the end of the transaction. The result has
-// the tokens of all earlier holders.
-func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, mark string, err error) {
+// raisedRow is a row in the result of postgresqlRaise.
+type raisedRow struct {
+	Name    string `json:"name"`
+	Seen    int64  `json:"seen"`
+	Written int64  `json:"written"`
+	Mark    string `json:"mark"`
+}
+
+// raisePostgreSQLRows raises all rows in one statement. The names in a hold are distinct, so no row changes twice.
+func raisePostgreSQLRows(ctx context.Context, tx Transaction, claims []fenceRow) (rows []raisedRow, err error) {
+	var placeholders []string
+	var values []any
+	for _, claim := range claims {
+		n := len(values)
+		placeholders = append(placeholders, fmt.Sprintf("($%d, $%d, $%d, $%d)", n+1, n+2, n+3, n+4))
+		values = append(values, claim.name, claim.slot, claim.seen, claim.written)
+	}
+	raise := strings.Replace(postgresqlRaise, "($1, $2, $3, $4)", strings.Join(placeholders, ", "), 1)
+	if len(claims) == 1 {
+		var row raisedRow
+		err = tx.Query(ctx, raise, values, &row.Name, &row.Seen, &row.Written, &row.Mark)
+		return []raisedRow{row}, err
+	}
+
+	// An adapter scans only one row.
+	var text string
+	err = tx.Query(ctx, "WITH raised AS ("+raise+") SELECT CAST(json_agg(raised) AS TEXT) FROM raised", values, &text)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &rows)
+	}
+	return rows, err
+}
+
+// raise raises the row to the claim in SQLite or MySQL. The row stays locked until the end of the transaction. The
+// result has the tokens of all earlier holders.
+func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	values := []any{claim.name, claim.slot, claim.seen, claim.written}
 	switch d {
-	case PostgreSQL:
-		err = tx.Query(ctx, postgresqlRaise, values, &stored.name, &stored.seen, &stored.written, &mark)
 	case SQLite:
 		if _, err = tx.Exec(ctx, sqliteRaise, values...); err == nil {
 			err = tx.Query(ctx, sqliteRead, values[:2], &stored.name, &stored.seen, &stored.written)
@@ -182,7 +250,7 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 	default:
 		err = invalid("%d is not a value of Dialect", d)
 	}
-	return stored, mark, err
+	return stored, err
 }
 
 // raiseMySQLRow also finds a snapshot from an earlier read. A SELECT reads that snapshot, but an UPDATE

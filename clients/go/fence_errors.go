@@ -9,6 +9,9 @@ import (
 // Most attempts of a fenced transaction whose own statements meet conflicts.
 const fenceAttemptsMax = 100
 
+// PostgreSQL's SQLSTATE for a statement that would change one row twice.
+const cardinalityViolation = "21000"
+
 // The drivers for MySQL and SQLite have no common type for error codes.
 var (
 	mysqlConflict = regexp.MustCompile(`^Error (1020|1213)\b`)

@@ -14,6 +14,8 @@ const { transact } = require('./lib/sql-transaction.js');
 
 /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
 const LOCK_SLOT = -1;
+/** Most rows in one statement. It fits the largest lock set, and limits the number of statements that a driver prepares. */
+const BATCH_MAX = 64;
 const LEVELS = ['read uncommitted', 'read committed', 'repeatable read', 'serializable'];
 /** IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers. */
 const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
@@ -22,6 +24,8 @@ const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences')
 
 /** Serialization failures and deadlocks, and a missing table, in PostgreSQL and MySQL. */
 const [CONFLICTS, NO_TABLE] = [['40001', '40P01', '1020', '1213'], ['42P01', '1146']];
+/** PostgreSQL's SQLSTATE for a statement that would change one row twice. */
+const CARDINALITY_VIOLATION = '21000';
 /** Most attempts of a transaction in which the fence's own statements meet a conflict. */
 const ATTEMPTS_MAX = 100;
 
@@ -209,36 +213,85 @@ function checkLock({ held, name, token }) {
  * @returns {Steps}
  */
 function* present({ dialect, run }, claims) {
+  if (dialect === 'postgresql') return yield* presentInPostgresql(run, claims);
   if (dialect === 'mysql') {
     for (const { name, slot } of claims) yield run(SQL.mysql.lock, [Buffer.from(name), slot]);
   }
-  let row;
   for (const claim of claims) {
     const { name, slot, token, written } = claim;
-    if (dialect === 'postgresql') {
-      row = firstOf(yield run(SQL.postgresql.raise, [name, slot, token, written]));
-    } else if (dialect === 'sqlite') {
+    let row;
+    if (dialect === 'sqlite') {
       yield run(SQL.sqlite.raise, [name, slot, token, written]);
-      row = firstOf(yield run(SQL.sqlite.read, [name, slot]));
+      [row] = rowsOf(yield run(SQL.sqlite.read, [name, slot]));
     } else {
       const key = [Buffer.from(name), slot];
-      row = firstOf(yield run(SQL.mysql.read, key));
+      [row] = rowsOf(yield run(SQL.mysql.read, key));
       if (!Number(row?.is_innodb)) throw unsafe('wrongTable');
       const { affectedRows } = yield run(SQL.mysql.raise, [token, written, ...key, row.uses]);
       if (Number(affectedRows) !== 1) throw unsafe('oldSnapshot');
     }
-    if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== name) throw unsafe('wrongTable');
-    const greatest = BigInt(written ? row.seen : row.written);
-    if (greatest > token && !Reflect.get(claim.held, PASSES_EACH_FENCE)) refuse(claim, greatest);
+    judge(claim, row);
   }
-  return row.mark;
+  return undefined;
 }
 
-/** @param {any} rows */
-function firstOf(rows) {
-  const [row] = rows?.[Symbol.iterator] ? rows : [[]];
-  if (Array.isArray(row)) throw new InvalidArgumentError("the adapter's method 'run' must return an array with an object for each row");
-  return row;
+/**
+ * @param {Session['run']} run
+ * @param {Claim[]} claims
+ * @returns {Steps}
+ */
+function* presentInPostgresql(run, claims) {
+  let mark;
+  for (const batch of batchesOf(claims)) {
+    const values = batch.flatMap(({ name, slot, token, written }) => [name, slot, token, written]);
+    const placeholders = batch.map((_, index) => `(${[1, 2, 3, 4].map((column) => `$${4 * index + column}`).join(', ')})`);
+    let rows;
+    try {
+      rows = rowsOf(yield run(SQL.postgresql.raise.replace('($1, $2, $3, $4)', () => placeholders.join(', ')), values));
+    } catch (cause) {
+      throw hasCode(cause, [CARDINALITY_VIOLATION]) ? unsafe('wrongTable', { cause }) : cause;
+    }
+    if (rows.length !== batch.length) throw unsafe('wrongTable');
+    for (const [index, claim] of batch.entries()) judge(claim, rows[index]);
+    mark = rows[0].mark;
+  }
+  return mark;
+}
+
+/**
+ * Splits the sorted claims so that no statement changes a row twice.
+ * @param {Claim[]} claims
+ */
+function* batchesOf([first, ...others]) {
+  let batch = [first];
+  for (const claim of others) {
+    const last = batch[batch.length - 1];
+    const sharesRow = claim.name === last.name && claim.slot === last.slot;
+    if (sharesRow || batch.length === BATCH_MAX) {
+      yield batch;
+      batch = [];
+    }
+    batch.push(claim);
+  }
+  yield batch;
+}
+
+/** @param {any} result */
+function rowsOf(result) {
+  const rows = result?.[Symbol.iterator] && [...result];
+  if (!rows || Array.isArray(rows[0])) throw new InvalidArgumentError("the adapter's method 'run' must return an array with an object for each row");
+  return rows;
+}
+
+/**
+ * Throws unless the row is the claim's own, and has no higher token from a conflicting holder.
+ * @param {Claim} claim
+ * @param {any} row
+ */
+function judge(claim, row) {
+  if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== claim.name) throw unsafe('wrongTable');
+  const greatest = BigInt(claim.written ? row.seen : row.written);
+  if (greatest > claim.token && !Reflect.get(claim.held, PASSES_EACH_FENCE)) refuse(claim, greatest);
 }
 
 /**

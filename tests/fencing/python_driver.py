@@ -413,6 +413,9 @@ class Interpreter:
                 first, second = f"{argument}/a", f"{argument}/b"
                 with self.client.lock_all([first], shared=[second]) as locks:
                     await self.call("", *locks.values())
+            case "all":
+                with self.client.lock_all(argument.split()) as locks:
+                    await self.call("", *reversed(list(locks.values())))
             case "permit":
                 with self.client.semaphore(argument, 1) as permit:
                     await self.call("", permit)

@@ -139,6 +139,14 @@ test('sets, readers, permits and revoke hooks have their own rows', async () => 
   assert.deepEqual((await pool.query(query)).rows.map((row) => row.text), ['1 -1 t', '2 -1 f', '3 0 t', '4 -1 t']);
 });
 
+test('each token for one row is judged, and a call can have more locks than a set', async () => {
+  const [early, late] = [5, 8].map((token) => fakeLock('twice', { token }));
+  const others = Array.from({ length: 130 }, (_, index) => fakeLock(`many/${index}`, { token: 5 }));
+  await fenced(pool, [early, late, ...others], (tx) => tx.query('SELECT * FROM orders'));
+  assert.equal((await pool.query("SELECT FROM plumeria_fences WHERE name LIKE 'many/%'")).rowCount, 130);
+  await assert.rejects(fenced(pool, [late, early], nothing), /'twice'.* token 8.* token 5/);
+});
+
 test('a lock that ends after the first check is refused before the callback', async (t) => {
   const lock = await locks.acquire(t.name);
   const call = fenced(pool, lock, () => assert.fail('the callback runs'));

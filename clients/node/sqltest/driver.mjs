@@ -133,6 +133,8 @@ async function obey(line) {
     }
     case 'set':
       return locks.requestAll([`${line.argument}/a`], { shared: [`${line.argument}/b`] }, (set) => fenced(db, set, work));
+    case 'all':
+      return locks.requestAll(line.argument.split(' '), (set) => fenced(db, set, work));
     case 'permit':
       return locks.semaphore(line.argument, 1).request((permit) => fenced(db, permit, work));
     case 'create':

@@ -7,8 +7,9 @@ asynchronous drivers share it.
 from __future__ import annotations
 
 import contextlib
+import functools
 import re
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from plumeria import _sql_statements as sql
@@ -53,6 +54,9 @@ Steps = Generator[tuple[str, Mapping[str, object]], Result, T]
 
 # Slot in the row of a lock. A semaphore of the same name has the slots from 0.
 _NO_SLOT = -1
+# Most rows in one statement. It fits the largest lock set, and limits the number of
+# statements that a driver prepares.
+_BATCH_MAX = 64
 # Error numbers of MySQL.
 _ACCESS_DENIED = 1142
 _NO_SUCH_TABLE = 1146
@@ -61,6 +65,8 @@ _IN_TRANSACTION = 1568
 # SQLSTATE of PostgreSQL for a statement after a failed one.
 _IN_FAILED_TRANSACTION = "25P02"
 _UNDEFINED_TABLE = "42P01"
+# SQLSTATE of a statement that would change one row twice.
+_CARDINALITY_VIOLATION = "21000"
 # Serialization failures and deadlocks, in both databases.
 _CONFLICTS = ("40001", "40P01", 1020, 1213)
 # IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
@@ -104,9 +110,13 @@ class Claim(NamedTuple):
     token: int
     is_reader: bool
 
-    def values(self) -> dict[str, object]:
-        written = 0 if self.is_reader else self.token
-        return dict(name=self.name, slot=self.slot, token=self.token, written=written)
+    def values(self, suffix: str = "") -> dict[str, object]:
+        return {
+            f"name{suffix}": self.name,
+            f"slot{suffix}": self.slot,
+            f"token{suffix}": self.token,
+            f"written{suffix}": 0 if self.is_reader else self.token,
+        }
 
 
 class Passage(NamedTuple):
@@ -174,8 +184,10 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
     try:
         if dialect == "mysql":
             passage = yield from _present_in_mysql(claims)
+        elif dialect == "sqlite":
+            passage = yield from _present_in_sqlite(claims)
         else:
-            passage = yield from _present_by_upsert(dialect, claims)
+            passage = yield from _present_in_postgresql(claims)
     except Exception as error:
         is_missing = _has_code(error, _UNDEFINED_TABLE, _NO_SUCH_TABLE)
         if error.args and (is_missing or "no such table" in str(error)):
@@ -191,19 +203,53 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
     return passage
 
 
-def _present_by_upsert(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
-    """PostgreSQL and SQLite. They refuse the upsert if the snapshot is too old."""
-    mark = None
-    for claim in claims:
-        if dialect == "sqlite":
-            yield sql.SQLITE_RAISE, claim.values()
-            found = yield sql.SQLITE_READ, claim.values()
-            _, seen, written = _own_row(found, claim)
-        else:
-            found = yield sql.POSTGRESQL_RAISE, claim.values()
-            _, seen, written, mark = _own_row(found, claim)
-        _judge(claim, seen, written)
+def _present_in_postgresql(claims: list[Claim]) -> Steps[Passage]:
+    """PostgreSQL itself rejects the upsert if the snapshot is too old."""
+    for batch in _batches(claims):
+        values: dict[str, object] = {}
+        for index, claim in enumerate(batch):
+            values |= claim.values(str(index))
+        try:
+            found = yield _raise_statement(len(batch)), values
+        except Exception as error:
+            if _has_code(error, _CARDINALITY_VIOLATION):
+                raise UnsafeTransaction(_WRONG_TABLE) from error
+            raise
+        if len(found.rows) != len(batch):
+            raise UnsafeTransaction(_WRONG_TABLE)
+        for claim, row in zip(batch, found.rows, strict=True):
+            _, seen, written, mark = _own_row([row], claim)
+            _judge(claim, seen, written)
     return Passage(mark)
+
+
+def _batches(claims: list[Claim]) -> Iterator[list[Claim]]:
+    """Splits the sorted claims so that no statement changes a row twice."""
+    batch = claims[:1]
+    for claim in claims[1:]:
+        shares_row = (claim.name, claim.slot) == (batch[-1].name, batch[-1].slot)
+        if shares_row or len(batch) == _BATCH_MAX:
+            yield batch
+            batch = []
+        batch.append(claim)
+    yield batch
+
+
+@functools.cache
+def _raise_statement(count: int) -> str:
+    rows = (f"(:name{i}, :slot{i}, :token{i}, :written{i})" for i in range(count))
+    one_row = "(:name, :slot, :token, :written)"
+    return sql.POSTGRESQL_RAISE.replace(one_row, ", ".join(rows))
+
+
+def _present_in_sqlite(claims: list[Claim]) -> Steps[Passage]:
+    """SQLite itself rejects the upsert if the snapshot is too old."""
+    for claim in claims:
+        yield sql.SQLITE_RAISE, claim.values()
+        found = yield sql.SQLITE_READ, claim.values()
+        _, seen, written = _own_row(found.rows, claim)
+        _judge(claim, seen, written)
+    return Passage()
 
 
 def _present_in_mysql(claims: list[Claim]) -> Steps[Passage]:
@@ -223,9 +269,9 @@ def _present_in_mysql(claims: list[Claim]) -> Steps[Passage]:
             # Either the snapshot is older than the row, or the table is wrong. A
             # locking read ignores the snapshot, so it misses only in the second case.
             newest = yield f"{sql.MYSQL_READ} FOR UPDATE", values
-            _own_row(newest, claim)
+            _own_row(newest.rows, claim)
             raise UnsafeTransaction(_OLD_SNAPSHOT)
-        _, seen, written, uses, autocommit, is_innodb = _own_row(found, claim)
+        _, seen, written, uses, autocommit, is_innodb = _own_row(found.rows, claim)
         if not is_innodb:
             raise UnsafeTransaction(_WRONG_TABLE)
         _judge(claim, seen, written)
@@ -235,11 +281,11 @@ def _present_in_mysql(claims: list[Claim]) -> Steps[Passage]:
     return Passage(autocommit=bool(autocommit))
 
 
-def _own_row(result: Result, claim: Claim) -> tuple[Any, ...]:
+def _own_row(rows: list[tuple[Any, ...]], claim: Claim) -> tuple[Any, ...]:
     """The only row. Its first column must be the name, or two locks share a fence."""
-    if [row[0] for row in result.rows] not in ([claim.name], [claim.name.encode()]):
+    if [row[0] for row in rows] not in ([claim.name], [claim.name.encode()]):
         raise UnsafeTransaction(_WRONG_TABLE)
-    return result.rows[0]
+    return rows[0]
 
 
 def _judge(claim: Claim, seen: int, written: int) -> None:

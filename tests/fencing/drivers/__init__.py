@@ -41,8 +41,10 @@ test_calls.py uses these lines for the other public calls of a fence:
 
     create [SCHEMA]   Create the table of the fences.
     set NAME          Like `begin`, under a new set: NAME/a exclusive and NAME/b shared.
+    all NAME...       Like `begin`, under a new set of these exclusive locks.
     permit NAME       Like `begin`, under a new permit of a semaphore with one slot.
     fence             Add the lock to the open transaction, which must be a fenced one.
+                      Java passes it twice, so that two tokens share a row.
     test              Like `enclose`, and declare that a test rolls it back.
 
 `OLDEST` and `oldest(adapter)` give the drivers with the oldest supported libraries.

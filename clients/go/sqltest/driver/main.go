@@ -102,6 +102,14 @@ func main() {
 			err = client.DoAll(ctx, locks, func(_ context.Context, set *plumeria.Guard) error {
 				return current.database("").fenced(set)
 			})
+		case "all":
+			locks := map[string]plumeria.Mode{}
+			for _, name := range strings.Fields(argument) {
+				locks[name] = plumeria.Exclusive
+			}
+			err = client.DoAll(ctx, locks, func(_ context.Context, set *plumeria.Guard) error {
+				return current.database("").fenced(set)
+			})
 		case "permit":
 			err = client.Semaphore(argument, 1).Do(ctx, func(_ context.Context, permit *plumeria.Permit) error {
 				return current.database("").fenced(permit)

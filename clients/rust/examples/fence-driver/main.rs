@@ -7,8 +7,8 @@ mod import;
 use std::env;
 
 use futures::TryStreamExt;
-use plumeria::sql::fenced_with;
-use plumeria::{Client, ErrorKind, Guard};
+use plumeria::sql::{Fenceable, fenced_with};
+use plumeria::{Client, ErrorKind, LockSet};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Row};
 use tokio::sync::Notify;
@@ -37,6 +37,7 @@ async fn main() -> Result<(), Failure> {
                 "strict" => guard = Some(strict.lock(argument.as_str()).await?),
                 "unlock" => guard = None,
                 "begin" => block(&pool, guard.as_ref().ok_or("no lock")?, &argument).await?,
+                "all" => block(&pool, &client.lock(LockSet::new(argument.split(' '))).await?, "").await?,
                 "plain" => transact(&mut *pool.acquire().await?, &pool).await?,
                 "enclose" => return Ok("unsupported".to_owned()),
                 _ => return statement(&mut *pool.acquire().await?, &verb, &argument).await,
@@ -57,7 +58,7 @@ async fn next_line() -> Option<(String, String)> {
     Some((verb.to_owned(), argument.to_owned()))
 }
 
-async fn block(pool: &PgPool, guard: &Guard, level: &str) -> Result<(), Failure> {
+async fn block(pool: &PgPool, guard: &impl Fenceable, level: &str) -> Result<(), Failure> {
     let begin = if level.is_empty() { "BEGIN" } else { format!("BEGIN ISOLATION LEVEL {level}").leak() };
     let cancel = Notify::new();
     tokio::select! {

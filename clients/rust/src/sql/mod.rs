@@ -194,34 +194,52 @@ async fn present<A: Adapter>(
     held: &impl Claims,
     claims: &[Claim],
 ) -> Result<Result<String, Error>, A::Error> {
-    let mut mark = String::new();
+    match adapter.value(transaction, raise(claims)).await {
+        Ok(rows) => Ok(judge(held, claims, &rows.unwrap_or_default())),
+        Err(error) if has_state::<A>(&error, &[CARDINALITY_VIOLATION]) => Ok(Err(Error::invalid(WRONG_TABLE))),
+        Err(error) => Err(error),
+    }
+}
+
+/// The statement that raises all rows. The names in a set are distinct, so no row changes twice. It returns one line
+/// for each row, which is unambiguous because names have no control characters.
+///
+/// A statement without parameters needs no preparation. So it takes one round trip, and passes any PgBouncer.
+fn raise(claims: &[Claim]) -> String {
+    let rows = claims.iter().map(|Claim { name, slot, token, is_reader }| {
+        let hex = name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let written = if *is_reader { 0 } else { *token };
+        format!("(convert_from(decode('{hex}', 'hex'), 'UTF8'), {slot}, {token}, {written})")
+    });
+    let raise = RAISE.replace("($1, $2, $3, $4)", &Vec::from_iter(rows).join(", "));
+    let line = "concat_ws(' ', seen, written, mark, name)";
+    // An adapter reads only one row.
+    let text = if claims.len() == 1 { line.to_owned() } else { format!("string_agg({line}, chr(10))") };
+    format!("WITH raised AS ({raise}) SELECT {text} FROM raised")
+}
+
+/// Judges each claim by its line in the result of [`raise`]. Returns the mark of the transaction.
+fn judge(held: &impl Claims, claims: &[Claim], rows: &str) -> Result<String, Error> {
+    let (mut lines, mut mark) = (rows.split('\n'), "");
     for claim in claims {
-        let row = adapter.value(transaction, raise(claim)).await?.unwrap_or_default();
-        let [greatest, id, name] = *Vec::from_iter(row.splitn(3, ' ')) else { return Ok(Err(Error::invalid(NO_ROW))) };
-        let Ok(greatest) = greatest.parse::<i64>() else { return Ok(Err(Error::invalid(NO_ROW))) };
+        let line = lines.next().ok_or_else(|| Error::invalid(WRONG_TABLE))?;
+        let [seen, written, id, name] = *Vec::from_iter(line.splitn(4, ' ')) else {
+            return Err(Error::invalid(NO_ROW));
+        };
+        // A reader conflicts only with later writers. A writer conflicts with all later holders.
+        let greatest = if claim.is_reader { written } else { seen };
+        let Ok(greatest) = greatest.parse::<i64>() else { return Err(Error::invalid(NO_ROW)) };
 
         // A table that ignores case, for example, can return the row of another lock.
         if name != claim.name {
-            return Ok(Err(Error::invalid(WRONG_TABLE)));
+            return Err(Error::invalid(WRONG_TABLE));
         }
         if greatest > claim.token {
-            return Ok(Err(refusal(held, claim, greatest)));
+            return Err(refusal(held, claim, greatest));
         }
-        id.clone_into(&mut mark);
+        mark = id;
     }
-    Ok(Ok(mark))
-}
-
-/// The statement that raises one row. It returns the token that the claim must reach, the mark and the name.
-///
-/// A statement without parameters needs no preparation. So it takes one round trip, and passes any PgBouncer.
-fn raise(Claim { name, slot, token, is_reader }: &Claim) -> String {
-    let hex = name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
-    // A reader conflicts only with later writers. A writer conflicts with all later holders.
-    let (written, greatest) = if *is_reader { (0, "written") } else { (*token, "seen") };
-    let values = format!("convert_from(decode('{hex}', 'hex'), 'UTF8'), {slot}, {token}, {written}");
-    let raise = RAISE.replace("$1, $2, $3, $4", &values);
-    format!("WITH raised AS ({raise}) SELECT concat_ws(' ', {greatest}, mark, name) FROM raised")
+    Ok(mark.to_owned())
 }
 
 fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
@@ -232,7 +250,7 @@ fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
 /// was also valid at the refusal, and an operator must then find the cause.
 fn refusal(held: &impl Claims, Claim { name, token, .. }: &Claim, greatest: i64) -> Error {
     if let Err(loss) = held.check() {
-        let message = format!("{loss}; the fence has token {greatest}, and this lock had token {token}");
+        let message = format!("{loss}; the fence has token {greatest} for '{name}', and this lock had token {token}");
         return loss.with_message(message);
     }
     let message = format!(
@@ -258,6 +276,8 @@ pub(crate) fn is_in_transaction() -> bool {
 const ATTEMPTS_MAX: u32 = 100;
 /// The SQLSTATE codes of a serialization failure and of a deadlock.
 const CONFLICTS: [&str; 2] = ["40001", "40P01"];
+/// The SQLSTATE of a statement that would change one row twice.
+const CARDINALITY_VIOLATION: &str = "21000";
 const UNDEFINED_TABLE: &str = "42P01";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 

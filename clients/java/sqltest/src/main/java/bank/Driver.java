@@ -123,9 +123,17 @@ final class Driver {
                 client.request(argument + "/a")
                         .and(argument + "/b", Mode.SHARED)
                         .use(set -> adapter.fenced(set, -1, this::block));
+            case "all" -> {
+                var names = argument.split(" ", -1);
+                var request = client.request(names[0]);
+                for (int i = 1; i < names.length; i++) {
+                    request = request.and(names[i], Mode.EXCLUSIVE);
+                }
+                request.use(set -> adapter.fenced(set, -1, this::block));
+            }
             case "permit" -> client.semaphore(argument, 1).use(permit -> adapter.fenced(permit, -1, this::block));
             case "create" -> adapter.withConnection(db -> createTable(db, argument));
-            case "fence" -> Fence.enter(adapter.connection(), guard);
+            case "fence" -> Fence.enter(adapter.connection(), guard, guard);
             case "test" -> {
                 adapter.enclose();
                 RolledBackTransaction.declare();

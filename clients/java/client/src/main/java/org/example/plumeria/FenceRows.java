@@ -7,6 +7,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import org.example.plumeria.FenceConnection.Dialect;
@@ -15,6 +16,13 @@ import org.example.plumeria.FenceConnection.Dialect;
 final class FenceRows {
     /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
     private static final int NO_SLOT = -1;
+
+    /** Most rows in one statement. It fits the largest lock set, and limits the statements that a driver prepares. */
+    private static final int BATCH_MAX = 64;
+    /** The parameters of one row in {@link FenceSql#POSTGRESQL_RAISE}. */
+    private static final String ONE_ROW = "(?, ?, ?, ?)";
+    /** PostgreSQL's SQLSTATE for a statement that would change one row twice. */
+    private static final String CARDINALITY_VIOLATION = "21000";
 
     // Positions of the tokens in the result of each statement that reads a row.
     private static final int SEEN_COLUMN = 2;
@@ -30,6 +38,14 @@ final class FenceRows {
         long written() {
             return isReader ? 0 : token;
         }
+
+        List<Object> values() {
+            return List.of(name, slot, token, written());
+        }
+
+        boolean sharesRow(Claim other) {
+            return name.equals(other.name) && slot == other.slot;
+        }
     }
 
     private final List<Claim> claims = new ArrayList<>();
@@ -43,17 +59,25 @@ final class FenceRows {
 
     /** Locks and raises the rows. Returns the id of the transaction in PostgreSQL, and otherwise an empty text. */
     String present(FenceConnection db) throws SQLException {
-        if (db.dialect == Dialect.MYSQL) {
-            for (Claim claim : claims) {
-                db.update(FenceSql.MYSQL_LOCK, claim.name().getBytes(UTF_8), claim.slot());
-            }
-        }
         String mark = "";
-        for (Claim claim : claims) {
-            if (db.dialect == Dialect.MYSQL) {
-                raiseInMysql(db, claim);
-            } else {
-                mark = upsert(db, claim);
+        switch (db.dialect) {
+            case POSTGRESQL -> {
+                for (List<Claim> batch : batches()) {
+                    mark = raiseInPostgresql(db, batch);
+                }
+            }
+            case MYSQL -> {
+                for (Claim claim : claims) {
+                    db.update(FenceSql.MYSQL_LOCK, claim.name().getBytes(UTF_8), claim.slot());
+                }
+                for (Claim claim : claims) {
+                    raiseInMysql(db, claim);
+                }
+            }
+            case SQLITE -> {
+                for (Claim claim : claims) {
+                    raiseInSqlite(db, claim);
+                }
             }
         }
         // A later holder can have passed the fence in a transaction that rolled back.
@@ -61,22 +85,50 @@ final class FenceRows {
         return mark;
     }
 
-    private static String upsert(FenceConnection db, Claim claim) throws SQLException {
-        Object[] values = {claim.name(), claim.slot(), claim.token(), claim.written()};
-        boolean isSqlite = db.dialect == Dialect.SQLITE;
-        if (isSqlite) {
-            db.update(FenceSql.SQLITE_RAISE, values);
-        }
-        try (PreparedStatement query = isSqlite
-                        ? db.prepare(FenceSql.SQLITE_READ, claim.name(), claim.slot())
-                        : db.prepare(FenceSql.POSTGRESQL_RAISE, values);
-                ResultSet row = query.executeQuery()) {
-            if (!row.next() || !row.getString("name").equals(claim.name())) {
-                throw new FenceException(claim.name(), WRONG_TABLE);
+    /** Splits the sorted claims so that no statement changes a row twice. */
+    private List<List<Claim>> batches() {
+        List<List<Claim>> batches = new ArrayList<>();
+        int start = 0;
+        for (int end = 1; end <= claims.size(); end++) {
+            if (end == claims.size() || end - start == BATCH_MAX || claims.get(end).sharesRow(claims.get(end - 1))) {
+                batches.add(claims.subList(start, end));
+                start = end;
             }
-            judge(claim, row);
-            return isSqlite ? "" : row.getString("mark");
         }
+        return batches;
+    }
+
+    private static String raiseInPostgresql(FenceConnection db, List<Claim> batch) throws SQLException {
+        String placeholders = String.join(", ", Collections.nCopies(batch.size(), ONE_ROW));
+        Object[] values = batch.stream().flatMap(claim -> claim.values().stream()).toArray();
+        try (PreparedStatement query = db.prepare(FenceSql.POSTGRESQL_RAISE.replace(ONE_ROW, placeholders), values);
+                ResultSet rows = query.executeQuery()) {
+            for (Claim claim : batch) {
+                judgeNext(claim, rows);
+            }
+            return rows.getString("mark");
+        } catch (SQLException e) {
+            if (CARDINALITY_VIOLATION.equals(e.getSQLState())) {
+                throw new FenceException(batch.get(0).name(), WRONG_TABLE, e);
+            }
+            throw e;
+        }
+    }
+
+    private static void raiseInSqlite(FenceConnection db, Claim claim) throws SQLException {
+        db.update(FenceSql.SQLITE_RAISE, claim.values().toArray());
+        try (PreparedStatement query = db.prepare(FenceSql.SQLITE_READ, claim.name(), claim.slot());
+                ResultSet rows = query.executeQuery()) {
+            judgeNext(claim, rows);
+        }
+    }
+
+    /** The next row must have the claim's name, or two locks share a fence. */
+    private static void judgeNext(Claim claim, ResultSet rows) throws SQLException {
+        if (!rows.next() || !rows.getString("name").equals(claim.name())) {
+            throw new FenceException(claim.name(), WRONG_TABLE);
+        }
+        judge(claim, rows);
     }
 
     /**
@@ -139,7 +191,7 @@ final class FenceRows {
         // A lock that is valid after the refusal was valid at the refusal.
         HoldState state = claim.hold().state;
         if (!state.isValid()) {
-            String detail = "; the fence has token " + greatest + ", and this lock had token " + claim.token();
+            String detail = "; the fence has token " + greatest + " for '" + claim.name() + "', and this lock had token " + claim.token();
             state.checkNotLost(detail);
             throw LockLostException.inOutage(
                     state.name, "a later holder has passed the fence during its suspension" + detail);
